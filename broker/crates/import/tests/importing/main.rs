@@ -7,5 +7,5 @@ mod replicas;
 mod resuming;
 mod rocksdb;
 mod starting;
-#[path = "../../../../broker/tests/stores/unpack.rs"]
+#[path = "../../../../tests/stores/unpack.rs"]
 mod unpack;
