@@ -33,7 +33,7 @@ pub(crate) struct GroupRecord {
     /// The restored copies that were refused, which are drills, by the generation in which each began. The leader's next report bars
     /// them: until then that leader may be dead, and still registered.
     #[serde(default, rename = "outlived")]
-    #[serde(serialize_with = "Contenders::write_barred", deserialize_with = "Rivals::read_barred")]
+    #[serde(serialize_with = "Contenders::write_barred", deserialize_with = "Contenders::read_barred")]
     contenders: Contenders<u64>,
     /// The groups with messages that release 0.9.0 or an earlier one has replaced. They are only read, to be logged.
     #[serde(default, skip_serializing)]

@@ -245,13 +245,13 @@ pub enum ReplicaError {
     NoMajorityToUpgrade { responding: usize, voters: usize },
     #[error(
         "n{node} is a standby and has not caught up yet: it copies the log, {}. mqadmin raftStatus shows its progress",
-        progress_text(*left_bytes, *log_bytes)
+        progress_text(*remaining_bytes, *log_bytes)
     )]
     StandbyCatchingUp { node: u64, remaining_bytes: Option<u64>, log_bytes: u64 },
     #[error(
         "n{node} is a member and has no vote yet: it copies the log, {}. It votes when it has caught up; mqadmin raftStatus shows \
          its progress",
-        progress_text(*left_bytes, *log_bytes)
+        progress_text(*remaining_bytes, *log_bytes)
     )]
     LearnerCatchingUp { node: u64, remaining_bytes: Option<u64>, log_bytes: u64 },
 
