@@ -265,7 +265,7 @@ impl ImportHost for Fixture {
         self.set_running(false);
     }
 
-    /// The broker's comparison has its tests in `broker/tests/serving/moving.rs`. This one changes all that it can.
+    /// The broker's comparison has its tests in `broker/tests/serving/migration.rs`. This one changes all that it can.
     fn compare(&self, Rehearsal { disk, root, .. }: &Rehearsal<'_>) -> RehearsalResult {
         let before = self.files(root);
         for path in before.keys().filter(|path| disk.exists(path)) {
