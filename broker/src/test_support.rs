@@ -12,10 +12,10 @@ use protocol::RemotingCommand;
 use remoting::RemotingError;
 use runtime::Runtime;
 
-use crate::broker::{Broker, StartParams};
-use crate::client::{ClientChannel, OnResponse};
+use crate::clients::{ClientChannel, OnResponse};
 use crate::config::Config;
 use crate::request::Caller;
+use crate::server::broker::{Broker, StartParams};
 
 /// Midnight of 1 January 2026.
 const START_MS: i64 = 1_767_225_600_000;

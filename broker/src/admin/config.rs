@@ -15,10 +15,10 @@ use super::shared_config;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::log::LogError;
+use crate::metadata::shared_config::UNSET;
 use crate::parts::BrokerParts;
-use crate::remote_host_check;
+use crate::request::remote_host_check;
 use crate::request::{HandlerResult, Request, success};
-use crate::shared_config::UNSET;
 use crate::store_config;
 
 /// The longest value of a change: it may become part of every snapshot.

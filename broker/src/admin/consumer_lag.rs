@@ -17,12 +17,12 @@ use super::lite_lag;
 use super::store_times::StoreTimes;
 use super::subscriber::Subscriber;
 use crate::error::BrokerError;
+use crate::metadata::topic::Topic;
 use crate::parts::BrokerParts;
 use crate::request::{
     Access, HandlerResult, HandlerSpec, Request, Runner, signed, signed_id, success, unsigned,
 };
 use crate::stats::StatName;
-use crate::topic::Topic;
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     vec![

@@ -9,11 +9,11 @@ use protocol::{RequestCode, topic, trireme_fields};
 
 use super::offset_reset::{reset_at_broker, save_deliveries};
 use super::subscriber::Subscriber;
-use crate::consumer_offset::{OffsetChange, QueueOffsets};
+use crate::consume::pop::GroupQueue;
 use crate::error::BrokerError;
 use crate::log::{commit_changes, fence};
+use crate::metadata::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::parts::BrokerParts;
-use crate::pop::GroupQueue;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
 /// The field with which a clone from a group to itself, which otherwise changes nothing, forgets its offsets in the topic.

@@ -11,8 +11,8 @@ use timer::TimerSnapshot;
 
 use crate::error::BrokerError;
 use crate::log::LogError;
-use crate::message::PurgeIndex;
 use crate::parts::BrokerParts;
+use crate::produce::PurgeIndex;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success, unsigned};
 
 /// The most messages in one response.

@@ -9,10 +9,10 @@ use protocol::body::{Body, DeleteSubscriptionGroupListRequestBody, DeleteTopicLi
 use protocol::header::{DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader};
 use protocol::{RequestCode, light_queue};
 
-use crate::consumer_offset::OffsetChange;
+use crate::consume::lite::delete_lite_topics;
 use crate::error::BrokerError;
-use crate::lite::delete_lite_topics;
 use crate::log::{Leadership, commit_changes};
+use crate::metadata::consumer_offset::OffsetChange;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 

@@ -17,15 +17,15 @@ use protocol::{RequestCode, light_queue, perm};
 
 use super::lite_lag::{self, groups_by_parent};
 use super::lite_search::{LITE_SEARCH, search};
-use crate::consumer_group::Group;
 use crate::error::BrokerError;
 use crate::log::LogError;
-use crate::message::light_queues_max;
-use crate::name_server::TopicRouteCache;
+use crate::metadata::consumer_group::Group;
+use crate::metadata::name_server::TopicRouteCache;
+use crate::metadata::topic::Topic;
 use crate::parts::BrokerParts;
+use crate::produce::light_queues_max;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, signed, success};
 use crate::stats::lite_lag::LaggingLiteTopic;
-use crate::topic::Topic;
 
 /// The most names of a client in one answer. Source: RocketMQ 5.5.0 `LiteManagerProcessor.MAX_RETURN_COUNT`.
 const NAMES_MAX: usize = 10_000;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use protocol::light_queue;
 use store::LightQueue;
 
-use crate::consumer_group::Group;
+use crate::metadata::consumer_group::Group;
 use crate::parts::BrokerParts;
 use crate::stats::lite_lag::{LaggingLiteTopic, LiteLag, LiteLags};
 

@@ -9,9 +9,9 @@ use protocol::{RequestCode, topic};
 use serde_json::{Value, json};
 
 use super::diagnostics::parked_transactions;
+use crate::consume::pop::ORIGIN_TOPIC;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
-use crate::pop::ORIGIN_TOPIC;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success, unsigned};
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {

@@ -30,7 +30,7 @@ use protocol::RequestCode;
 pub(crate) use self::diagnostics::{sample_machine, sample_queues};
 pub(crate) use self::raft::{RESTORED, check_ready, has_lost_leader};
 pub(crate) use self::shared_config::follow as follow_shared_config;
-use crate::initial_offset::StartOffsetSeeder;
+use crate::metadata::initial_offset::StartOffsetSeeder;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerSpec, Runner, header_fields};
 

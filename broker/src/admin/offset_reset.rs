@@ -15,17 +15,17 @@ use protocol::{LanguageCode, RemotingCommand, RequestCode, light_queue};
 use store::{LightQueue, TimeBoundary};
 
 use super::subscriber::Subscriber;
-use crate::client::check_queue;
-use crate::consumer_offset::{OffsetChange, QueueOffsets};
+use crate::consume::check_queue;
+use crate::consume::pop::{GroupQueue, PopPosition};
 use crate::error::BrokerError;
 use crate::log::commit_changes;
+use crate::metadata::consumer_offset::{OffsetChange, QueueOffsets};
+use crate::metadata::topic::Topic;
 use crate::parts::BrokerParts;
-use crate::pop::{GroupQueue, PopPosition};
 use crate::request::{
     Access, HandlerResult, HandlerSpec, Request, Runner, read_in_pool, signed, signed_id, success, unsigned,
 };
 use crate::state::{Change, TableId};
-use crate::topic::Topic;
 
 /// The time that means "the end of the queue".
 const QUEUE_END_TIME: i64 = -1;

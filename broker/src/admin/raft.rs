@@ -15,9 +15,9 @@ use crate::config::parse_node_id;
 use crate::error::BrokerError;
 use crate::log::commit_changes;
 use crate::log::raft::RaftReplica;
+use crate::metadata::shared_config::GroupZone;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
-use crate::shared_config::GroupZone;
 
 /// The field of READY that asks whether the store was restored. The response has the generation of a Raft group, or the position up to
 /// which a master has restored messages; 0 for neither.

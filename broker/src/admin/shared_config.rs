@@ -17,9 +17,9 @@ use crate::config::Config;
 use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
 use crate::log::{Leadership, LogError, commit_changes};
+use crate::metadata::shared_config::{TABLE, UNSET, longer_retention};
 use crate::parts::BrokerParts;
 use crate::request::{ReplicaClient, Request};
-use crate::shared_config::{TABLE, UNSET, longer_retention};
 use crate::state::Change;
 
 /// How long a replica waits for a leader, and then for another replica's response. Tools give up after 5 s.

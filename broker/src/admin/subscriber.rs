@@ -7,10 +7,10 @@ use std::sync::Arc;
 use progress::{ConsumerLag, QueuePosition};
 use protocol::topic::DEAD_LETTERS_GROUP;
 
-use crate::client::Subscription;
-use crate::initial_offset::is_fresh_queue;
+use crate::clients::Subscription;
+use crate::consume::pop::PopPosition;
+use crate::metadata::initial_offset::is_fresh_queue;
 use crate::parts::BrokerParts;
-use crate::pop::PopPosition;
 use crate::request::signed;
 
 /// A group that pulls or pops a topic.

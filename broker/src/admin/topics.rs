@@ -11,14 +11,15 @@ use protocol::header::{CreateTopicRequestHeader, GetTopicConfigRequestHeader};
 use protocol::{RequestCode, json, topic};
 
 use crate::config::queue_mapping::{MappingError, QueueMapping};
+use crate::consume::lite::delete_lite_topics;
 use crate::error::BrokerError;
-use crate::initial_offset::StartOffsetSeeder;
-use crate::lite::delete_lite_topics;
 use crate::log::fence;
+use crate::metadata::initial_offset::StartOffsetSeeder;
+use crate::metadata::topic::Topic;
+use crate::metadata::topic::attributes;
+use crate::metadata::topic::attributes::Attributes;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
-use crate::topic::Topic;
-use crate::topic::attributes::{self, Attributes};
 
 /// What the requests that create topics need.
 type CreationContext = (Arc<BrokerParts>, Arc<StartOffsetSeeder>);

@@ -17,7 +17,7 @@ use super::name_checks::check_topic_and_group;
 use super::status::{
     CallResult, common_status, map_unknown_broker, refused, status_from_response, to_status,
 };
-use crate::pop::{LEFT_OUT, SUSPEND, UNWRITTEN};
+use crate::consume::pop::{LEFT_OUT, SUSPEND, UNWRITTEN};
 use crate::request::{signed, signed_id};
 
 /// The longest time for which a message may be hidden. Source: RocketMQ 5.5.0 `ProxyConfig`.

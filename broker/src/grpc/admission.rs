@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::authenticator::Authenticator;
 use super::credentials::CallCredentials;
 use super::status::{CallResult, over_budget, refused};
-use crate::client::CLIENT_ID_BYTES_MAX;
+use crate::clients::CLIENT_ID_BYTES_MAX;
 
 /// How long a broker's acceptance counts for calls with the same headers. Most clients sign a new time each second.
 const AUTH_CACHE_TTL: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ use super::cluster::ClusterView;
 use super::credentials::CallCredentials;
 use super::known_clients::KnownClients;
 use super::status::{CallResult, refused, status_from_response};
-use crate::client::AUTHENTICATE;
+use crate::clients::AUTHENTICATE;
 use crate::config::Config;
 use crate::request::{ClientChannel, OnResponse};
 

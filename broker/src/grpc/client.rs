@@ -26,8 +26,8 @@ use super::name_checks::check_group;
 use super::receive_filters::ReceiveFilters;
 use super::recent_lite_changes::RecentLiteChanges;
 use super::status::{CallResult, over_budget, refused, status_from_response};
-use crate::client::relay::{ClientEvent, ClientReport, RECONNECTED, StreamLocation};
-use crate::client::{NAMESPACE, truncate_namespace};
+use crate::clients::relay::{ClientEvent, ClientReport, RECONNECTED, StreamLocation};
+use crate::clients::{NAMESPACE, truncate_namespace};
 use crate::request::{ClientChannel, OnResponse};
 
 /// The most topics for which a producer is asked about its transactions, and the most groups of a consumer.

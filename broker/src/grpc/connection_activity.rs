@@ -11,7 +11,7 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::time::{Instant, sleep};
 
 use super::endpoint_state::EndpointState;
-use crate::health::UNSERVED_TIMEOUT;
+use crate::request::health::UNSERVED_TIMEOUT;
 
 /// How often the process, and then each of its connections, is looked at.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use super::acknowledge::{UndeliveredAction, spawn_return};
 use super::lease_confirmations::{DeliveryContext, LeaseConfirmations};
 use super::popped_message::PoppedMessage;
 use super::stored_message::convert_record;
-use crate::pop::LeaseAction;
+use crate::consume::pop::LeaseAction;
 use crate::request::signed;
 
 /// With a longer body, a message may exceed the 4 MiB that gRPC's libraries accept by default.

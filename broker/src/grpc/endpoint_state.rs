@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::authenticator::Authenticator;
 use super::cluster::{ClusterView, LocalBroker};
 use crate::config::LiveConfig;
-use crate::health::ProcessHealth;
+use crate::request::health::ProcessHealth;
 use crate::stats::RefusalRecorder;
 
 /// The number of counters for turns. Groups that share one still take turns.

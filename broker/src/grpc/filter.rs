@@ -5,7 +5,7 @@ use protocol::body::{EXPRESSION_SQL92, EXPRESSION_TAG, SubscriptionData};
 use protocol::tags::TagExpression;
 
 use super::status::{CallResult, refused};
-use crate::pop::TagSet;
+use crate::consume::pop::TagSet;
 
 /// Which messages a consumer wants.
 pub(super) struct SubscriptionFilter {

@@ -11,8 +11,8 @@ use super::leases::report_to_all;
 use super::lite::ConsumeSource;
 use super::lite_subscription;
 use super::status::CallResult;
-use crate::client::relay::ClientEvent;
-use crate::pop::LeaseAction;
+use crate::clients::relay::ClientEvent;
+use crate::consume::pop::LeaseAction;
 
 /// Heartbeat. It renews a push consumer's messages.
 pub(super) async fn handle_heartbeat(client: &Arc<GrpcClient>, request: HeartbeatRequest) -> CallResult<()> {

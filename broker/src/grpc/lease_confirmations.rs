@@ -17,7 +17,7 @@ use super::client::GrpcClient;
 use super::leases;
 use super::lite::ConsumeSource;
 use super::status::CallResult;
-use crate::pop::LeaseAction;
+use crate::consume::pop::LeaseAction;
 
 /// The invisible time of a push consumer's message until it is renewed. It outlasts the 30 s between two heartbeats of Rust's client.
 /// A long poll of a dead connection may take a message 20 s after the break, and that returns within a minute of the break too.

@@ -11,7 +11,7 @@ use runtime::in_current_process;
 use super::client::{GrpcClient, is_pull_style};
 use super::lite::ConsumeSource;
 use super::status::CallResult;
-use crate::pop::{DeliveredMessage, LeaseAction, VIA};
+use crate::consume::pop::{DeliveredMessage, LeaseAction, VIA};
 
 /// The clients that repeat their attempt id after any failure, and so get a lost response again. Node.js names itself HTTP.
 const ATTEMPT_REUSING_CLIENTS: [LanguageCode; 3] =

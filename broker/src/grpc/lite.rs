@@ -8,7 +8,7 @@ use grpc::messages::{ClientType, Code, Subscription};
 use super::client::GrpcClient;
 use super::cluster::TopicRoute;
 use super::status::{CallResult, refused};
-use crate::consumer_group::Group;
+use crate::metadata::consumer_group::Group;
 
 /// What a consumer gets its messages from. Brokers have other requests for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

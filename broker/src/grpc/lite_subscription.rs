@@ -25,8 +25,8 @@ use super::leases;
 use super::lite::{ConsumeSource, not_lite_group_error, wrong_parent_error};
 use super::name_checks::check_topic_and_group;
 use super::status::{CallResult, is_transient, refused, status_from_lite_response};
-use crate::consumer_group::Group;
-use crate::pop::LeaseAction;
+use crate::consume::pop::LeaseAction;
+use crate::metadata::consumer_group::Group;
 
 /// SyncLiteSubscription.
 pub(super) async fn sync(client: &Arc<GrpcClient>, request: SyncLiteSubscriptionRequest) -> CallResult<()> {

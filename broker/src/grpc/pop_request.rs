@@ -7,9 +7,9 @@ use super::client::GrpcClient;
 use super::lite::ConsumeSource;
 use super::popped_message::PoppedMessage;
 use super::status::{CallResult, status_from_lite_response, status_from_response};
-use crate::client::relay;
-use crate::lite;
-use crate::pop::ProxiedCall;
+use crate::clients::relay;
+use crate::consume::lite;
+use crate::consume::pop::ProxiedCall;
 
 /// What a receive asks of each broker name.
 #[derive(Debug, Clone)]

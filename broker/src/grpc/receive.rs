@@ -29,8 +29,8 @@ use super::refusals::CallInfo;
 use super::settings::BATCH_MAX;
 use super::status::{CallResult, refused};
 use super::{leases, pop_fan_out};
-use crate::client::relay::ClientEvent;
-use crate::pop::{ProxiedCall, SUPERSEDED};
+use crate::clients::relay::ClientEvent;
+use crate::consume::pop::{ProxiedCall, SUPERSEDED};
 
 /// The shortest time for which a receive hides its messages. Source: RocketMQ 5.5.0 `ProxyConfig`.
 const INVISIBLE_MS_MIN: i64 = 10_000;

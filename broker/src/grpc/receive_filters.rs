@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use grpc::{MemoryClass, MemoryReservation};
 
 use super::filter::SubscriptionFilter;
-use crate::client::relay::ReceivedFilter;
+use crate::clients::relay::ReceivedFilter;
 
 /// How long a filter is reported after its last receive. No client says that it unsubscribes, and settings come every five minutes.
 const FILTER_TTL: Duration = Duration::from_secs(360);

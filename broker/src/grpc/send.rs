@@ -22,7 +22,7 @@ use super::route::accepted_types;
 use super::send_properties::{CheckedMessage, SendLimits, check};
 use super::status::{CallResult, common_status, refused, response_header};
 use super::transaction_id::TransactionId;
-use crate::message::ClientHash;
+use crate::produce::ClientHash;
 use crate::request::RECORD_BYTES_MAX;
 
 /// SendMessage. Each message has an entry of its own in the answer.

@@ -12,7 +12,7 @@ use protocol::json::Value;
 use protocol::light_queue::LITE_TOPIC_BYTES_MAX;
 
 use crate::config::Config;
-use crate::consumer_group::Group;
+use crate::metadata::consumer_group::Group;
 
 /// How often a producer tries, and its pauses.
 const SEND_ATTEMPTS_MAX: i32 = 3;

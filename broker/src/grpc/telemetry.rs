@@ -31,7 +31,7 @@ use super::name_checks::check_topic;
 use super::refusals::CallInfo;
 use super::settings::complete_settings;
 use super::telemetry_streams::{StreamRegistration, TelemetryStreams};
-use crate::consumer_group::Group;
+use crate::metadata::consumer_group::Group;
 
 /// When the settings are sent again, and when a stream without settings is announced.
 const RESEND_DELAY: Duration = Duration::from_secs(1);

@@ -23,7 +23,8 @@ use super::command_queue::CommandQueue;
 use super::endpoint_state::EndpointState;
 use super::leases::revoke_latest;
 use super::lite_subscription::decides_eviction;
-use crate::client::relay::{self, ClientEvent, StreamLocation};
+use crate::clients::relay;
+use crate::clients::relay::{ClientEvent, StreamLocation};
 use crate::request::{ClientChannel, success};
 
 /// How often the endpoint looks for new broker names, and how long it pauses after a fetch has failed.

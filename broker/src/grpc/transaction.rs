@@ -13,7 +13,7 @@ use super::client::GrpcClient;
 use super::name_checks::check_topic;
 use super::status::{CallResult, map_unknown_broker, refused, status_from_response};
 use super::transaction_id::TransactionId;
-use crate::message::ClientHash;
+use crate::produce::ClientHash;
 use crate::request::RefusalCause;
 use crate::transaction::EXACT_ID;
 

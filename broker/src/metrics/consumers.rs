@@ -14,7 +14,7 @@ use store::StoreError;
 use super::page::{MetricsPage, Series, bool_label, is_system, labels};
 use super::tag_samples::TagSamples;
 use crate::admin::subscriber::{Subscriber, open_offsets, topics_of};
-use crate::client::{Client, SubscriptionFilter};
+use crate::clients::{Client, SubscriptionFilter};
 use crate::parts::BrokerParts;
 use crate::request::{signed, unsigned};
 use crate::stats::lite_lag::{LiteLag, LiteLags};

@@ -10,7 +10,7 @@ use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag, topic, trireme_fields};
 
-use crate::broker::Broker;
+use crate::server::broker::Broker;
 use crate::test_support::{caller, start, start_group, start_group_with};
 
 const LONG_MS: i64 = 10_000;

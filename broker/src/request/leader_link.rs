@@ -9,8 +9,8 @@ use protocol::ResponseCode;
 
 use super::forwarder::Forwarder;
 use super::handshake;
-use crate::health::BrokerHealth;
 use crate::log::Leadership;
+use crate::request::health::BrokerHealth;
 
 /// How often a follower checks that it has the connection, and how soon it tries again to open one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,8 +20,8 @@ use super::reply::refusal;
 use super::safe_failure::SafeFailure;
 use crate::config::Config;
 use crate::error::BrokerError;
-use crate::health::BrokerHealth;
 use crate::log::raft::WaitDiagnostics;
+use crate::request::health::BrokerHealth;
 use crate::stats::RefusalRecorder;
 
 /// Descriptors that are reserved for the store's files and the broker's own connections.

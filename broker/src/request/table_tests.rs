@@ -45,7 +45,7 @@ async fn the_table_defines_who_serves_each_request() {
     let parts = BrokerParts::open(start, identity, LogPorts::default(), Arc::default(), Default::default())
         .await
         .unwrap();
-    let table = crate::lifecycle::request_handlers::table(&parts, &daemon::Tasks::new());
+    let table = crate::server::lifecycle::request_handlers::table(&parts, &daemon::Tasks::new());
     let mut lines: Vec<String> = table.specs().iter().map(line).collect();
     lines.sort();
     let expected: Vec<&str> = include_str!("table_tests.txt").lines().collect();

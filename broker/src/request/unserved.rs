@@ -14,7 +14,7 @@ use super::caller::Caller;
 use super::channel::ClientChannel;
 use super::forwarder::Forwarder;
 use super::handler_spec::Request;
-use crate::health::UNSERVED_TIMEOUT;
+use crate::request::health::UNSERVED_TIMEOUT;
 
 /// When a connection first got "no leader", and the connection.
 type RefusedSince = (Instant, Arc<dyn ClientChannel>);

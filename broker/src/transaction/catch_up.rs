@@ -15,8 +15,8 @@ use store::{ConsumeQueue, MessageStore, StoreError, TimeBoundary};
 use super::java::{GROUP, JAVA_CHECK_WINDOW_MS, identity, is_copy};
 use super::op_message;
 use super::table::TransactionTable;
-use crate::consumer_offset::OffsetTable;
 use crate::log::{OperationError, StoreKind};
+use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::unsigned;
 
 /// A table that is this much older than the log is outdated: a Java broker has used the store since, and its records say more.

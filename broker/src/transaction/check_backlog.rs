@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use roaring::RoaringTreemap;
 
 use super::check_schedule::DueCheck;
-use crate::client::Client;
+use crate::clients::Client;
 
 /// The most unanswered checks. Java's producer queues 2,000 from all brokers together, and drops the rest without a word.
 const IN_FLIGHT_MAX: usize = 256;

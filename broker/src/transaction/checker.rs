@@ -22,9 +22,9 @@ use super::check_backlog::CheckBacklog;
 use super::check_schedule::DueCheck;
 use super::end::{TransactionService, destination};
 use super::pending_checks::{CheckOffer, CheckRecipient, PendingChecks};
-use crate::client::{CLIENT_INNER_PRODUCER, Client, Clients};
+use crate::clients::{CLIENT_INNER_PRODUCER, Client, Clients};
 use crate::error::BrokerError;
-use crate::message::{ClientHash, OriginMatch, ProducerOrigin};
+use crate::produce::{ClientHash, OriginMatch, ProducerOrigin};
 use crate::request::{RequestGuard, fits_response, signed, signed_id};
 
 /// The most bytes of checks for a follower at once. The first check is always included.

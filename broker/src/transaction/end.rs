@@ -22,12 +22,12 @@ use super::table::{AppendOutcome, TransactionTable};
 use super::{half_identity, op_message};
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended, on_appended_or_late};
-use crate::message::{
+use crate::metadata::topic::TopicTable;
+use crate::produce::{
     CommitAction, CommitDedupSearch, DedupWindow, MessageWriter, OpenTransactions, OriginMatch,
     ProducerOrigin, committed_properties, destination_of,
 };
 use crate::request::{Request, signed};
-use crate::topic::TopicTable;
 
 /// Messages at most this far before the end of the log are usually in memory, and read on the network thread.
 const RECENT_BYTES: i64 = 64 << 20;

@@ -8,9 +8,9 @@ use store::{MessageStore, QueuePositions};
 use super::catch_up;
 use super::java::GROUP;
 use super::table::TransactionTable;
-use crate::consumer_offset::OffsetTable;
 use crate::feature::{Feature, OnArrival};
 use crate::log::{OperationError, StoreKind};
+use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::unsigned;
 use crate::state::Table;
 
@@ -28,7 +28,7 @@ impl Feature for TransactionFeature {
         vec![Arc::clone(&self.table) as _]
     }
 
-    fn on_arrival(&self) -> Option<OnArrival> {
+    fn arrival_listener(&self) -> Option<OnArrival> {
         let (table, is_slave) = (Arc::clone(&self.table), self.is_slave);
         Some(Box::new(move |arrival| {
             if is_slave && &**arrival.queue.topic() == topic::TRANSACTION_CHECK_MAX_TIME {

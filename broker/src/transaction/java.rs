@@ -8,8 +8,8 @@ use protocol::{properties as names, topic};
 
 use super::end::TransactionService;
 use super::op_message;
-use crate::consumer_offset::OffsetTable;
 use crate::log::on_appended;
+use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::{signed, unsigned};
 
 /// Source: RocketMQ `TransactionalMessageUtil.buildConsumerGroup`.

@@ -6,7 +6,7 @@ use protocol::message::{MessageFields, MessageView};
 use protocol::topic;
 use store::MessageStore;
 
-use crate::message::MessageWriter;
+use crate::produce::MessageWriter;
 
 /// The tag for half messages to remove. Source: RocketMQ `TransactionalMessageUtil.REMOVE_TAG`.
 const PROPERTIES: &str = "TAGS\u{1}d\u{2}";

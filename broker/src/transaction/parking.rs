@@ -19,8 +19,8 @@ use super::java::is_copy;
 use super::table::{TransactionChange, TransactionTable};
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended, await_append, commit_changes, on_appended, stamp_now};
+use crate::metadata::topic::TopicChange;
 use crate::request::{signed, unsigned};
-use crate::topic::TopicChange;
 
 /// The most parked half messages that are compared with the purges in one step.
 const COMPARED_MAX: usize = 1_000;

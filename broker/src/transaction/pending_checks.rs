@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::check_backlog::CheckBacklog;
 use super::check_schedule::DueCheck;
-use crate::client::Client;
-use crate::message::{ClientHash, OriginMatch, ProducerOrigin};
+use crate::clients::Client;
+use crate::produce::{ClientHash, OriginMatch, ProducerOrigin};
 
 /// The most groups and producers at followers for which checks are kept.
 const RECIPIENTS_MAX: usize = 10_000;

@@ -16,7 +16,7 @@ use super::end::{EndTransactionRequest, TransactionDecision, TransactionService}
 use super::pending_checks::CheckOffer;
 use crate::error::BrokerError;
 use crate::log::{LogError, await_append};
-use crate::message::{ClientHash, ProducerOrigin};
+use crate::produce::{ClientHash, ProducerOrigin};
 use crate::request::{
     Access, DOWNLOADS_MAX, HandlerResult, HandlerSpec, Reply, Request, Runner, header_fields, signed,
     success, unsigned,

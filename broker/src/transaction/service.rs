@@ -22,13 +22,13 @@ use super::java;
 use super::moves::start_time_ms;
 use super::parking::TransactionParker;
 use super::table::TransactionChange;
-use crate::catch_up::{CatchUpWaiters, DueWork};
 use crate::config::{Config, LiveConfig};
-use crate::consumer_offset::OffsetTable;
-use crate::delivery::{IDLE_POLL_INTERVAL, PENDING_POLL_INTERVAL, is_paused};
 use crate::error::BrokerError;
 use crate::feature::BackgroundService;
+use crate::feature::catch_up::{CatchUpWaiters, DueWork};
 use crate::log::LogError;
+use crate::metadata::consumer_offset::OffsetTable;
+use crate::scheduled::delivery::{IDLE_POLL_INTERVAL, PENDING_POLL_INTERVAL, is_paused};
 
 /// How often the service runs while transactions begin, or something is in progress.
 const TICK: Duration = Duration::from_millis(200);

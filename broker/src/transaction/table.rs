@@ -21,8 +21,8 @@ use super::half_message_set::HalfMessageSet;
 use super::op_message;
 use super::state::{EndWaiters, EndedBy, OnEnded, TransactionState, TransactionStates};
 use super::table_file::{EncodedTable, PersistedVersions};
-use crate::clock_advance::ClockAdvance;
 use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
 use crate::log::LogError;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, decode};
 

@@ -25,8 +25,8 @@ pub(crate) use self::machine::sample as sample_machine;
 pub(crate) use self::progress::sample as sample_queues;
 use super::{delayed_messages, lite_lag};
 use crate::log::LogError;
-use crate::message::light_queues_max;
 use crate::parts::BrokerParts;
+use crate::produce::light_queues_max;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {

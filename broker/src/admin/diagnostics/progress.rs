@@ -17,13 +17,14 @@ use store::{ConsumeQueueUnit, StoreError};
 use super::budgeted_reader::BudgetedReader;
 use super::retries::{FAILURES_MIN, retain_worst};
 use crate::admin::subscriber::{Subscriber, topics_of};
-use crate::client::{LockQueue, Subscription, SubscriptionFilter};
+use crate::clients::{Subscription, SubscriptionFilter};
+use crate::consume::locks::LockQueue;
+use crate::consume::pop::PopQueueView;
+use crate::metadata::topic::Topic;
 use crate::parts::BrokerParts;
-use crate::pop::PopQueueView;
 use crate::request::{signed, signed_id, unsigned};
 use crate::stats::StatName;
 use crate::stats::history::{QueueHistory, SubscriptionHistory};
-use crate::topic::Topic;
 
 /// The most queues that are sampled, of all groups together.
 const SAMPLED_MAX: usize = 500_000;

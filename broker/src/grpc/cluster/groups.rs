@@ -12,7 +12,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 
 use super::super::status::{CallResult, refused, status_from_response};
 use super::{ClusterView, TopicRoute, Upstream};
-use crate::consumer_group::Group;
+use crate::metadata::consumer_group::Group;
 
 /// How long the configuration from another process is reused.
 const CACHE_TTL: Duration = Duration::from_secs(3);

@@ -180,9 +180,9 @@ impl Link {
     /// Makes popped messages visible that no client has got.
     fn return_messages(&self, pop: &Request, response: &RemotingCommand) {
         let commands = if RequestCode::PopLiteMessage == pop.command.code {
-            crate::lite::undo(pop, response)
+            crate::consume::lite::undo(pop, response)
         } else {
-            crate::pop::undo(pop, response)
+            crate::consume::pop::undo(pop, response)
         };
         for mut command in commands {
             endpoint_link::add_client_fields(&mut command, &pop.caller, None);

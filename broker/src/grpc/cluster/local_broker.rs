@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::config::{Identity, LiveConfig};
-use crate::consumer_group::GroupTable;
 use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
+use crate::metadata::consumer_group::GroupTable;
+use crate::metadata::topic::TopicTable;
 use crate::request::Dispatcher;
-use crate::topic::TopicTable;
 
 /// What the endpoint reads of such a broker without a request.
 #[derive(Debug)]

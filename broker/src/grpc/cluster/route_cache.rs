@@ -26,7 +26,7 @@ use super::super::status::{CallResult, refused};
 use super::name_servers::{AbsentBrokers, LookupResult};
 use super::topic_route::BrokerWriteQueues;
 use super::{ClusterView, RouteEntry, TopicRoute, Upstream};
-use crate::topic::Topic;
+use crate::metadata::topic::Topic;
 
 /// An older route is refreshed in the background.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);

@@ -10,7 +10,7 @@ use protocol::tags::java_hash;
 
 use super::Upstream;
 use crate::config::LiveConfig;
-use crate::topic::Topic;
+use crate::metadata::topic::Topic;
 
 /// Lets the broker choose the queue.
 const ANY_QUEUE: i32 = -1;

@@ -26,7 +26,7 @@ const CLOCK_SKEW_US: u64 = 1_000;
 const DELAY_MAX_MS: u64 = 8_000;
 
 /// The number of messages that a broker delivers before it saves its progress. They may be delivered again when it dies. Source:
-/// `broker/src/timer`.
+/// `broker/src/scheduled/timer`.
 const TIMERS_BATCH: u64 = 2_048;
 
 /// A classic broker saves the progress of its delay levels this often. Source: `flushDelayOffsetInterval`.

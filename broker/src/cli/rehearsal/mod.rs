@@ -1,0 +1,100 @@
+//! The comparison of `mqbroker import`: opens the new store as a start does, and compares what this broker would deliver with what
+//! RocketMQ would (docs/adr/0063-rehearsed-move.md).
+//!
+//! Always true: no configured port is bound, no service runs and nothing registers. Messages are compared by their positions in the log, which
+//! an import keeps, and RocketMQ's side is read by RocketMQ's rules.
+
+mod accounts;
+mod compared_brokers;
+mod groups;
+mod timers;
+mod transactions;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use import::{Rehearsal, RehearsalResult};
+
+use self::compared_brokers::ComparedBrokers;
+use crate::config::{BrokerRole, Config};
+use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
+use crate::log::LogPorts;
+use crate::parts::BrokerParts;
+use crate::parts::start_params::StartParams;
+
+/// Compares the two sides. `config` is that of the RocketMQ broker.
+pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> RehearsalResult {
+    let mut comparison = RehearsalResult::default();
+    match open(config, rehearsal).await {
+        Ok(parts) => {
+            let compared = compare_all(
+                &ComparedBrokers { trireme: &parts, rocketmq: rehearsal.rocketmq },
+                rehearsal,
+                &mut comparison,
+            );
+            parts.workers.stop();
+            parts.cold_reads.stop();
+            parts.scans.stop();
+            if let Err(error) = compared.and(parts.log.close().await.map_err(BrokerError::from)) {
+                comparison.lost.push(format!("the comparison failed: {error}. Repeat the command"));
+            }
+        }
+        Err(error) => {
+            comparison.lost.push(format!("a broker would not start with this configuration file: {error}"))
+        }
+    }
+    comparison
+}
+
+/// A replica that founds a group first opens its store as a master does.
+async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerParts>, BrokerError> {
+    if config.raft.enabled {
+        crate::log::raft::check_config(config)?;
+    }
+    let mut config = config.clone();
+    config.store.root_dir = rehearsal.root.display().to_string();
+    (config.raft.enabled, config.store.broker_role) = (false, BrokerRole::AsyncMaster);
+    let identity = config.identity();
+    let start = StartParams { disk: Arc::clone(&rehearsal.disk), ..StartParams::new(config) };
+    // RocketMQ may still have the ports.
+    let metrics = crate::metrics::address(&start.config).map(|address| address.ip());
+    for ip in start.config.broker.bind_address.trim().parse().ok().into_iter().chain(metrics) {
+        let address = SocketAddr::new(ip, 0);
+        start
+            .network
+            .bind(address)
+            .map_err(|error| BrokerError::Bind { address, source: Arc::new(error) })?;
+    }
+    BrokerParts::open(start, identity, LogPorts::default(), Arc::default(), (ClockAdvance::default(), None))
+        .await
+}
+
+fn compare_all(
+    brokers: &ComparedBrokers<'_>,
+    rehearsal: &Rehearsal<'_>,
+    result: &mut RehearsalResult,
+) -> Result<(), BrokerError> {
+    groups::compare(brokers, result)?;
+    transactions::compare(brokers, result)?;
+    timers::compare_progress(brokers, result)?;
+    if rehearsal.reads_timers {
+        timers::compare_pops(brokers, result)?;
+    }
+    accounts::compare(brokers, rehearsal, result)?;
+    let ComparedBrokers { trireme, rocketmq } = brokers;
+    for (what, (count, differing)) in [
+        ("users", trireme.users.compare(&rocketmq.users)?),
+        ("ACLs", trireme.policies.compare(&rocketmq.acls)?),
+    ] {
+        result.preserved.push(format!("{} {what}", count - differing.len()));
+        if let Some(first) = differing.first() {
+            result.lost.push(format!(
+                "{} of {count} {what} would be missing or differ, such as {first}. Keep authenticationMetadataProvider and \
+                 authorizationMetadataProvider in the configuration file, and repeat the command beside the running broker",
+                differing.len()
+            ));
+        }
+    }
+    Ok(())
+}

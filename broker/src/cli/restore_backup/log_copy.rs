@@ -1,0 +1,87 @@
+//! The copy of a backup's commit log. One read of the backup compares its checksums, checks a replica's entries, and copies them.
+//!
+//! Until the copy is installed, its segments have the names of unfinished repairs. The store that they lie in is still intact, and
+//! its next start deletes them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use disk::{Disk, Segments};
+use raft_log::CopyCheck;
+use store_dir::{OverlayDisk, OwnedStore, marker};
+
+use super::backup::{Backup, BackupPart, LOG_DIR};
+use super::error::{BackupError, io_error};
+use super::target::{RestoreTarget, check_not_moved};
+use crate::error::BrokerError;
+use crate::log::OperationError;
+use crate::log::raft::check_copy;
+use crate::server::broker::StartParams;
+
+/// The extension of the files that `disk::Segments` deletes when it opens a log.
+const TEMP_EXTENSION: &str = "repaired";
+
+/// A copy that is deleted unless it is installed.
+pub(super) struct LogCopy {
+    segments: Vec<PathBuf>,
+    /// `None` for the log of a classic master.
+    check: Option<CopyCheck>,
+}
+
+impl LogCopy {
+    /// Copies the log of a backup into the directory of the store's log.
+    pub(super) fn create(
+        start: &StartParams,
+        backup: &Backup,
+        target: &RestoreTarget,
+        owned: &mut OwnedStore,
+    ) -> Result<Self, BackupError> {
+        let mut copy = Self { segments: Vec::new(), check: start_check(start, backup) };
+        let Self { segments, check } = &mut copy;
+        backup.read(
+            &format!("{}: copying", start.config.identity().broker),
+            BackupPart::Log,
+            &mut |name| {
+                let name = name.with_extension(TEMP_EXTENSION);
+                let path = target.path_of(&name);
+                // An interrupted restore may have left this file.
+                drop(fs::remove_file(&path));
+                owned.exclude_from_clear(&path);
+                segments.push(path);
+                target.create(owned, &name).map(Some)
+            },
+            &mut |positions| check.iter_mut().for_each(|check| check.advance(positions.clone())),
+        )?;
+        Ok(copy)
+    }
+
+    /// Makes the copy the log of a store that has the backup's other files. Returns the result of its check.
+    pub(super) fn install(mut self, owned: &OwnedStore) -> Result<bool, BackupError> {
+        check_not_moved(owned)?;
+        while let Some(path) = self.segments.pop() {
+            fs::rename(&path, path.with_extension("")).map_err(io_error("rename", &path))?;
+        }
+        let Some(check) = self.check.take() else { return Ok(false) };
+        let finished = check.finish(owned.disk(), &owned.facts().root.join(marker::RAFT));
+        Ok(finished.map_err(OperationError::from).map_err(BrokerError::from)?)
+    }
+}
+
+impl Drop for LogCopy {
+    fn drop(&mut self) {
+        self.segments.iter().for_each(|path| drop(fs::remove_file(path)));
+    }
+}
+
+/// A backup that cannot be opened as a log is not checked here. The checks of its copy then say what is wrong.
+fn start_check(start: &StartParams, backup: &Backup) -> Option<CopyCheck> {
+    if !start.config.raft.enabled {
+        return None;
+    }
+    let disk: Arc<dyn Disk> = Arc::new(OverlayDisk::new(&start.disk, UNIX_EPOCH));
+    let segment_bytes = start.config.store.commit_log_segment.0;
+    let segments = Segments::open(Arc::clone(&disk), backup.directory.join(LOG_DIR), segment_bytes).ok()?;
+    check_copy(&*disk, &backup.directory.join(marker::RAFT), segments)
+}

@@ -1,0 +1,241 @@
+//! The consumers that a replica has copied from its peers, until their own heartbeats arrive. Pure.
+//!
+//! Always true: a member is copied once at most. Its copy ends with its first heartbeat or its unregistration here, when any
+//! peer that listed it no longer does, or when the leader finds no sign of its life.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use protocol::body::{Connection, ConsumerConnection};
+
+use super::consumers::ConsumerSettings;
+use super::filters::subscription::Subscription;
+use super::members::filter_text_of;
+
+/// The most members that are remembered before their groups are copied.
+const JOINED_MAX: usize = 1 << 16;
+/// The most client addresses whose requests one group tells apart.
+const SENDERS_MAX: usize = 1_024;
+/// A consumer sends a heartbeat to the replicas every 30 s.
+pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(40);
+/// Whatever the period of its heartbeats, a consumer commits its offsets every 5 s, and lists the members every 20 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A peer's response about one group.
+#[derive(Debug, Default)]
+pub(super) struct PeerMemberList {
+    pub(super) list: ConsumerConnection,
+    /// How many members at the end of the list are only copies there too.
+    pub(super) copy_count: usize,
+    /// Whether the peer waits for the members to agree on a filter.
+    pub(super) is_changing_filter: bool,
+}
+
+/// The copies of one replica, by group. The limits of the peers' registries bound them.
+#[derive(Debug, Default)]
+pub(super) struct CopiedGroups {
+    groups: BTreeMap<String, CopiedGroup>,
+    /// While this replica starts: the group and id of each member that has joined here. A peer that starts too may copy it from here.
+    joined: Option<BTreeSet<(String, String)>>,
+}
+
+/// One group, as the peers know it.
+#[derive(Debug)]
+pub(super) struct CopiedGroup {
+    pub(super) settings: ConsumerSettings,
+    pub(super) subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
+    /// Whether a peer has waited for the members to agree on a filter. A list does not say which member has which.
+    pub(super) is_changing_filter: bool,
+    /// By client id.
+    members: BTreeMap<String, CopiedMember>,
+    /// The ids that were copied before, or needed no copy.
+    seen: BTreeSet<String>,
+    /// When each client address last sent a request that may be a copied member's. A follower also forwards the commits of its own
+    /// members, so an address is removed when a peer lists it as connected.
+    unknown_senders: BTreeMap<String, Instant>,
+}
+
+#[derive(Debug)]
+struct CopiedMember {
+    connection: Connection,
+    /// The addresses of the peers that have listed it.
+    listed_by: BTreeSet<String>,
+    /// When it counts as silent, unless there is another sign of its life.
+    expires_at: Instant,
+}
+
+impl CopiedGroup {
+    pub(super) fn members(&self) -> impl Iterator<Item = &Connection> {
+        self.members.values().map(|member| &member.connection)
+    }
+}
+
+impl CopiedGroups {
+    /// From now on, a member that joins here is not copied.
+    pub(super) fn track_joins(&mut self) {
+        self.joined = Some(BTreeSet::new());
+    }
+
+    /// A group, while it has a copied member.
+    pub(super) fn get(&self, group: &str) -> Option<&CopiedGroup> {
+        self.groups.get(group).filter(|group| !group.members.is_empty())
+    }
+
+    /// The groups that have a copied member.
+    pub(super) fn names(&self) -> Vec<String> {
+        self.groups.keys().filter(|name| self.get(name).is_some()).cloned().collect()
+    }
+
+    /// Whether any group with a copied member changes a filter.
+    pub(super) fn has_filter_changes(&self) -> bool {
+        self.groups.values().any(|group| group.is_changing_filter && !group.members.is_empty())
+    }
+
+    /// Records a request that any copied member of this group may have sent.
+    pub(super) fn record_request(&mut self, group: &str, sender: SocketAddr, now: Instant) {
+        if let Some(group) = self.groups.get_mut(group) {
+            // No peer lists the empty address, so requests beyond the limit keep the copies.
+            let has_capacity = group.unknown_senders.len() < SENDERS_MAX;
+            group.unknown_senders.insert(if has_capacity { sender.to_string() } else { String::new() }, now);
+        }
+    }
+
+    /// Ends the copies of silent members, and returns their groups.
+    pub(super) fn remove_idle(&mut self, now: Instant) -> Vec<String> {
+        let changed = self.groups.iter_mut().filter_map(|(name, group)| {
+            group.unknown_senders.retain(|_, at| now < *at + REQUEST_TIMEOUT);
+            let is_quiet = group.unknown_senders.is_empty();
+            let removed =
+                group.members.extract_if(.., |_, member| is_quiet && member.expires_at <= now).count();
+            (removed > 0).then(|| name.clone())
+        });
+        changed.collect()
+    }
+
+    /// Applies a peer's list of a group. `connected` has the ids that need no copy. Returns whether a member has left.
+    pub(super) fn apply(
+        &mut self,
+        name: &str,
+        peer: &str,
+        PeerMemberList { list, copy_count, is_changing_filter }: PeerMemberList,
+        connected: BTreeSet<String>,
+        now: Instant,
+    ) -> bool {
+        if list.connection_set.is_empty() && !self.groups.contains_key(name) {
+            return false;
+        }
+        let group = self.groups.entry(name.to_owned()).or_insert_with(|| CopiedGroup {
+            settings: ConsumerSettings {
+                consume_type: list.consume_type.unwrap_or_default(),
+                message_model: list.message_model.unwrap_or_default(),
+                consume_from_where: list.consume_from_where.unwrap_or_default(),
+            },
+            subscriptions: BTreeMap::new(),
+            is_changing_filter: false,
+            members: BTreeMap::new(),
+            seen: BTreeSet::new(),
+            unknown_senders: BTreeMap::new(),
+        });
+        for (topic, data) in list.subscription_table {
+            let known = group.subscriptions.get(topic.as_str());
+            // A peer returns to a lower version when a filter has ended with its last member.
+            if known.is_none_or(|known| {
+                known.data.sub_version < data.sub_version
+                    || filter_text_of(&known.data) != filter_text_of(&data)
+            }) {
+                group.subscriptions.insert(topic.into(), Arc::new(Subscription::new(data)));
+            }
+        }
+        group.seen.extend(connected);
+        let mut listed = BTreeSet::new();
+        let connected_at_peer = list.connection_set.len().saturating_sub(copy_count);
+        let expires_at = now + HEARTBEAT_TIMEOUT;
+        for (index, connection) in list.connection_set.into_iter().enumerate() {
+            if index < connected_at_peer {
+                group.unknown_senders.remove(&connection.client_addr);
+            }
+            let id = connection.client_id.clone();
+            let has_joined =
+                self.joined.as_ref().is_some_and(|all| all.contains(&(name.to_owned(), id.clone())));
+            if group.seen.insert(id.clone()) && !has_joined {
+                group
+                    .members
+                    .insert(id.clone(), CopiedMember { connection, listed_by: BTreeSet::new(), expires_at });
+            }
+            if let Some(member) = group.members.get_mut(&id) {
+                member.listed_by.insert(peer.to_owned());
+                if index < connected_at_peer {
+                    member.expires_at = expires_at;
+                }
+            }
+            listed.insert(id);
+        }
+        let before = group.members.len();
+        group.members.retain(|id, member| listed.contains(id) || !member.listed_by.contains(peer));
+        group.is_changing_filter |= is_changing_filter && !group.members.is_empty();
+        group.members.len() < before
+    }
+
+    /// Ends the copy of a member that has joined or unregistered here; returns whether there was one.
+    pub(super) fn remove(&mut self, group: &str, client_id: &str) -> bool {
+        if let Some(joined) = self.joined.as_mut().filter(|joined| joined.len() < JOINED_MAX) {
+            joined.insert((group.to_owned(), client_id.to_owned()));
+        }
+        self.groups.get_mut(group).is_some_and(|group| {
+            group.seen.insert(client_id.to_owned());
+            group.members.remove(client_id).is_some()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_requests_of_an_address_without_a_connected_member_keep_a_copy() {
+        for (sender, is_retained) in [("10.0.0.1:1", false), ("10.0.0.2:1", true), ("10.0.0.3:1", true)] {
+            let list = || {
+                let members =
+                    [("live", "10.0.0.1:1"), ("copy", "10.0.0.2:1")].map(|(id, address)| Connection {
+                        client_id: id.to_owned(),
+                        client_addr: address.to_owned(),
+                        ..Connection::default()
+                    });
+                let list =
+                    ConsumerConnection { connection_set: members.into(), ..ConsumerConnection::default() };
+                PeerMemberList { list, copy_count: 1, ..PeerMemberList::default() }
+            };
+            let (mut copied, started) = (CopiedGroups::default(), Instant::now());
+            let later = started + HEARTBEAT_TIMEOUT;
+            copied.apply("G", "peer", list(), BTreeSet::new(), started);
+            copied.record_request("G", sender.parse().unwrap(), later);
+            copied.apply("G", "peer", list(), BTreeSet::new(), later);
+            assert_eq!(copied.remove_idle(later).is_empty(), is_retained, "{sender}");
+            copied.remove_idle(later + REQUEST_TIMEOUT);
+            let ids = Vec::from_iter(copied.get("G").unwrap().members().map(|member| &*member.client_id));
+            assert_eq!(ids, ["live"]);
+        }
+    }
+
+    #[test]
+    fn a_member_that_has_joined_and_left_here_is_not_copied_back_from_a_peer() {
+        let mut copied = CopiedGroups::default();
+        copied.track_joins();
+        copied.remove("G", "departed");
+        let member = |id: &str| Connection { client_id: id.to_owned(), ..Connection::default() };
+        let connection_set = ["departed", "elsewhere"].into_iter().map(member).collect();
+        let list = ConsumerConnection { connection_set, ..ConsumerConnection::default() };
+        copied.apply(
+            "G",
+            "peer",
+            PeerMemberList { list, ..PeerMemberList::default() },
+            BTreeSet::new(),
+            Instant::now(),
+        );
+        let ids = Vec::from_iter(copied.get("G").unwrap().members().map(|member| &*member.client_id));
+        assert_eq!(ids, ["elsewhere"]);
+    }
+}

@@ -1,0 +1,115 @@
+//! Records the filters of the consumer groups whose members disagree, for the next leader or the next start (docs/adr/0083). A Raft
+//! group keeps the record among its shared settings, and a master in a file.
+//!
+//! Always true:
+//! - Nothing is written while all groups agree, and no heartbeat is written.
+//! - A recorded filter ends in silence only at a leader that its members could have reached for more than a minute.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::{Disk, read_file, replace_file};
+use runtime::Runtime;
+use tokio::time::{Instant, sleep};
+
+use super::topic_filters::FILTER_TTL;
+use crate::clients::manager::Clients;
+use crate::log::{BrokerLog, commit_changes};
+use crate::metadata::shared_config::SharedConfig;
+
+/// The file of a master, in `config/`.
+pub(crate) const FILTER_FILE: &str = "filterChanges.json";
+/// How often filters expire while any group disagrees.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer time between two rounds means that the process was paused, and has heard no client.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// A remoting consumer may need the whole of [`FILTER_TTL`] for its next route and its next heartbeat.
+const INHERITED_TTL: Duration = FILTER_TTL.saturating_add(Duration::from_secs(10));
+/// A write is followed by this pause for each of its bytes, so that filters which come and go add at most 1 MB/s to the log.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(1);
+
+/// Keeps the record of one broker.
+pub(crate) struct FilterRecorder {
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) shared_config: Arc<SharedConfig>,
+    pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) disk: Arc<dyn Disk>,
+    /// The path of [`FILTER_FILE`].
+    pub(crate) path: PathBuf,
+    pub(crate) runtime: Runtime,
+}
+
+impl FilterRecorder {
+    /// Reads the record at once. The future keeps it up to date, and never returns.
+    pub(crate) fn start(self) -> impl Future<Output = ()> {
+        let file_text = self.read_file();
+        self.clients.inherit_filters(&file_text);
+        self.run(file_text)
+    }
+
+    async fn run(self, mut file_text: String) {
+        let mut leadership = self.log.leadership();
+        let mut serving_since = Instant::now();
+        let mut last_round = Instant::now();
+        let mut had_lease = false;
+        let mut has_failed = false;
+        loop {
+            let has_lease = self.log.has_lease();
+            let was_paused = std::mem::replace(&mut last_round, Instant::now()).elapsed() >= PAUSE_MIN;
+            let recorded =
+                || if self.log.has_peers() { self.shared_config.filters() } else { file_text.clone() };
+            if had_lease && (was_paused || !has_lease) {
+                self.clients.inherit_filters(&recorded());
+            }
+            if was_paused || !has_lease || !had_lease {
+                serving_since = Instant::now();
+            }
+            had_lease = has_lease;
+            self.clients.expire_changed_filters(serving_since.elapsed() >= INHERITED_TTL);
+            let recorded = recorded();
+            let mut is_unwritten = false;
+            if has_lease && let Some(text) = self.clients.filters_to_record(&recorded) {
+                let written = self.write(&text).await;
+                if let Err(error) = written.as_ref().map(drop)
+                    && !has_failed
+                {
+                    tracing::warn!(error, "failed to record the filters of consumer groups; will retry");
+                }
+                has_failed = written.is_err();
+                is_unwritten = has_failed;
+                sleep(PAUSE_PER_BYTE * text.len() as u32).await;
+                if written.is_ok() {
+                    file_text = text;
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.clients.filters_changed() => {}
+                Ok(()) = leadership.changed() => {}
+                () = self.runtime.grid().sleep(EXPIRY_INTERVAL), if is_unwritten || self.clients.has_filter_changes() => {}
+            }
+        }
+    }
+
+    fn read_file(&self) -> String {
+        if self.log.has_peers() || !self.log.is_leader() {
+            return String::new();
+        }
+        let bytes = read_file(&*self.disk, &self.path).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the recorded filters of consumer groups are ignored");
+            None
+        });
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    }
+
+    async fn write(&self, text: &str) -> Result<(), String> {
+        if self.log.has_peers() {
+            let changes = [SharedConfig::filters_change(text)];
+            return commit_changes(&*self.log, &changes).await.map_err(|error| error.to_string());
+        }
+        let (disk, path, text) = (Arc::clone(&self.disk), self.path.clone(), text.to_owned());
+        let written = self.runtime.run_blocking(move || replace_file(&*disk, &path, text.as_bytes())).await;
+        written.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,391 @@
+//! The filters that the members of one consumer group have for one topic (docs/adr/0083). Pure.
+//!
+//! Always true: a filter holds all other members until its last member says that it leaves, or was not heard for [`FILTER_TTL`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use disk::{Bug, planted};
+use protocol::body::SubscriptionData;
+use protocol::tags::SUBSCRIBE_ALL;
+use protocol::topic;
+use serde::{Deserialize, Serialize};
+
+use super::mixed_read::{MemberFilter, MixedRead};
+use super::subscription::Subscription;
+use super::subscription_filter::SubscriptionFilter;
+use crate::clients::members::filter_text_of;
+
+/// How long a filter holds after a client was last heard with it.
+pub(in crate::clients) const FILTER_TTL: Duration = Duration::from_secs(60);
+/// How long an ended filter, and a change that is over, are remembered. It outlasts the longest poll that began before.
+const HISTORY_TTL: Duration = Duration::from_secs(130);
+/// The most filters without a connected member.
+const MEMBERLESS_MAX: usize = 32;
+/// The most clients of one filter that are told apart.
+const SEEN_CLIENTS_MAX: usize = 4_096;
+/// The approximate memory of each.
+const SEEN_CLIENT_BYTES: usize = 256;
+/// The most clients of one filter that the diagnostics name.
+const REPORTED_CLIENTS_MAX: usize = 64;
+/// Stands for the clients whose ids are not known. None of them can end a filter early.
+pub(in crate::clients) const ANY_CLIENT: &str = "";
+
+/// The filters of one group for one topic.
+#[derive(Debug, Clone, Default)]
+pub(in crate::clients) struct TopicFilters {
+    known: Vec<KnownFilter>,
+    /// When the wait began.
+    changed_at: Option<Instant>,
+    /// When they were first seen to agree again.
+    agreed_at: Option<Instant>,
+    /// Grows when a filter is added or returns.
+    additions: u64,
+}
+
+#[derive(Debug, Clone)]
+struct KnownFilter {
+    text: Arc<str>,
+    subscription: Arc<Subscription>,
+    /// The highest that a member has sent.
+    version: i64,
+    /// The connections whose heartbeats name it.
+    members: usize,
+    /// The clients that have it without such a connection, by id.
+    last_seen: BTreeMap<Arc<str>, LastSeen>,
+    /// Whether it holds because it is recorded: its members may not have reached this broker yet.
+    is_inherited: bool,
+    /// When its last client was heard, if that has not said that it leaves.
+    idle_since: Option<Instant>,
+    /// When it was first seen not to hold.
+    ended_at: Option<Instant>,
+}
+
+/// When a client was last known to have a filter.
+#[derive(Debug, Clone, Copy)]
+struct LastSeen {
+    at: Instant,
+    /// Whether a receive has carried it. Otherwise the client has only lost its connection.
+    is_receiving: bool,
+}
+
+/// A filter as the record has it. Other releases read this.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::clients) struct RecordedFilter {
+    expression_type: Option<String>,
+    expression: String,
+}
+
+/// What is known about the filter of a request's sender.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::clients) enum RequesterFilter<'a> {
+    /// The request carries it.
+    Carried(&'a Arc<SubscriptionFilter>),
+    /// The request carries it, and the heartbeats on its connection name `*`. Those of a pull consumer always do.
+    Narrowed(&'a Arc<SubscriptionFilter>),
+    /// Its text, from a heartbeat on the same connection.
+    RegisterResult(&'a str),
+    Unknown,
+}
+
+impl TopicFilters {
+    /// Whether a connected member has this filter.
+    pub(in crate::clients) fn is_live(&self, text: &str) -> bool {
+        self.live_subscription(text).is_some()
+    }
+
+    /// The subscription with this filter, while a connected member has it.
+    pub(in crate::clients) fn live_subscription(&self, text: &str) -> Option<&Arc<Subscription>> {
+        self.live().find(|known| *known.text == *text).map(|known| &known.subscription)
+    }
+
+    /// When a client's receive last carried this filter.
+    pub(in crate::clients) fn received_at(&self, text: &str, client: &str) -> Option<Instant> {
+        let seen = self.known.iter().find(|known| *known.text == *text)?.last_seen.get(client)?;
+        seen.is_receiving.then_some(seen.at)
+    }
+
+    pub(in crate::clients) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
+    /// Whether the members disagree, or did so recently.
+    pub(in crate::clients) fn has_changed(&self) -> bool {
+        self.changed_at.is_some()
+    }
+
+    /// Since when the members disagree, while they do.
+    pub(in crate::clients) fn differs_since(&self) -> Option<Instant> {
+        self.changed_at.filter(|_| self.in_effect().count() > 1)
+    }
+
+    /// Numbers of which one changes when the record does.
+    pub(in crate::clients) fn revision(&self) -> (u64, usize) {
+        (self.additions, self.in_effect().count())
+    }
+
+    /// Whether members that are connected here disagree.
+    pub(in crate::clients) fn differs_locally(&self) -> bool {
+        self.live().count() > 1
+    }
+
+    pub(in crate::clients) fn is_inherited(&self) -> bool {
+        self.known.iter().any(|known| known.is_inherited)
+    }
+
+    /// The approximate memory.
+    pub(in crate::clients) fn bytes(&self) -> usize {
+        self.known
+            .iter()
+            .map(|known| known.subscription.bytes + known.last_seen.len() * SEEN_CLIENT_BYTES)
+            .sum()
+    }
+
+    /// Counts one more member with this filter. A filter that the client had on a former connection no longer holds for it.
+    pub(in crate::clients) fn add(
+        &mut self,
+        text: &str,
+        data: &SubscriptionData,
+        client: &str,
+        now: Instant,
+    ) {
+        for known in self.known.iter_mut().filter(|known| client != ANY_CLIENT && *known.text != *text) {
+            if known.last_seen.get(client).is_some_and(|seen| !seen.is_receiving) {
+                known.last_seen.remove(client);
+            }
+        }
+        let known = self.activate(text, data, now);
+        if known.members == 0 && known.subscription.data != *data {
+            known.subscription = Arc::new(Subscription::new(data.clone()));
+        }
+        known.members += 1;
+        known.version = known.version.max(data.sub_version);
+    }
+
+    /// Counts one member less with this filter. `silent` has its id, and when it was last seen, unless it has given the filter up.
+    pub(in crate::clients) fn remove(&mut self, text: &str, last_seen: Option<(&str, Instant)>) {
+        let Some(known) = self.known.iter_mut().find(|known| *known.text == *text) else { return };
+        known.members -= 1;
+        last_seen
+            .into_iter()
+            .for_each(|(client, at)| known.record_seen(client, LastSeen { at, is_receiving: false }));
+    }
+
+    /// Records that a client's receive has carried this filter, in place of its earlier one.
+    pub(in crate::clients) fn record_receive(
+        &mut self,
+        text: &str,
+        data: &SubscriptionData,
+        client: &str,
+        now: Instant,
+    ) {
+        let others = self.known.iter_mut().filter(|known| client != ANY_CLIENT && *known.text != *text);
+        others.for_each(|known| _ = known.last_seen.remove(client));
+        self.activate(text, data, now).record_seen(client, LastSeen { at: now, is_receiving: true });
+    }
+
+    /// Forgets a client that says that it leaves.
+    pub(in crate::clients) fn remove_client(&mut self, client: &str) {
+        if client != ANY_CLIENT {
+            self.known.iter_mut().for_each(|known| _ = known.last_seen.remove(client));
+        }
+    }
+
+    /// What the next leader has to know; `None` while the members agree.
+    pub(in crate::clients) fn to_record(&self) -> Option<Vec<RecordedFilter>> {
+        let recorded = self.in_effect().map(|known| RecordedFilter {
+            expression_type: known.subscription.data.expression_type.clone(),
+            expression: known.subscription.data.sub_string.clone(),
+        });
+        self.differs_since().map(|_| recorded.collect())
+    }
+
+    /// Makes these filters hold, in place of those that were inherited before.
+    pub(in crate::clients) fn inherit(&mut self, topic: &str, recorded: &[RecordedFilter], now: Instant) {
+        let mut texts = BTreeSet::new();
+        for filter in recorded {
+            let data = SubscriptionData {
+                topic: topic.to_owned(),
+                sub_string: filter.expression.clone(),
+                expression_type: filter.expression_type.clone(),
+                ..SubscriptionData::default()
+            };
+            let known = self.activate(&filter_text_of(&data), &data, now);
+            known.is_inherited = true;
+            texts.insert(Arc::clone(&known.text));
+        }
+        self.known.iter_mut().for_each(|known| known.is_inherited = texts.contains(&known.text));
+    }
+
+    /// Ends the filters of silent clients, and forgets filters and a change that are long over.
+    pub(in crate::clients) fn expire(&mut self, now: Instant) {
+        for known in &mut self.known {
+            let last_seen = known
+                .last_seen
+                .extract_if(.., |_, seen| seen.at + FILTER_TTL <= now)
+                .map(|(_, seen)| seen.at)
+                .max();
+            if known.members == 0 {
+                known.idle_since = known.idle_since.max(last_seen);
+            }
+            if !known.is_in_effect() {
+                known.ended_at.get_or_insert(now);
+            }
+        }
+        self.known.retain(|known| known.ended_at.is_none_or(|at| now < at + HISTORY_TTL));
+        let is_over = self.has_changed() && self.differs_since().is_none();
+        if is_over && *self.agreed_at.get_or_insert(now) + HISTORY_TTL <= now {
+            self.changed_at = None;
+        }
+    }
+
+    /// The subscription that the group takes when its own has no member left: the one with the highest version.
+    pub(in crate::clients) fn successor(&self) -> Option<SubscriptionData> {
+        let known = self.live().max_by_key(|known| known.version)?;
+        Some(SubscriptionData { sub_version: known.version, ..known.subscription.data.clone() })
+    }
+
+    /// What is left of the wait; `None` if the members agree, or if it is over.
+    pub(in crate::clients) fn remaining_wait(&self, wait: Duration, now: Instant) -> Option<Duration> {
+        wait.checked_sub(now.saturating_duration_since(self.differs_since()?))
+    }
+
+    /// How a request reads during a change; `None` at other times, and if its filter is invalid.
+    pub(in crate::clients) fn mixed_read(
+        &self,
+        own: RequesterFilter<'_>,
+        wait: Duration,
+        now: Instant,
+    ) -> Option<MixedRead> {
+        let waits = now.saturating_duration_since(self.changed_at?) < wait;
+        let is_recent = |at: Instant| now < at + HISTORY_TTL;
+        let may_be_own = |known: &KnownFilter| match own {
+            RequesterFilter::Carried(matcher) | RequesterFilter::Narrowed(matcher) => {
+                known.is_in_effect() && known.subscription.filter.as_ref() == Ok(matcher)
+            }
+            RequesterFilter::RegisterResult(text) => *known.text == *text,
+            // A member that reconnects pulls before its next heartbeat.
+            RequesterFilter::Unknown => {
+                known.is_in_effect() || (waits && known.idle_since.is_some_and(is_recent))
+            }
+        };
+        let mut filters = Vec::new();
+        let mut in_effect = Vec::new();
+        let mut ended = Vec::new();
+        let is_narrowed = matches!(own, RequesterFilter::Narrowed(_));
+        for known in self.known.iter().filter(|known| !(is_narrowed && &*known.text == SUBSCRIBE_ALL)) {
+            if may_be_own(known) {
+                filters.extend(known.to_member_filter());
+            }
+            // A filter that has ended holds up only a sender that may have it.
+            if known.is_in_effect() || may_be_own(known) {
+                in_effect.extend(known.to_member_filter());
+            } else {
+                ended.extend(known.to_member_filter());
+            }
+        }
+        if filters.is_empty() {
+            let (RequesterFilter::Carried(matcher) | RequesterFilter::Narrowed(matcher)) = own else {
+                return None;
+            };
+            filters.push(MemberFilter { matcher: Arc::clone(matcher), text: None, is_retry_filter: false });
+        }
+        let mut read = MixedRead::new(filters, in_effect, ended, waits);
+        read.relies_on_inherited =
+            self.in_effect().any(|known| known.members == 0 && known.last_seen.is_empty());
+        Some(read)
+    }
+
+    /// The widest filters: no other filter includes one of them.
+    pub(in crate::clients) fn widest(&self) -> impl Iterator<Item = &str> {
+        let is_included = |known: &KnownFilter| {
+            self.in_effect().any(|other| other.text != known.text && other.includes(known))
+        };
+        self.in_effect().filter(move |known| !is_included(known)).map(|known| &*known.text)
+    }
+
+    /// The filters that hold, each with the first clients that have named it in their receives.
+    pub(in crate::clients) fn receivers(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let filter_receivers = |known: &KnownFilter| {
+            let receiving =
+                known.last_seen.iter().filter(|(id, seen)| seen.is_receiving && &***id != ANY_CLIENT);
+            (
+                known.text.to_string(),
+                receiving.take(REPORTED_CLIENTS_MAX).map(|(id, _)| id.to_string()).collect(),
+            )
+        };
+        self.in_effect().map(filter_receivers).collect()
+    }
+
+    /// Finds or adds a filter, which the caller then makes hold. A second filter begins the wait. One that returns during a change
+    /// continues it, so a canary that keeps crashing cannot prolong it.
+    fn activate(&mut self, text: &str, data: &SubscriptionData, now: Instant) -> &mut KnownFilter {
+        let found = self.known.iter().position(|known| *known.text == *text);
+        if let Some(at) = found.filter(|at| self.known[*at].is_in_effect()) {
+            return &mut self.known[at];
+        }
+        self.additions += 1;
+        if self.in_effect().next().is_some() {
+            self.agreed_at = None;
+            // A deployment may follow one whose old members have left without a word, so only connected members continue a wait.
+            if !self.has_changed() || (found.is_none() && !self.differs_locally()) {
+                self.changed_at = Some(now);
+            }
+        }
+        if let Some(at) = found {
+            self.known.remove(at);
+        } else if self.known.len() - self.live().count() >= MEMBERLESS_MAX {
+            let ended = self.known.iter().position(|known| !known.is_in_effect());
+            let evicted = ended.or_else(|| self.known.iter().position(|known| known.members == 0));
+            self.known.remove(evicted.expect("some have no members"));
+        }
+        self.known.push(KnownFilter {
+            text: text.into(),
+            subscription: Arc::new(Subscription::new(data.clone())),
+            version: data.sub_version,
+            members: 0,
+            last_seen: BTreeMap::new(),
+            is_inherited: false,
+            idle_since: None,
+            ended_at: None,
+        });
+        self.known.last_mut().expect("it was just added")
+    }
+
+    fn live(&self) -> impl Iterator<Item = &KnownFilter> {
+        self.known.iter().filter(|known| known.members > 0)
+    }
+
+    fn in_effect(&self) -> impl Iterator<Item = &KnownFilter> {
+        self.known.iter().filter(|known| known.is_in_effect())
+    }
+}
+
+impl KnownFilter {
+    fn is_in_effect(&self) -> bool {
+        let is_remembered = self.is_inherited || !self.last_seen.is_empty();
+        self.members > 0 || (is_remembered && !planted(Bug::FilterEndsWithConnection))
+    }
+
+    fn record_seen(&mut self, client: &str, seen: LastSeen) {
+        let has_capacity = self.last_seen.len() < SEEN_CLIENTS_MAX || self.last_seen.contains_key(client);
+        let last =
+            self.last_seen.entry(if has_capacity { client } else { ANY_CLIENT }.into()).or_insert(seen);
+        last.at = last.at.max(seen.at);
+        last.is_receiving |= seen.is_receiving;
+    }
+
+    /// Whether it certainly wants every message that the other one wants.
+    fn includes(&self, other: &Self) -> bool {
+        let tags: BTreeSet<&str> = self.text.split(" || ").collect();
+        &*self.text == SUBSCRIBE_ALL || other.text.split(" || ").all(|tag| tags.contains(tag))
+    }
+
+    fn to_member_filter(&self) -> Option<MemberFilter> {
+        let matcher = Arc::clone(self.subscription.filter.as_ref().ok()?);
+        let is_retry_filter = topic::is_retry(&self.subscription.data.topic);
+        Some(MemberFilter { matcher, text: Some(Arc::clone(&self.text)), is_retry_filter })
+    }
+}

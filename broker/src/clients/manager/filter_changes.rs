@@ -1,0 +1,368 @@
+//! What pulls, pops and diagnostics ask about consumer groups whose filters change (docs/adr/0083).
+//!
+//! Always true: while no group of this broker has a change, a read costs three atomic loads here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use diagnostics::{FilterChange, FilterSkip};
+use parking_lot::Mutex;
+use protocol::body::SubscriptionData;
+use protocol::tags::SUBSCRIBE_ALL;
+use protocol::{light_queue, topic};
+use store::ReadResult;
+
+use super::Clients;
+use crate::clients::consumers::ConsumerSettings;
+use crate::clients::filters::mixed_read::{MixedRead, MixedReadResult, SkippedMessages};
+use crate::clients::filters::subscription::Subscription;
+use crate::clients::filters::subscription_filter::SubscriptionFilter;
+use crate::clients::filters::topic_filters::{ANY_CLIENT, RequesterFilter, TopicFilters};
+use crate::clients::limits::{check_client_id, check_name, check_subscription};
+use crate::clients::members::filter_text_of;
+use crate::clients::registry::ClientRegistry;
+
+/// A client's receives are recorded at most this often, so that most of them need no write lock.
+const RECEIVE_RECORD_INTERVAL: Duration = Duration::from_secs(1);
+/// The most pairs of group and topic whose skipped messages are remembered.
+const SKIPS_MAX: usize = 4_096;
+/// How long they are remembered.
+const SKIP_TTL: Duration = Duration::from_secs(24 * 3_600);
+
+/// The state beside the registry.
+#[derive(Debug, Default)]
+pub(super) struct FilterChanges {
+    /// Whether any group has a change. Written under the registry's write lock.
+    has_any: AtomicBool,
+    /// By group and topic.
+    skips: Mutex<BTreeMap<(String, String), SkipRecord>>,
+}
+
+impl FilterChanges {
+    pub(super) fn mark_changed(&self) {
+        self.has_any.store(true, Relaxed);
+    }
+
+    fn record_skip(&self, group: &str, topic: &str, skipped: SkippedMessages, now: Instant) {
+        let key = (group.to_owned(), topic.to_owned());
+        let mut skips = self.skips.lock();
+        let known = skips.get(&key).map(|known| &known.skipped);
+        if known.is_none() && skips.len() >= SKIPS_MAX {
+            return;
+        }
+        let cause = match skipped.absent_filter {
+            Some(_) => "the last member with a filter that wants them has left, or was silent for a minute",
+            None => "its members still have different filters after filterChangeWaitSeconds",
+        };
+        let skipped = skipped.merge(known);
+        if known != Some(&skipped) {
+            let stored_ms = skipped.oldest_stored_ms;
+            tracing::warn!(group, topic, stored_ms, "a consumer group skips messages: {cause}");
+        }
+        skips.insert(key, SkipRecord { skipped, last_at: now });
+    }
+
+    /// A filter that has a member again was not rolled back, so the application misses what was skipped meanwhile.
+    fn record_returned_filters(&self, group: &str, subscriptions: &[SubscriptionData]) {
+        let mut skips = self.skips.lock();
+        if skips.is_empty() {
+            return;
+        }
+        for data in subscriptions {
+            if let Some(known) = skips.get_mut(&(group.to_owned(), data.topic.to_string())) {
+                known.skipped.absent_filter.take_if(|absent| **absent == *filter_text_of(data));
+            }
+        }
+    }
+}
+
+/// The messages that a group has skipped although a member wanted them.
+#[derive(Debug)]
+struct SkipRecord {
+    skipped: SkippedMessages,
+    last_at: Instant,
+}
+
+impl ClientRegistry {
+    /// The filter that the heartbeats on a connection name.
+    fn own_filter(&self, group: &str, topic: &str, connection_id: u64) -> Option<&str> {
+        self.consumer_group(group)?.member_info.get(&connection_id)?.filters.0.get(topic).map(String::as_str)
+    }
+}
+
+/// How a request names its filter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum FilterSource<'a> {
+    /// A pop carries the filter.
+    Pop(&'a Arc<SubscriptionFilter>),
+    /// A pull on this connection carries the filter.
+    Pull(&'a Arc<SubscriptionFilter>, u64),
+    /// It relies on the heartbeats of this connection. That of a forwarded request has sent none.
+    Connection(u64),
+}
+
+impl Clients {
+    /// Whether the members of any group disagree about a filter, or did so while a request was waiting.
+    pub(crate) fn has_filter_changes(&self) -> bool {
+        self.sync_filter_record();
+        self.filter_changes.has_any.load(Relaxed)
+    }
+
+    /// How a request reads while its group's filter changes; `None` if it reads as usual.
+    pub(crate) fn mixed_read(&self, group: &str, topic: &str, source: FilterSource<'_>) -> Option<MixedRead> {
+        // The record of a light queue's message has no offset in that queue.
+        if !self.has_filter_changes() || light_queue::is_light(topic) || topic::is_retry(topic) {
+            return None;
+        }
+        let wait = self.filter_change_wait()?;
+        let registry = self.read();
+        // A peer waits for filters that the record lacks: it may be late, or too large for this group.
+        if registry.copied.get(group).is_some_and(|copied| copied.is_changing_filter)
+            && !registry.filters.user_filters(group).any(TopicFilters::is_inherited)
+        {
+            let carried = match source {
+                FilterSource::Pop(request_filter) | FilterSource::Pull(request_filter, _) => {
+                    Some(request_filter)
+                }
+                FilterSource::Connection(_) => None,
+            };
+            return Some(MixedRead::skipping_nothing(carried));
+        }
+        if registry.broadcasts(group) {
+            return None;
+        }
+        let registered = |connection_id| registry.own_filter(group, topic, connection_id);
+        let own = match source {
+            FilterSource::Pull(request_filter, connection_id)
+                if registered(connection_id) == Some(SUBSCRIBE_ALL) =>
+            {
+                RequesterFilter::Narrowed(request_filter)
+            }
+            FilterSource::Pop(request_filter) | FilterSource::Pull(request_filter, _) => {
+                RequesterFilter::Carried(request_filter)
+            }
+            FilterSource::Connection(connection_id) => {
+                registered(connection_id).map_or(RequesterFilter::Unknown, RequesterFilter::RegisterResult)
+            }
+        };
+        registry.filters.get(group, topic)?.mixed_read(own, wait, self.runtime.now())
+    }
+
+    /// How a pull on this connection reads a retry topic while the group's members have different topics; `None` if it reads as usual.
+    pub(crate) fn retry_read(
+        &self,
+        group: &str,
+        topic: &str,
+        connection_id: u64,
+        request_filter: &Arc<SubscriptionFilter>,
+    ) -> Option<MixedRead> {
+        if !self.has_filter_changes() || !topic::is_retry(topic) {
+            return None;
+        }
+        let (wait, registry) = (self.filter_change_wait()?, self.read());
+        let own = registry
+            .own_filter(group, topic, connection_id)
+            .map_or(RequesterFilter::Unknown, RequesterFilter::RegisterResult);
+        registry
+            .filters
+            .get(group, topic)?
+            .mixed_read(own, wait, self.runtime.now())?
+            .for_retry_topic(request_filter)
+    }
+
+    /// The settings and topics of the member on this connection, while other members of its group have other topics.
+    pub(in crate::clients) fn differing_topics(
+        &self,
+        group: &str,
+        connection_id: u64,
+    ) -> Option<(ConsumerSettings, Vec<String>)> {
+        let registry = self.read();
+        registry.filters.get(group, &topic::retry_topic(group))?.differs_since()?;
+        let member = registry.consumer_group(group)?.member_info.get(&connection_id)?;
+        Some((member.settings, member.filters.0.keys().cloned().collect()))
+    }
+
+    /// The filter of the member on this connection, while its pulls are mixed reads.
+    pub(crate) fn changing_filter(
+        &self,
+        group: &str,
+        topic: &str,
+        connection_id: u64,
+    ) -> Option<Arc<Subscription>> {
+        self.mixed_read(group, topic, FilterSource::Connection(connection_id))?;
+        let registry = self.read();
+        let text = registry.own_filter(group, topic, connection_id)?;
+        registry.filters.get(group, topic)?.live_subscription(text).cloned()
+    }
+
+    /// The group's present filter, if that of this subscription has no member left.
+    pub(crate) fn successor_of_filter(
+        &self,
+        group: &str,
+        data: &SubscriptionData,
+    ) -> Option<Arc<SubscriptionFilter>> {
+        let registry = self.read();
+        if registry
+            .filters
+            .get(group, &data.topic)
+            .is_some_and(|filters| filters.is_live(&filter_text_of(data)))
+        {
+            return None;
+        }
+        registry.subscription(group, &data.topic)?.1?.filter.clone().ok()
+    }
+
+    /// Applies a mixed read, and records what it skips. Returns the message before which it has stopped.
+    pub(crate) fn apply_mixed(
+        &self,
+        group: &str,
+        topic: &str,
+        mixed: &MixedRead,
+        read: &mut ReadResult,
+    ) -> Option<Bytes> {
+        let MixedReadResult { stopped_at, skipped } = mixed.apply(read);
+        if let Some(skipped) = skipped {
+            self.filter_changes.record_skip(group, topic, skipped, self.runtime.now());
+        }
+        stopped_at
+    }
+
+    /// Called when an operator has reset a group's offsets in a whole topic.
+    pub(crate) fn clear_skips(&self, group: &str, topic: &str) {
+        self.filter_changes.skips.lock().remove(&(group.to_owned(), topic.to_owned()));
+    }
+
+    /// The groups that wait for their members to agree.
+    pub(crate) fn pending_filter_changes(&self) -> Vec<FilterChange> {
+        self.sync_filter_record();
+        let registry = self.read();
+        let changed = registry.filters.changed().filter(|(group, ..)| !registry.broadcasts(group));
+        let waits = changed.filter_map(|(group, topic, filters)| {
+            let remaining = self.remaining_wait(filters)?;
+            Some(FilterChange {
+                group: group.to_owned(),
+                topic: topic.to_owned(),
+                left_ms: i64::try_from(remaining.as_millis()).ok(),
+                awaited: filters.widest().map(str::to_owned).collect(),
+                receivers: filters.receivers(),
+            })
+        });
+        waits.collect()
+    }
+
+    /// Whether the connected members of this group do, here or at a peer from which members are copied.
+    pub(in crate::clients) fn waits_for_filters(&self, name: &str) -> bool {
+        let registry = self.read();
+        let waits =
+            |filters: &TopicFilters| filters.differs_locally() && self.remaining_wait(filters).is_some();
+        registry.copied.get(name).is_some_and(|copied| copied.is_changing_filter)
+            || (!registry.broadcasts(name) && registry.filters.user_filters(name).any(waits))
+    }
+
+    /// The groups that have skipped messages despite their wait.
+    pub(crate) fn filter_skips(&self) -> Vec<FilterSkip> {
+        let skips = self.filter_changes.skips.lock();
+        let reported = skips.iter().map(|((group, topic), skips)| FilterSkip {
+            group: group.clone(),
+            topic: topic.clone(),
+            oldest_stored_ms: skips.skipped.oldest_stored_ms,
+            absent_filter: skips.skipped.absent_filter.as_deref().map(str::to_owned),
+            ago_ms: self.runtime.now().saturating_duration_since(skips.last_at).as_millis() as i64,
+        });
+        reported.collect()
+    }
+
+    /// Records a member's own filters.
+    pub(in crate::clients) fn set_member_filters(
+        &self,
+        group: &str,
+        connection_id: u64,
+        subscriptions: &[SubscriptionData],
+    ) {
+        self.filter_changes.record_returned_filters(group, subscriptions);
+        let mut registry = self.registry.write();
+        registry.set_member_filters(group, connection_id, subscriptions, self.runtime.now());
+        self.notify_filter_change(&mut registry);
+    }
+
+    /// Records the filter of a receive. Only a gRPC endpoint knows the id of its client.
+    pub(crate) fn record_receive(
+        &self,
+        group: &str,
+        client: Option<&str>,
+        data: impl FnOnce() -> SubscriptionData,
+    ) {
+        if self.filter_change_wait().is_none() {
+            return;
+        }
+        let data = data();
+        let (topic, id) = (&data.topic, client.unwrap_or(ANY_CLIENT));
+        let checked = check_subscription(&data)
+            .and_then(|()| check_client_id(id))
+            .and_then(|()| check_name("consumerGroup", group));
+        if checked.is_err() || topic::is_retry(topic) || light_queue::is_light(topic) {
+            return;
+        }
+        let (text, now) = (filter_text_of(&data), self.runtime.now());
+        let registry = self.read();
+        let known = registry.filters.get(group, topic);
+        let received_at = known.and_then(|filters| filters.received_at(&text, id));
+        // A receive without an id would keep the filter of a connected member after that has unregistered.
+        let is_unchanged = received_at.is_some_and(|at| now < at + RECEIVE_RECORD_INTERVAL)
+            || (client.is_none() && known.is_some_and(|filters| filters.is_live(&text)));
+        if is_unchanged || !registry.has_capacity_for_filters(std::slice::from_ref(&data)) {
+            return;
+        }
+        drop(registry);
+        let kind = data.expression_type.as_deref().unwrap_or_default();
+        if received_at.is_none() && SubscriptionFilter::parse(kind, &data.sub_string).is_err() {
+            return;
+        }
+        self.filter_changes.record_returned_filters(group, std::slice::from_ref(&data));
+        let mut registry = self.registry.write();
+        registry.filters.update(group, topic, |filters| filters.record_receive(&text, &data, id, now));
+        self.notify_filter_change(&mut registry);
+    }
+
+    /// Ends the filters of a client that says that it leaves, unless other clients have them.
+    pub(in crate::clients) fn end_filters(&self, group: &str, client: &str) {
+        let mut registry = self.registry.write();
+        registry.filters.remove_client(group, client);
+        self.notify_filter_change(&mut registry);
+    }
+
+    /// Expires the filters of the groups that disagree. With `has_heard_all`, every running member has had the time to reach this
+    /// leader, so the inherited filters end too. A copied member may still have any of them.
+    pub(in crate::clients) fn expire_changed_filters(&self, has_grace_period_ended: bool) {
+        self.sync_filter_record();
+        let now = self.runtime.now();
+        let ClientRegistry { filters, copied, .. } = &mut *self.registry.write();
+        if has_grace_period_ended {
+            filters.clear_inherited(now, |group, _| copied.get(group).is_none());
+        }
+        filters.expire_changed(now);
+        filters.is_dirty = false;
+    }
+
+    pub(super) fn expire_filter_changes(&self) {
+        self.sync_filter_record();
+        let now = self.runtime.now();
+        self.filter_changes.skips.lock().retain(|_, skips| now < skips.last_at + SKIP_TTL);
+        let mut registry = self.registry.write();
+        registry.filters.expire_unchanged(now);
+        let has_any = registry.filters.has_changed() || registry.copied.has_filter_changes();
+        self.filter_changes.has_any.store(has_any, Relaxed);
+    }
+
+    fn remaining_wait(&self, filters: &TopicFilters) -> Option<Duration> {
+        filters.remaining_wait(self.filter_change_wait()?, self.runtime.now())
+    }
+
+    /// `None` if members do not wait. A wait without a limit has more milliseconds than an `i64` holds.
+    pub(super) fn filter_change_wait(&self) -> Option<Duration> {
+        Some(self.config.get().broker.filter_change_wait.duration()).filter(|wait| !wait.is_zero())
+    }
+}

@@ -1,0 +1,119 @@
+//! The record of the filters that differ: what this broker would write, and what it takes from one that it reads.
+//!
+//! Always true: no read is served by the filters of an older record than the one that this replica has applied.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Clients;
+use crate::clients::filters::known_filters::RecordedFilters;
+use crate::clients::registry::ClientRegistry;
+
+/// The most bytes of a record. An entry of the log holds 5 MiB, and elections wait while the shared settings are encoded.
+const RECORD_BYTES_MAX: usize = 512 << 10;
+/// The most groups that a line of the log names.
+const LOGGED_MAX: usize = 16;
+
+/// The state beside the registry.
+#[derive(Debug, Default)]
+pub(super) struct FilterRecordState {
+    /// The version of the shared settings' record that was read last.
+    loaded_version: AtomicU64,
+    /// The text that this leader has written last, from which it inherits nothing. Locked while a record is read.
+    last_written: Mutex<Option<String>>,
+    /// Notified when the record may have to be written again.
+    changed: Notify,
+}
+
+impl Clients {
+    /// Reads the record in the shared settings, if another leader has changed it. The registry must not be locked.
+    pub(super) fn sync_filter_record(&self) {
+        let FilterRecordState { loaded_version, last_written, .. } = &self.filter_record;
+        if loaded_version.load(Ordering::Acquire) == self.shared_config.filters_version() {
+            return;
+        }
+        let mut last_written = last_written.lock();
+        let version = self.shared_config.filters_version();
+        if loaded_version.load(Ordering::Acquire) != version {
+            let text = self.shared_config.filters();
+            if last_written.as_ref() != Some(&text) {
+                *last_written = None;
+                self.inherit(&text);
+            }
+            loaded_version.store(version, Ordering::Release);
+        }
+    }
+
+    /// Makes the filters of a record hold, also if this broker has written it.
+    pub(in crate::clients) fn inherit_filters(&self, text: &str) {
+        let mut last_written = self.filter_record.last_written.lock();
+        *last_written = None;
+        self.inherit(text);
+    }
+
+    /// The text that is to replace the recorded one, if any. Both are empty while all groups agree.
+    pub(in crate::clients) fn filters_to_record(&self, recorded: &str) -> Option<String> {
+        let mut record = RecordedFilters::new();
+        if self.has_filter_changes() && self.filter_change_wait().is_some() {
+            let registry = self.read();
+            record = registry.filters.to_record();
+            record.retain(|group, _| !registry.broadcasts(group));
+        }
+        let mut omitted = 0;
+        let mut bytes_left = RECORD_BYTES_MAX;
+        record.retain(|group, topics| {
+            let rest = bytes_left.checked_sub(to_text(&(group, topics)).len());
+            bytes_left = rest.unwrap_or(bytes_left);
+            omitted += usize::from(rest.is_none());
+            rest.is_some()
+        });
+        let text = if record.is_empty() { String::new() } else { to_text(&record) };
+        if text == recorded {
+            return None;
+        }
+        if omitted > 0 {
+            tracing::warn!(
+                groups = omitted,
+                "the differing filters exceed {RECORD_BYTES_MAX} bytes, so these consumer groups may skip messages after a failover; finish their deployments"
+            );
+        }
+        let last_text = self.filter_record.last_written.lock().replace(text.clone());
+        if !record.is_empty() && last_text.as_ref() != Some(&text) {
+            tracing::warn!(
+                groups = ?Vec::from_iter(record.keys().take(LOGGED_MAX)),
+                "the members of these consumer groups have different filters, and stop before each other's messages; mqadmin doctor names the members to stop"
+            );
+        }
+        Some(text)
+    }
+
+    /// Returns when the record may have to be written again.
+    pub(in crate::clients) async fn filters_changed(&self) {
+        self.filter_record.changed.notified().await;
+    }
+
+    /// Called after the filters in the registry have changed, while it is still locked.
+    pub(super) fn notify_filter_change(&self, registry: &mut ClientRegistry) {
+        if std::mem::take(&mut registry.filters.is_dirty) {
+            self.filter_changes.mark_changed();
+            self.filter_record.changed.notify_one();
+        }
+    }
+
+    fn inherit(&self, text: &str) {
+        let record = if text.is_empty() { Ok(RecordedFilters::new()) } else { serde_json::from_str(text) };
+        let record = record.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the recorded filters of consumer groups are ignored");
+            RecordedFilters::new()
+        });
+        let mut registry = self.registry.write();
+        registry.filters.inherit(&record, self.runtime.now());
+        self.notify_filter_change(&mut registry);
+    }
+}
+
+fn to_text(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).expect("all keys are texts")
+}

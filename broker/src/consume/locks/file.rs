@@ -1,0 +1,146 @@
+//! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/adr/0101-saved-locks.md).
+//!
+//! The file is a JSON list of locks, in which a later entry for a queue replaces an earlier one. A change adds its entries to the end of
+//! that list, in place, so that its cost does not depend on the number of locks.
+//!
+//! Always true: a response about a lock follows the write of the file, unless the disk fails or stalls. Such a disk keeps no consumer
+//! from its queue, because consumers have to drain a full one. Nothing is added after a write that failed, or to the file of an earlier
+//! process.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Tasks;
+use disk::{Disk, DiskError, OpenMode, read_file, replace_file};
+use parking_lot::Mutex;
+use runtime::Runtime;
+
+use super::order_locks::{LockChange, OrderLocks, SavedLock};
+use crate::state::{Change, encode};
+
+/// The file's name in `config/`.
+pub(crate) const LOCK_FILE: &str = "orderLocks.json";
+/// How long a response waits for the file. Source: RocketMQ `RebalanceImpl.lock`, which gives up after 1 s.
+const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The text before the entries.
+const HEAD: &[u8] = br#"{"locks":["#;
+/// The text after the entries.
+const TAIL: &[u8] = br#"],"swept_ms":0}"#;
+/// The file is written anew, with only the live locks, when it has grown to twice its size and by this many bytes.
+const GROWTH_MIN: u64 = 64 << 10;
+
+/// The file of one master.
+#[derive(Debug)]
+pub(crate) struct LockFile {
+    locks: Arc<OrderLocks>,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// Absent while the file takes no more entries.
+    extent: Mutex<Option<ListExtent>>,
+}
+
+/// The list of entries in the file, which is not empty.
+#[derive(Debug, Clone, Copy)]
+struct ListExtent {
+    end: u64,
+    end_max: u64,
+}
+
+impl LockFile {
+    /// Reads the file into the table, and writes it from now on.
+    pub(crate) fn start(
+        locks: Arc<OrderLocks>,
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        runtime: Runtime,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        read_into(&locks, &*disk, &path);
+        let file = Arc::new(Self { locks, disk, path, extent: Mutex::default() });
+        tasks.spawn_until_stopped("saved locks", Arc::clone(&file).write_loop(runtime));
+        file
+    }
+
+    /// Waits until the file has the present owners. Requests that wait together share one write.
+    pub(crate) async fn wait_until_written(&self) {
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, self.locks.saver.wait_for_attempt()).await;
+    }
+
+    async fn write_loop(self: Arc<Self>, runtime: Runtime) {
+        let (file, clock) = (Arc::clone(&self), runtime.clone());
+        let save = move || file.save(clock.unix_ms());
+        self.locks.saver.run("the locks of orderly consumers", Duration::ZERO, &runtime, save).await;
+    }
+
+    fn save(&self, now_ms: i64) -> Result<(), DiskError> {
+        let mut list = self.extent.lock();
+        *list = match (list.take().filter(|list| list.end < list.end_max), self.locks.take_unsaved()) {
+            (Some(list), Some(changed)) => Some(self.extend(list, &changed)?),
+            _ => self.replace(&self.locks.take_all_to_save(now_ms))?,
+        };
+        Ok(())
+    }
+
+    fn extend(&self, list: ListExtent, changed: &[SavedLock]) -> Result<ListExtent, DiskError> {
+        if changed.is_empty() {
+            return Ok(list);
+        }
+        let text = encode_entries(b",", changed);
+        let file = self.disk.open(&self.path, OpenMode::Write);
+        let written = file.and_then(|file| file.write_at(list.end, &text).and_then(|()| file.sync_data()));
+        written.map_err(|error| DiskError::io("write", &self.path, error))?;
+        Ok(ListExtent { end: list.end + (text.len() - TAIL.len()) as u64, ..list })
+    }
+
+    fn replace(&self, all: &[SavedLock]) -> Result<Option<ListExtent>, DiskError> {
+        let text = encode_entries(HEAD, all);
+        replace_file(&*self.disk, &self.path, &text)?;
+        let end = (text.len() - TAIL.len()) as u64;
+        Ok((!all.is_empty()).then_some(ListExtent { end, end_max: end + end.max(GROWTH_MIN) }))
+    }
+}
+
+/// The changes that give a Raft group the live locks of the master whose store it begins with.
+pub(crate) fn inherited_locks(disk: &dyn Disk, path: &Path, now_ms: i64) -> Vec<Change> {
+    let saved = OrderLocks::new(usize::MAX);
+    read_into(&saved, disk, path);
+    let change = |(group, queue, (client, at_ms)): SavedLock| {
+        LockChange::Lock { group: group.into(), client: client.into(), queues: vec![queue], at_ms }.into()
+    };
+    saved.take_all_to_save(now_ms).into_iter().map(change).collect()
+}
+
+/// The `.bak` is not read: it has locks that were released since.
+fn read_into(locks: &OrderLocks, disk: &dyn Disk, path: &Path) {
+    let text = match read_file(disk, path) {
+        Ok(Some(text)) => text,
+        Ok(None) => return,
+        Err(error) => return tracing::warn!(%error, "ignoring the saved locks of orderly consumers"),
+    };
+    let mut rest = text.strip_prefix(HEAD).unwrap_or_default();
+    locks.load(std::iter::from_fn(|| take_entry(&mut rest)));
+    if rest != TAIL {
+        tracing::warn!(path = %path.display(), "ignoring the torn or corrupt end of the saved locks");
+    }
+}
+
+/// The text from `head` to the end of the file.
+fn encode_entries(head: &[u8], entries: &[SavedLock]) -> Vec<u8> {
+    let list = encode(&entries);
+    let without_brackets = &list[1..list.len() - 1];
+    [head, without_brackets, TAIL].concat()
+}
+
+/// Takes the next entry, unless the list ends or a power cut has torn it.
+fn take_entry(rest: &mut &[u8]) -> Option<SavedLock> {
+    let text = rest.strip_prefix(b",").unwrap_or(rest);
+    let mut entries = serde_json::Deserializer::from_slice(text).into_iter();
+    let entry = entries.next()?.ok()?;
+    *rest = &text[entries.byte_offset()..];
+    Some(entry)
+}
+
+#[cfg(test)]
+#[path = "file_tests.rs"]
+mod tests;

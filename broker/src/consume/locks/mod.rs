@@ -1,0 +1,9 @@
+//! The queue locks of orderly consumers: the table, its file on a classic broker, and the requests that change it.
+
+mod file;
+mod order_locks;
+mod requests;
+
+pub(crate) use file::{LOCK_FILE, LockFile, inherited_locks};
+pub use order_locks::{LockQueue, OrderLocks};
+pub(crate) use requests::{LockRequests, handlers};

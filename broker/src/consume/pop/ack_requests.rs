@@ -1,0 +1,192 @@
+//! The requests with which a consumer answers for one message, in every kind of group.
+//!
+//! Always true: an answer to an earlier delivery of the message has no effect, and is no error.
+
+use std::sync::Arc;
+
+use progress::{AckAction, AckResult, DeliveryId, ReceiptHandle, revive_queue};
+use protocol::header::{
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+};
+use protocol::{RemotingCommand, RequestCode, light_queue, trireme_fields};
+use store::AdmissionClass;
+use tokio::sync::oneshot;
+
+use super::claimed::with_reconsume_times;
+use super::delivery_owner::{AckTarget, DeliveredMessage, DeliveryOwner};
+use crate::error::BrokerError;
+use crate::log::{LogError, UnknownCause};
+use crate::metadata::consumer_group::Group;
+use crate::produce::SendBackService;
+use crate::request::{self, Reply, Request, read_in_pool, signed, signed_id, success};
+
+/// In CHANGE_MESSAGE_INVISIBLETIME, if `true`: the delivery does not count as an attempt. Source: RocketMQ 5.5.0
+/// `ChangeInvisibleTimeRequestHeader`.
+pub(crate) const SUSPEND: &str = "suspend";
+/// With `suspend`: only this message is meant, and the consumer has not got it.
+pub(crate) const UNWRITTEN: &str = "unwritten";
+/// A value of that field: the message does not fit into the response, to any copy of the receive.
+pub(crate) const LEFT_OUT: &str = "leftOut";
+/// How long a message stays hidden while its dead letter is stored. If that fails, another consumer gets it then.
+const DEAD_LETTER_TIMEOUT_MS: i64 = 30_000;
+
+/// The lite topic that a request names; empty without one.
+pub(crate) fn lite_topic_of(request: &Request) -> &str {
+    request.command.ext_fields.get(light_queue::LITE_TOPIC_FIELD).unwrap_or_default()
+}
+
+fn ack_target<'a>(
+    request: &'a Request,
+    header: &'a AckMessageRequestHeader,
+    id: DeliveryId,
+) -> AckTarget<'a> {
+    let (lite_topic, expires) =
+        (lite_topic_of(request), request.command.ext_fields.contains(trireme_fields::EXPIRES));
+    AckTarget { group: &header.consumer_group, topic: &header.topic, lite_topic, id, expires }
+}
+
+fn parse_request(
+    owner: &impl DeliveryOwner,
+    request: &Request,
+) -> Result<(AckMessageRequestHeader, DeliveryId), BrokerError> {
+    let header: AckMessageRequestHeader = request.header()?;
+    let id = owner.check(request, &header)?;
+    Ok((header, id))
+}
+
+/// ACK_MESSAGE.
+pub(crate) fn acknowledge<O: DeliveryOwner>(owner: &Arc<O>, request: Request, reply: Reply) {
+    match parse_request(&**owner, &request) {
+        Ok((header, id)) => {
+            owner.apply_ack(ack_target(&request, &header, id), AckAction::Done, move |ack_result| {
+                reply.respond(ack_result.and_then(|ack_result| to_response(ack_result, id)));
+            })
+        }
+        Err(error) => reply.respond(Err(error)),
+    }
+}
+
+/// CHANGE_MESSAGE_INVISIBLETIME. The delivery keeps its handle.
+pub(crate) fn change_invisible<O: DeliveryOwner>(owner: &Arc<O>, request: Request, reply: Reply) {
+    let parsed = parse_request(&**owner, &request)
+        .and_then(|parsed| Ok((parsed, request.field::<i64>("invisibleTime")?)));
+    let ((header, id), ms) = match parsed {
+        Ok(parsed) => parsed,
+        Err(error) => return reply.respond(Err(error)),
+    };
+    let fields = &request.command.ext_fields;
+    let action = match fields.get(SUSPEND) {
+        Some("true") if fields.contains(UNWRITTEN) => AckAction::Return,
+        Some("true") => AckAction::Suspend(ms),
+        _ => AckAction::RetryAfter(ms),
+    };
+    let respond = move |ack_result: Result<AckResult, BrokerError>| {
+        let (pop_time, revive_qid) = (id.popped_ms, revive_queue(id.is_ordered));
+        let header = ChangeInvisibleTimeResponseHeader { pop_time, invisible_time: ms, revive_qid };
+        let result = ack_result.and_then(|ack_result| to_response(ack_result, id));
+        reply.respond(result.map(|response| response.with_header(&header)));
+    };
+    if action == AckAction::Return
+        && fields.get(UNWRITTEN) != Some(LEFT_OUT)
+        && owner.in_flight().attempts.lock().is_repeated(&header.consumer_group, id.popped_ms)
+    {
+        return respond(Ok(AckResult::Expired));
+    }
+    owner.apply_ack(ack_target(&request, &header, id), action, respond);
+}
+
+/// FORWARD_TO_DEAD_LETTERS: a consumer gives a message up. The copy is stored before the message counts as done.
+pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
+    owner: Arc<O>,
+    request: Request,
+) -> request::HandlerResult {
+    let dead_letters = owner.dead_letters();
+    // Between the copy and the acknowledgement, a transfer would have the next leader store another copy.
+    let _guard = dead_letters.writer.log.defer_transfer();
+    let (header, id) = parse_request(&*owner, &request)?;
+    let target = AckTarget { expires: false, ..ack_target(&request, &header, id) };
+    let leadership = dead_letters.writer.log.leadership();
+    let initial_leadership = leadership.borrow().clone();
+    let _forward_guard = owner.in_flight().forwards.lock(target).await;
+    let extended = ack_and_wait(&owner, target, AckAction::RetryAfter(DEAD_LETTER_TIMEOUT_MS)).await?;
+    let (AckResult::Accepted, Some(group)) = (extended, owner.find_group(target.group)) else {
+        return to_response(extended, id);
+    };
+    let (task_owner, name) = (Arc::clone(&owner), target.group.clone());
+    let message = DeliveredMessage { topic: target.topic.clone(), lite_topic: target.lite_topic.into(), id };
+    let unacked =
+        read_in_pool(&dead_letters.workers, 0, move || task_owner.read_unacked(message.in_group(&name)))
+            .await?;
+    let Some((record, attempts)) = unacked else {
+        // The message is done, unless a change of the leadership has dropped the deliveries meanwhile.
+        let is_done = *leadership.borrow() == initial_leadership;
+        return if is_done {
+            to_response(extended, id)
+        } else {
+            Err(LogError::NotLeader { leader: None }.into())
+        };
+    };
+    if let Some(record) = record {
+        store_dead_letter(dead_letters, &group, &record, attempts).await?;
+    }
+    to_response(ack_and_wait(&owner, target, AckAction::Done).await?, id)
+}
+
+/// Copies a message that was delivered so often to the dead letter queue of its group.
+pub(crate) async fn store_dead_letter(
+    dead_letters: &SendBackService,
+    group: &Group,
+    record: &[u8],
+    attempts: u32,
+) -> Result<(), BrokerError> {
+    let record = with_reconsume_times(record, attempts.saturating_sub(1));
+    dead_letters.to_dead_letter_queue(group, &record, AdmissionClass::Delivery).await
+}
+
+/// Passes an answer on, and waits for its effect.
+pub(crate) async fn ack_and_wait<O: DeliveryOwner>(
+    owner: &Arc<O>,
+    target: AckTarget<'_>,
+    action: AckAction,
+) -> Result<AckResult, BrokerError> {
+    let (sender, receiver) = oneshot::channel();
+    owner.apply_ack(target, action, |ack_result| drop(sender.send(ack_result)));
+    receiver.await.unwrap_or_else(|_| Err(LogError::Unknown(UnknownCause::Interrupted).into()))
+}
+
+/// The outcome as RocketMQ reports it: only an ordered group gets an error for a message that was not its own. Endpoints of other
+/// protocols learn more from a field that RocketMQ's clients do not know.
+fn to_response(ack_result: AckResult, id: DeliveryId) -> request::HandlerResult {
+    match ack_result {
+        AckResult::UnknownDelivery if id.is_ordered => {
+            Err(BrokerError::PopOffsetUnknown { offset: signed(id.offset) })
+        }
+        AckResult::Accepted => Ok(success()),
+        AckResult::Expired | AckResult::UnknownDelivery => {
+            Ok(success().with_ext(trireme_fields::WITHOUT_EFFECT, "true"))
+        }
+    }
+}
+
+impl DeliveredMessage {
+    /// The request that takes back this message, which has reached no client.
+    pub(crate) fn return_request(&self, group: &str) -> RemotingCommand {
+        let receipt = ReceiptHandle { id: self.id, broker: "-", ..ReceiptHandle::default() };
+        let header = ChangeInvisibleTimeRequestHeader {
+            consumer_group: group.into(),
+            topic: self.topic.clone(),
+            queue_id: signed_id(self.id.queue),
+            extra_info: receipt.to_string().into(),
+            offset: signed(self.id.offset),
+            invisible_time: 0,
+        };
+        let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header)
+            .with_ext(SUSPEND, "true")
+            .with_ext(UNWRITTEN, "true");
+        if self.lite_topic.is_empty() {
+            request
+        } else {
+            request.with_ext(light_queue::LITE_TOPIC_FIELD, &self.lite_topic)
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! What counts as beginning for a consumer that pulls (docs/adr/0100-first-offsets.md): its first pull of a queue. Clients commit
+//! nothing in a queue that stays idle during a short run.
+//!
+//! Always true: the recorded offset replaces no other one, and is no later than where the group would begin without it. A consumer
+//! that does not rely on its group's offset gets none, because that would be a lag without an end.
+
+use protocol::body::MessageModel;
+
+use super::{PullRequest, PullService, PullServiceParts};
+use crate::clients::ConsumerSettings;
+use crate::metadata::consumer_group::is_system_group;
+use crate::metadata::consumer_offset::QueueConsumer;
+use crate::metadata::initial_offset::{StartFrom, is_fresh_queue};
+use crate::request::signed;
+
+impl PullService {
+    /// Called at a leader for each pull, before its commit is noted.
+    pub(crate) fn record_first_offset(&self, pull: &PullRequest) {
+        let QueueConsumer { group, topic, queue, .. } = pull.consumer();
+        let PullServiceParts { offsets, store, clients, initial_offsets, .. } = &self.parts;
+        // A group begins a light queue at its first message anyway.
+        if offsets.newest(group, topic, queue).is_some() || pull.topic.is_light() || is_system_group(group) {
+            return;
+        }
+        let registered = clients.read().subscription(group, topic);
+        let is_broadcasting = registered
+            .as_ref()
+            .is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting);
+        if is_broadcasting || !(0..=signed(store.max_offset(topic, queue))).contains(&pull.offset) {
+            return;
+        }
+        let push = registered.and_then(|(settings, subscription)| {
+            (subscription.is_some() && settings.relies_on_offsets()).then_some(settings)
+        });
+        let requested = offsets.first_pulls.take(pull.consumer(), pull.offset);
+        let Some(start) = requested.or_else(|| self.infer_initial_offset(pull, push?)) else { return };
+        // The group may have lost its offset with the log.
+        let since_loss = offsets.first_since_restore(store, topic, queue).map_or(start, signed);
+        let offset = start.min(since_loss).max(signed(store.min_offset(topic, queue)));
+        // Any other consumer may want older messages of the other queues, so it chooses in each of them.
+        let starts_at_end =
+            push.is_some_and(|settings| {
+                StartFrom::from_consume_from_where(settings.consume_from_where) == StartFrom::End
+            }) && initial_offsets.marked_end(group, topic, queue).is_some_and(|end| end <= offset);
+        if starts_at_end {
+            initial_offsets.start_group(group, &pull.topic, StartFrom::End);
+        } else {
+            initial_offsets.start_group(group, &pull.topic, StartFrom::ConsumerChoice);
+            offsets.buffer_if_absent(group, topic, queue, offset);
+        }
+    }
+
+    /// Where a push consumer has begun that has asked a slave, an earlier leader or an earlier process. It may have prefetched messages
+    /// since, so the pull's offset counts only if the group would otherwise begin at the end.
+    fn infer_initial_offset(&self, pull: &PullRequest, settings: ConsumerSettings) -> Option<i64> {
+        if is_fresh_queue(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
+            return Some(0);
+        }
+        match StartFrom::from_consume_from_where(settings.consume_from_where) {
+            StartFrom::First => Some(0),
+            StartFrom::Last | StartFrom::End => Some(pull.offset),
+            StartFrom::ConsumerChoice => None,
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds messages by key, by physical offset, and by their place in a queue.
+
+pub(crate) mod queue_offsets;
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use protocol::RequestCode;
+use protocol::body::{Body, ConsumeQueueData, QueryConsumeQueueResponseBody};
+use protocol::header::{
+    QueryConsumeQueueRequestHeader, QueryMessageRequestHeader, QueryMessageResponseHeader,
+    ViewMessageRequestHeader,
+};
+use runtime::BlockingPool;
+use store::{KeyQuery, KeyScope, MessageStore, StoreError};
+
+use crate::clients::Clients;
+use crate::config::LiveConfig;
+use crate::error::BrokerError;
+use crate::metadata::consumer_offset::OffsetTable;
+use crate::metadata::initial_offset::InitialOffsets;
+use crate::metadata::topic::TopicTable;
+use crate::produce::PurgeIndex;
+use crate::request::{
+    Access, HandlerResult, HandlerSpec, Request, Runner, queue_id, read_in_pool, signed, success, unsigned,
+};
+
+/// The most bytes of one answer. The first message is always included.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Marks the key as a unique key. Source: RocketMQ `MixAll.UNIQUE_MSG_QUERY_FLAG`.
+const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
+/// The most entries of a consume queue in one answer.
+const UNITS_MAX: usize = 1_000;
+
+/// What message queries need.
+pub(crate) struct MessageQueries {
+    pub(crate) initial_offsets: Arc<InitialOffsets>,
+    pub(crate) store: Arc<MessageStore>,
+    pub(crate) topics: Arc<TopicTable>,
+    pub(crate) offsets: Arc<OffsetTable>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) tiered: Arc<tiered::TieredReader>,
+    pub(crate) purges: Arc<PurgeIndex>,
+    pub(crate) workers: Arc<BlockingPool>,
+}
+
+pub(crate) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
+    use Access::Read;
+    vec![
+        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::task(queries, query_by_key)).unfenced(),
+        // A message id names the broker that stored the message; the bytes are the same everywhere, at the same offset.
+        HandlerSpec::new(RequestCode::ViewMessageById, Read, Runner::worker(queries, view_by_id))
+            .served_by_followers(),
+        HandlerSpec::new(RequestCode::QueryConsumeQueue, Read, Runner::worker(queries, query_consume_queue))
+            .unfenced(),
+    ]
+}
+
+/// QUERY_MESSAGE.
+async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> HandlerResult {
+    let header: QueryMessageRequestHeader = request.header()?;
+    let flag = request.command.ext_fields.get(UNIQUE_KEY_QUERY);
+    let is_unique = flag.is_some_and(|flag| flag.eq_ignore_ascii_case("true"));
+    let (count_max, returned_max) = if is_unique {
+        let limit = queries.config.get().store.query_max as usize;
+        (limit, limit)
+    } else {
+        let limit = queries.config.get().store.key_query_max as usize;
+        // One message beyond the limit shows that the limit leaves some out.
+        (usize::try_from(header.max_num).unwrap_or(0).clamp(1, limit + 1), limit)
+    };
+    let header = Arc::new(header);
+    let scope = parse_scope(&request)?;
+    let searches_from = scope.positions.start;
+    // A search in pages gets tiered storage as a last page of its own, which ends at position 0.
+    let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
+    let (store, purges, task_header) =
+        (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(&header));
+    let search_locally = move || {
+        let mut found = store.query_in(&key_query(&task_header, count_max), &scope)?;
+        found.messages.retain(|record| !purges.is_purged(record));
+        found.messages = found
+            .messages
+            .into_iter()
+            .map(|found| store.with_logical_offset(found))
+            .collect::<Result<_, _>>()?;
+        Ok::<_, StoreError>(found)
+    };
+    let mut found = read_in_pool(&queries.workers, request.caller.connection_id(), search_locally).await?;
+    let remaining =
+        if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
+    let mut failure = None;
+    let has_older = searches_from < queries.store.commit_log_min();
+    if has_older && is_local_page {
+        found.next_before.get_or_insert(0);
+    } else if has_older && remaining > 0 {
+        let (tiered, before) = (Arc::clone(&queries.tiered), queries.store.commit_log_min());
+        let older = async move { tiered.query(&key_query(&header, remaining), before).await };
+        let (older, error) = match queries.tiered.bucket() {
+            Some((_, threads)) => threads.run(older).await,
+            None => older.await,
+        };
+        found.messages.extend(older);
+        failure = error;
+    }
+    if found.messages.is_empty() && found.next_before.is_none() {
+        return Err(failure.map_or(BrokerError::QueryEmpty, BrokerError::from));
+    }
+    let (body, truncation) = encode_body(&found.messages, returned_max);
+    let header = QueryMessageResponseHeader {
+        index_last_update_timestamp: found.index_timestamp,
+        index_last_update_phyoffset: signed(found.index_offset),
+    };
+    // What was found is worth a response without the rest.
+    let mut response = success();
+    if let Some(position) = found.next_before {
+        response = response.with_ext("nextSearchBefore", &position.to_string());
+    }
+    // Tools read the copies of a unique key in pages.
+    let reason = failure.map(|error| error.to_string()).or_else(|| truncation.filter(|_| !is_unique));
+    response.remark = reason.map(|reason| format!("the result is partial: {reason}"));
+    Ok(response.with_header(&header).with_body(body))
+}
+
+/// The first messages that fit into an answer, and the reason if that leaves some out.
+fn encode_body(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
+    let mut body = BytesMut::new();
+    for (count, message) in messages.iter().enumerate() {
+        let advice = if count == count_max {
+            "raise the broker's maxMsgsNumBatch, or query an earlier time range"
+        } else if count > 0 && body.len() + message.len() > RESPONSE_BYTES_MAX {
+            "they fill a response, so query an earlier time range"
+        } else {
+            body.extend_from_slice(message);
+            continue;
+        };
+        return (
+            body.freeze(),
+            Some(format!("more messages have the key than the latest {count}; {advice}")),
+        );
+    }
+    (body.freeze(), None)
+}
+
+/// The fields with which Trireme's tools limit a query (docs/adr/0093). RocketMQ's clients send none of them.
+fn parse_scope(request: &Request) -> Result<KeyScope, BrokerError> {
+    let fields = &request.command.ext_fields;
+    let number = |name: &'static str, default: u64| {
+        let Some(text) = fields.get(name) else { return Ok(default) };
+        text.parse().map_err(|_| BrokerError::Parameter {
+            name,
+            value: text.chars().take(64).collect(),
+            allowed: "a number that is not negative",
+        })
+    };
+    Ok(KeyScope {
+        positions: number("searchFrom", 0)?..number("searchBefore", u64::MAX)?,
+        files_max: number("searchFiles", u64::MAX)?,
+        is_queued_only: fields.get("searchQueuedOnly") == Some("true"),
+    })
+}
+
+fn key_query(header: &QueryMessageRequestHeader, count_max: usize) -> KeyQuery<'_> {
+    let (begin, end) = (header.begin_timestamp, header.end_timestamp);
+    KeyQuery { topic: &header.topic, key: &header.key, count_max, begin, end }
+}
+
+/// VIEW_MESSAGE_BY_ID.
+fn view_by_id(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
+    let header: ViewMessageRequestHeader = request.header()?;
+    let missing = || BrokerError::MessageMissing { offset: header.offset };
+    let offset = u64::try_from(header.offset).map_err(|_| missing())?;
+    let message = queries.store.any_message_at(offset)?.ok_or_else(missing)?;
+    request.check_stored(&message)?;
+    // A slave, which compares the bytes with its own, names no topic.
+    let is_for_client = header.topic.as_deref().is_some_and(|topic| !topic.is_empty());
+    if is_for_client && queries.purges.is_purged(&message) {
+        return Err(missing());
+    }
+    let message = if is_for_client { queries.store.with_logical_offset(message)? } else { message };
+    Ok(success().with_body(message))
+}
+
+/// QUERY_CONSUME_QUEUE: the raw entries of a consume queue, for operators who look for a message that does not arrive.
+fn query_consume_queue(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {
+    let header: QueryConsumeQueueRequestHeader = request.header()?;
+    let topic = header.topic.as_deref().unwrap_or_default();
+    let id = queue_id(header.queue_id)?;
+    let queue = queries.store.find_queue(topic, id);
+    let queue =
+        queue.ok_or_else(|| BrokerError::ConsumeQueueUnknown { topic: topic.to_owned(), queue: id })?;
+    let group = header.consumer_group.as_deref().unwrap_or_default();
+    let subscription =
+        queries.clients.read().subscription(group, topic).and_then(|(_, subscription)| subscription);
+    let filter = subscription.as_ref().and_then(|subscription| subscription.filter.as_ref().ok());
+    let from = unsigned(header.index).max(queue.min_offset());
+    let count = usize::try_from(header.count).unwrap_or(0).clamp(1, UNITS_MAX);
+    let mut found = Vec::new();
+    queue.units(from, count, &mut found)?;
+    let entries = found.iter().map(|unit| ConsumeQueueData {
+        physic_offset: signed(unit.physical_offset),
+        physic_size: i32::try_from(unit.bytes).unwrap_or(i32::MAX),
+        tags_code: unit.tags_code,
+        eval: filter.is_some_and(|filter| filter.matches_tags(unit.tags_code)),
+        ..ConsumeQueueData::default()
+    });
+    // RocketMQ prints its filter as JSON, and has none for tags.
+    let filter =
+        if subscription.is_some() { "null".to_owned() } else { format!("{group}@{topic} is not online!") };
+    let body = QueryConsumeQueueResponseBody {
+        max_queue_index: signed(queue.max_offset()),
+        min_queue_index: signed(queue.min_offset()),
+        queue_data: Some(entries.collect()),
+        subscription_data: subscription.map(|subscription| subscription.data.clone()),
+        filter_data: (!group.is_empty()).then_some(filter),
+    };
+    Ok(success().with_body(body.encode()))
+}

@@ -1,0 +1,223 @@
+//! Gives start offsets to the groups of a topic that is new on this broker name, and that they have begun on another one. Retention then
+//! keeps their messages before any of their consumers has arrived here.
+//!
+//! Always true: the creation of a topic never fails because of another broker name. A name that does not respond is asked again until
+//! it has, and then no more. Only RocketMQ's own requests are sent, so the other name may be RocketMQ's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Tasks;
+use diagnostics::GroupsByTopic;
+use parking_lot::Mutex;
+use protocol::body::{ConsumerOffsetSerializeWrapper, GroupList, SubscriptionGroupWrapper, TopicConfig};
+use protocol::header::QueryTopicConsumeByWhoRequestHeader;
+use protocol::{RemotingCommand, RequestCode, topic};
+use tokio::sync::Notify;
+
+use super::peer_brokers::{PeerBrokers, PeerError};
+use super::start_from::is_fresh_queue;
+use crate::error::BrokerError;
+use crate::metadata::consumer_group::{GroupWriter, is_system_group};
+use crate::metadata::topic::TopicWriter;
+
+/// How long the creation of a topic waits for the offsets. Its queues stay young for much longer, so groups begin at 0 meanwhile.
+const SEED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time until a broker name that has not responded is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The most groups that one change creates.
+const GROUP_BATCH_MAX: usize = 1_000;
+
+/// Topic → the broker names that need not be asked about it any more.
+type NewTopics = BTreeMap<String, BTreeSet<String>>;
+
+/// Asks the other broker names of new topics for their groups.
+#[derive(Debug)]
+pub(crate) struct StartOffsetSeeder {
+    topics: Arc<TopicWriter>,
+    groups: Arc<GroupWriter>,
+    peers: Arc<PeerBrokers>,
+    /// At most one entry for each topic of this broker.
+    pending: Mutex<NewTopics>,
+    added: Notify,
+}
+
+impl StartOffsetSeeder {
+    pub(crate) fn start(
+        topics: Arc<TopicWriter>,
+        groups: Arc<GroupWriter>,
+        peers: Arc<PeerBrokers>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let service =
+            Arc::new(Self { topics, groups, peers, pending: Mutex::default(), added: Notify::new() });
+        tasks.spawn_until_stopped("start offsets", Arc::clone(&service).retry_loop());
+        service
+    }
+
+    /// The topics that would be created, or get more queues, with these configurations. No other change moves a table.
+    pub(crate) fn growing_topics(&self, configs: &[TopicConfig]) -> Vec<String> {
+        let grows = |config: &&TopicConfig| {
+            let queues = i64::from(config.read_queue_nums.max(config.write_queue_nums));
+            self.topics
+                .table
+                .get(&config.topic_name)
+                .is_none_or(|existing| i64::from(existing.queues()) < queues)
+        };
+        configs.iter().filter(grows).map(|config| config.topic_name.clone()).collect()
+    }
+
+    /// Called after an administrator has made these topics grow.
+    pub(crate) async fn seed(&self, names: Vec<String>) {
+        let mut topics = self.fresh_topics(names);
+        let _ = tokio::time::timeout(SEED_TIMEOUT, self.query_peers(&mut topics)).await;
+        self.finish_later(topics);
+    }
+
+    /// Called after a send has created a topic. The send does not wait.
+    pub(crate) fn seed_later(&self, name: String) {
+        self.finish_later(self.fresh_topics(vec![name]));
+    }
+
+    /// The topics in which every group without an offset would still begin at the first message. More queues in an old topic give
+    /// no group its old messages.
+    fn fresh_topics(&self, mut names: Vec<String>) -> NewTopics {
+        let TopicWriter { table, store, config, .. } = &*self.topics;
+        let config = config.get();
+        names.retain(|name| {
+            let queues = table.get(name).map_or(0, |topic| topic.queues());
+            let is_user_topic = !topic::is_system(name) && !topic::is_retry(name) && !topic::is_dlq(name);
+            is_user_topic && (0..queues).all(|queue| is_fresh_queue(store, &config, name, queue))
+        });
+        names.into_iter().map(|name| (name, BTreeSet::new())).collect()
+    }
+
+    fn finish_later(&self, mut topics: NewTopics) {
+        if !topics.is_empty() {
+            self.pending.lock().append(&mut topics);
+            self.added.notify_one();
+        }
+    }
+
+    async fn retry_loop(self: Arc<Self>) {
+        let mut topics = NewTopics::new();
+        loop {
+            if topics.is_empty() {
+                self.added.notified().await;
+            } else {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            topics.append(&mut self.pending.lock());
+            self.query_peers(&mut topics).await;
+        }
+    }
+
+    /// Removes the topics that are finished. It may be cancelled at any point.
+    async fn query_peers(&self, topics: &mut NewTopics) {
+        topics.retain(|name, _| self.topics.table.get(name).is_some());
+        if topics.is_empty() || !self.topics.log.is_leader() {
+            return;
+        }
+        // A name that is down is in no route, and may have any of the topics.
+        let Some(lost) = self.peers.lost_brokers().await else { return };
+        let mut by_broker = BTreeMap::<String, (String, Vec<String>)>::new();
+        for (name, queried) in &*topics {
+            let Some(route) = self.peers.route(name).await else { return };
+            for (broker, address) in
+                route.addresses.into_iter().filter(|(broker, _)| !queried.contains(broker))
+            {
+                by_broker.entry(broker).or_insert_with(|| (address, Vec::new())).1.push(name.clone());
+            }
+        }
+        let mut pending = BTreeSet::new();
+        for (broker, (address, names)) in by_broker {
+            match self.copy_groups(&address, &names).await {
+                Ok(()) => {}
+                Err(PeerError::Refused(reason)) => tracing::warn!(
+                    broker, topics = ?names, reason,
+                    "cannot give start offsets to the consumer groups of another broker name; a stopped group may skip messages \
+                     of these topics here. Run mqadmin addBroker for this broker"
+                ),
+                Err(PeerError::Unavailable) => {
+                    pending.extend(names);
+                    continue;
+                }
+            }
+            for name in names {
+                topics.entry(name).or_default().insert(broker.clone());
+            }
+        }
+        topics.retain(|name, queried| pending.contains(name) || !lost.is_subset(queried));
+    }
+
+    /// Gives start offsets to the groups that have offsets in these topics at another broker.
+    async fn copy_groups(&self, address: &str, names: &[String]) -> Result<(), PeerError> {
+        if !self.has_groups(address, names).await? {
+            return Ok(());
+        }
+        let offsets: ConsumerOffsetSerializeWrapper = self
+            .peers
+            .fetch_body(address, RemotingCommand::request(RequestCode::GetAllConsumerOffset))
+            .await?;
+        let remote_groups: SubscriptionGroupWrapper = self
+            .peers
+            .fetch_body(address, RemotingCommand::request(RequestCode::GetAllSubscriptionGroupConfig))
+            .await?;
+        let mut groups = GroupsByTopic::new();
+        let mut count = 0;
+        for name in names {
+            let prefix = format!("{name}@");
+            let keys = offsets.offset_table.range(prefix.clone()..).map(|(key, _)| key);
+            // A deleted group may keep its offsets.
+            let consuming = keys.map_while(|key| key.strip_prefix(&prefix)).filter(|group| {
+                remote_groups.subscription_group_table.contains_key(*group) && !is_system_group(group)
+            });
+            let queues = self.topics.table.get(name).map_or(0, |topic| topic.queues() as usize);
+            for group in consuming {
+                count += queues;
+                if !self.topics.can_init_offsets(count, queues) {
+                    return Err(PeerError::Refused(format!(
+                        "{name} has too many groups for {queues} queues"
+                    )));
+                }
+                groups.entry(name.clone()).or_default().insert(group.to_owned());
+            }
+        }
+        if groups.is_empty() {
+            return Ok(());
+        }
+        self.create_groups_and_offsets(&groups, remote_groups).await.map_err(|error| match error {
+            BrokerError::Log(_) | BrokerError::AdminTopicUnknown { .. } => PeerError::Unavailable,
+            other => PeerError::Refused(other.to_string()),
+        })
+    }
+
+    /// Retention keeps messages only for groups that exist, so those are created now that their heartbeats would create later.
+    async fn create_groups_and_offsets(
+        &self,
+        groups: &GroupsByTopic,
+        remote_groups: SubscriptionGroupWrapper,
+    ) -> Result<(), BrokerError> {
+        let names: BTreeSet<&String> = groups.values().flatten().collect();
+        let mut configs = remote_groups.subscription_group_table;
+        configs.retain(|name, _| names.contains(name) && self.groups.check_new(name).is_ok());
+        let configs: Vec<_> = configs.into_values().collect();
+        for chunk in configs.chunks(GROUP_BATCH_MAX) {
+            self.groups.create(chunk.to_vec()).await?;
+        }
+        self.topics.init_offsets(groups).await
+    }
+
+    /// Whether any group is connected or has offsets. A topic that is new everywhere has none, and needs no whole table.
+    async fn has_groups(&self, address: &str, names: &[String]) -> Result<bool, PeerError> {
+        for name in names {
+            let header = QueryTopicConsumeByWhoRequestHeader { topic: name.as_str().into() };
+            let request = RemotingCommand::request_with(RequestCode::QueryTopicConsumeByWho, &header);
+            if !self.peers.fetch_body::<GroupList>(address, request).await?.group_list.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,178 @@
+//! A classic master's claim to its broker name: what it says of its store, and what follows from the responses (docs/adr/0002).
+//!
+//! Always true: a name server lists a master in the place of an unrelated store with messages only after the master has begun a loss epoch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use protocol::{RemotingCommand, ResponseCode, trireme_fields};
+use runtime::Runtime;
+use store::MessageStore;
+use store_dir::{IdOrigin, StoreId};
+
+use crate::log::{BrokerLog, LogError, commit_changes};
+use crate::metadata::consumer_offset::OffsetTable;
+use crate::metadata::topic::RegistrationBarrier;
+use crate::state::{Change, TableId};
+
+/// The name servers that run respond to a master within this time after its start, also if they first probe another one.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
+
+/// The claim of one run of a master.
+pub(crate) struct NameClaim {
+    id: StoreId,
+    store: Arc<MessageStore>,
+    end_at_start: u64,
+    started: Instant,
+    runtime: Runtime,
+    barrier: Arc<RegistrationBarrier>,
+    responses: Mutex<ClaimResponses>,
+    /// The previous store for which the last epoch began, and where.
+    last_epoch: tokio::sync::Mutex<Option<(u64, u64)>>,
+}
+
+#[derive(Debug, Default)]
+struct ClaimResponses {
+    /// The name servers that respond.
+    latest: BTreeMap<String, ClaimResponse>,
+    /// Those that have listed this broker since its start.
+    listed_by: BTreeSet<String>,
+    /// Whether there have been objections ever since this broker was new or empty.
+    is_newcomer: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ClaimResponse {
+    /// The name server keeps the name for this store.
+    Reserved,
+    /// It lists every broker, as those of RocketMQ do.
+    Listed,
+    /// It keeps the name for another broker, for this reason.
+    Rejected(String),
+}
+
+impl NameClaim {
+    /// Must be called before the broker serves.
+    pub(crate) fn new(
+        id: StoreId,
+        store: Arc<MessageStore>,
+        barrier: Arc<RegistrationBarrier>,
+        runtime: Runtime,
+    ) -> Self {
+        let end_at_start = store.applied();
+        Self {
+            id,
+            store,
+            end_at_start,
+            started: runtime.now(),
+            runtime,
+            barrier,
+            responses: Mutex::default(),
+            last_epoch: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Adds the claim to a registration.
+    pub(super) fn add_to_request(&self, request: &mut RemotingCommand) {
+        request.ext_fields.insert(trireme_fields::STORE_ID, &self.id.number.to_string());
+        if self.id.origin == IdOrigin::Promotion && self.responses.lock().listed_by.is_empty() {
+            request.ext_fields.insert(trireme_fields::PROMOTED, "true");
+        }
+        if self.responses.lock().latest.values().any(|response| *response == ClaimResponse::Reserved) {
+            request.ext_fields.insert(trireme_fields::OWNS_BROKER_NAME, "true");
+        }
+        // The store announces a message before it advances its own position.
+        let log_end = self.store.applied().max(self.barrier.first_message_end());
+        request.ext_fields.insert(trireme_fields::LOG_END, &log_end.to_string());
+        if log_end == 0 {
+            request.ext_fields.insert(trireme_fields::EMPTY_STORE, "true");
+        }
+        if self.id.origin == IdOrigin::Promotion && self.barrier.awaits_first_message() {
+            request.ext_fields.insert(trireme_fields::INHERITED_LOG, "true");
+        }
+        if self.id.origin == IdOrigin::Restored {
+            request.ext_fields.insert(trireme_fields::RESTORED_STORE, "true");
+        }
+        if matches!(self.id.origin, IdOrigin::Copied | IdOrigin::Restored) {
+            request.ext_fields.insert(trireme_fields::COPIED_STORE, "true");
+        }
+        if self.barrier.is_name_taken() {
+            request.ext_fields.insert(trireme_fields::NAME_TAKEN, "true");
+        }
+    }
+
+    /// Protects the consumers of the store that had the name at this name server. They hold offsets of that store's log.
+    pub(super) async fn replace_store(&self, server: &str, previous: u64, log: &Arc<dyn BrokerLog>) {
+        let (is_first_here, is_first) = {
+            let listed = &self.responses.lock().listed_by;
+            (!listed.contains(server), listed.is_empty())
+        };
+        // Messages under a new id continue the name's log: the store was promoted, imported, restored or upgraded. Its start has
+        // begun the epoch that it needs.
+        let has_new_id = matches!(self.id.origin, IdOrigin::Generated | IdOrigin::Promotion);
+        let continues = previous == 0 || (has_new_id && is_first_here);
+        if self.end_at_start > 0 && continues {
+            return;
+        }
+        // Producers with an old route may have come before the name server's response.
+        let position = if is_first { self.end_at_start } else { self.store.applied() };
+        let mut last_epoch = self.last_epoch.lock().await;
+        if last_epoch.replace((previous, position)) == Some((previous, position)) {
+            return;
+        }
+        tracing::warn!(
+            server,
+            "another store has had this broker name, and its messages are not in this one; its consumers will be moved back"
+        );
+        if let Err(error) = start_epoch(OffsetTable::start_foreign_epoch(position), log, &self.runtime).await
+        {
+            // A broker serves on a full disk too, so that an operator can make room on it.
+            tracing::warn!(%error, "failed to save the loss epoch; consumers may skip messages after a crash");
+        }
+    }
+
+    /// Takes a name server's response to a registration; `None` if there was none, or if the broker no longer registers there.
+    ///
+    /// No consumer finds the messages of a broker that no name server lists, so that refuses sends. One that has just started or is
+    /// empty does so at the first objection: the name servers that list it may only have missed the master that serves.
+    pub(super) fn record_response(&self, server: &str, response: Option<&RemotingCommand>) {
+        let mut responses = self.responses.lock();
+        match response {
+            Some(response) if ResponseCode::Success == response.code => {
+                let is_reserved = response.ext_fields.contains(trireme_fields::STORE_ID);
+                responses.latest.insert(
+                    server.to_owned(),
+                    if is_reserved { ClaimResponse::Reserved } else { ClaimResponse::Listed },
+                );
+                responses.listed_by.insert(server.to_owned());
+            }
+            Some(response) if response.ext_fields.contains(trireme_fields::NAME_TAKEN) => {
+                let reason = response.remark.clone().unwrap_or_default();
+                let rejection = ClaimResponse::Rejected(reason.clone());
+                if responses.latest.insert(server.to_owned(), rejection.clone()) != Some(rejection) {
+                    tracing::error!(server, "this broker has no route: {reason}");
+                }
+            }
+            _ => _ = responses.latest.remove(server),
+        }
+        // While all name servers are silent, their last word stands.
+        if !responses.latest.is_empty() {
+            let rejections = responses
+                .latest
+                .values()
+                .filter(|response| matches!(response, ClaimResponse::Rejected(_)))
+                .count();
+            let is_new = self.runtime.now() < self.started + STARTUP_GRACE || self.store.applied() == 0;
+            responses.is_newcomer = rejections > 0 && (responses.is_newcomer || is_new);
+            self.barrier.set_name_taken(rejections == responses.latest.len() || responses.is_newcomer);
+        }
+    }
+}
+
+async fn start_epoch(epoch: Change, log: &Arc<dyn BrokerLog>, runtime: &Runtime) -> Result<(), LogError> {
+    commit_changes(&**log, &[epoch]).await?;
+    let log = Arc::clone(log);
+    runtime.run_blocking(move || log.write_tables(&[TableId::ConsumerOffsets])).await
+}

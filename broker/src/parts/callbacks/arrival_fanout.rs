@@ -1,0 +1,48 @@
+//! Passes each newly visible message to long polling, to the features that follow the log, and to the registration.
+//!
+//! Plain messages pass here too, so the features that do not follow the log are left out once, when the broker starts.
+
+use std::sync::Arc;
+
+use store::{Arrival, ArrivalListener, LightArrival};
+
+use crate::consume::pull::LongPolling;
+use crate::feature::{Feature, OnArrival};
+use crate::metadata::topic::RegistrationBarrier;
+
+/// The parts that follow the log.
+pub(crate) struct ArrivalFanout {
+    /// Comes first: it gathers the answers to everything that arrives together, and its fence serves the others too.
+    long_polling: Arc<LongPolling>,
+    listeners: Box<[OnArrival]>,
+    features: Box<[Arc<dyn Feature>]>,
+    registration: Arc<RegistrationBarrier>,
+}
+
+impl ArrivalFanout {
+    pub(crate) fn new(
+        long_polling: &Arc<LongPolling>,
+        features: &[Arc<dyn Feature>],
+        registration: Arc<RegistrationBarrier>,
+    ) -> Self {
+        let listeners = features.iter().filter_map(|feature| feature.arrival_listener()).collect();
+        Self { long_polling: Arc::clone(long_polling), listeners, features: features.into(), registration }
+    }
+}
+
+impl ArrivalListener for ArrivalFanout {
+    fn on_arrival(&self, arrival: &Arrival<'_>) {
+        self.long_polling.on_arrival(arrival);
+        self.listeners.iter().for_each(|listener| listener(arrival));
+        self.registration.on_message(arrival.physical_offset + u64::from(arrival.bytes));
+    }
+
+    fn on_light_arrival(&self, arrival: &LightArrival<'_>) {
+        ArrivalListener::on_light_arrival(&*self.long_polling, arrival);
+        self.features.iter().for_each(|feature| feature.light_arrived(arrival));
+    }
+
+    fn on_batch_end(&self) {
+        self.long_polling.on_batch_end();
+    }
+}

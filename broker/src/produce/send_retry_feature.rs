@@ -1,0 +1,96 @@
+//! Deduplication as a feature of the broker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Tasks;
+use disk::{Bug, planted};
+use runtime::Runtime;
+use store::{KeyWindow, MessageStore};
+
+use super::send_retries::SendRetryTracker;
+use crate::config::LiveConfig;
+use crate::feature::Feature;
+use crate::log::{OperationError, StoreKind};
+use crate::metadata::topic::TopicTable;
+
+/// How often unanswered messages are forgotten whose clients no longer repeat them.
+const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the keys in memory follow the topics and the time.
+const CACHE_INTERVAL: Duration = Duration::from_secs(1);
+/// The memory for the newest keys of all topics, and again for the older keys of topics with a window: 16 million keys each.
+const CACHE_BYTES_MAX: usize = 64 << 20;
+
+/// Finds the messages that the last leader may not have answered, and keeps the keys of dedup windows at hand.
+#[derive(Debug)]
+pub(crate) struct SendRetryFeature {
+    pub(crate) retries: Arc<SendRetryTracker>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) runtime: Runtime,
+    /// A `TestBroker` reserves no memory: its start matters more than its failover.
+    pub(crate) is_test_broker: bool,
+}
+
+impl SendRetryFeature {
+    /// Starts the tasks that expire unanswered sends and cache the keys of dedup windows.
+    pub(crate) fn start(&self, tasks: &Tasks, topics: Arc<TopicTable>, store: Arc<MessageStore>) {
+        let (retries, runtime) = (Arc::clone(&self.retries), self.runtime.clone());
+        tasks.spawn_periodic("repeated sends", EXPIRE_INTERVAL, move || retries.expire(runtime.now()));
+        tasks.spawn_until_stopped("keys of dedup windows", cache_keys(topics, store, self.runtime.clone()));
+    }
+}
+
+impl Feature for SendRetryFeature {
+    fn store_opened(&self, _store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError> {
+        // Memory costs a simulation no simulated time.
+        let may_lead_later =
+            matches!(origin, StoreKind::Group { .. }) && !self.runtime.is_simulated() && !self.is_test_broker;
+        if may_lead_later && self.config.get().broker.merge_repeated_sends {
+            self.retries.preallocate(self.runtime.now());
+        }
+        Ok(())
+    }
+
+    fn before_leading(&self, store: &MessageStore, ack_watermark: u64) {
+        self.retries.clear();
+        if !self.config.get().broker.merge_repeated_sends || planted(Bug::UnansweredForgotten) {
+            return;
+        }
+        if let Err(error) = self.retries.record_since(store, ack_watermark, self.runtime.now()) {
+            tracing::warn!(%error, "deduplication is incomplete; retried sends may be stored twice");
+        }
+    }
+}
+
+/// Has the store keep the keys of all windows in memory. Followers do it too, so that a new leader has nothing to read.
+async fn cache_keys(topics: Arc<TopicTable>, store: Arc<MessageStore>, runtime: Runtime) {
+    let mut version = None;
+    let mut windows_ms: Vec<(Arc<str>, i64)> = Vec::new();
+    let mut has_failed = false;
+    loop {
+        let had_windows = !windows_ms.is_empty();
+        {
+            let topics = topics.read();
+            if version.replace(*topics.version()) != Some(*topics.version()) {
+                windows_ms = topics
+                    .iter()
+                    .filter_map(|topic| topic.dedup_window_ms().map(|ms| (topic.name().into(), ms)))
+                    .collect();
+            }
+        }
+        if had_windows || !windows_ms.is_empty() {
+            let now_ms = runtime.unix_ms();
+            let windows: Vec<_> = windows_ms
+                .iter()
+                .map(|(topic, ms)| KeyWindow { topic: Arc::clone(topic), since_ms: now_ms - ms })
+                .collect();
+            let store = Arc::clone(&store);
+            let cached = runtime.run_blocking(move || store.cache_keys(&windows, CACHE_BYTES_MAX)).await;
+            if let (Err(error), false) = (&cached, has_failed) {
+                tracing::warn!(%error, "cannot read the index of keys; sends to topics with dedup.window are slower");
+            }
+            has_failed = cached.is_err();
+        }
+        runtime.grid().sleep(CACHE_INTERVAL).await;
+    }
+}

@@ -1,0 +1,39 @@
+//! What delay levels and timers share: they append messages that are due, and end when these are stored.
+
+mod in_flight;
+mod service;
+
+use protocol::message::{MessageFields, MessageView};
+use protocol::properties::PROPERTIES_BYTES_MAX;
+use store::AdmissionClass;
+
+use crate::error::BrokerError;
+use crate::log::OnAppended;
+use crate::metadata::topic::TopicTable;
+use crate::produce::{MessageWriter, destination_of};
+
+pub(crate) use in_flight::{FailurePolicy, InFlightAppends};
+pub(crate) use service::{DeliveryService, IDLE_POLL_INTERVAL, PENDING_POLL_INTERVAL, StopSignal, is_paused};
+
+/// Appends a message that waited to the topic that it was sent to. Consumers get its properties as sent, with those that
+/// the wait added: applications read them. `more_properties` are left out of a message that has no room for them.
+///
+/// An error means that the message can never be stored, and that `done` is not called.
+pub(crate) fn deliver(
+    writer: &MessageWriter,
+    topics: &TopicTable,
+    message: &MessageView<'_>,
+    more_properties: &str,
+    admission: AdmissionClass,
+    done: OnAppended,
+) -> Result<(), BrokerError> {
+    let (topic, queue) = destination_of(message)?;
+    let queue = writer.delivery_queue(topics, topic, queue);
+    let properties = message.all_properties();
+    let has_space = properties.len() + more_properties.len() < PROPERTIES_BYTES_MAX;
+    let copy = MessageFields {
+        more_properties: if has_space { more_properties } else { "" },
+        ..writer.copy_fields(message, &properties, topic, queue)
+    };
+    writer.append_delivered(admission, &copy, false, done)
+}

@@ -1,0 +1,90 @@
+//! A worker that delivers messages, and ends when those that it appended are stored.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use runtime::{NextStep, Runtime, Wake, Worker};
+use tokio::sync::oneshot;
+
+use crate::error::BrokerError;
+use crate::feature::BackgroundService;
+use crate::feature::catch_up::{CatchUpWaiters, DueWork};
+use crate::log::{BrokerLog, Leadership};
+
+/// How long a stop waits for the messages that are being appended.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The longest rest of a service for which messages wait: the wall clock or the configuration may change.
+pub(crate) const PENDING_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The rest of a service for which no message waits. A new message in its queue wakes it, and so does a change of the leadership.
+pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Whether a broker that does not serve as the leader is only paused. The end of a pause wakes no service.
+pub(crate) fn is_paused(log: &dyn BrokerLog) -> bool {
+    matches!(*log.leadership().borrow(), Leadership::Leader { .. })
+}
+
+/// Passes the request to end to the work, and its end to the caller that waits.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StopSignal(Arc<Mutex<Option<oneshot::Sender<()>>>>);
+
+impl StopSignal {
+    /// Whether the work shall begin nothing new.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// The last step of the work.
+    pub(crate) fn acknowledge(&self) -> NextStep {
+        if let Some(sender) = self.0.lock().take() {
+            let _ = sender.send(());
+        }
+        NextStep::Done
+    }
+}
+
+/// The running worker.
+#[derive(Debug)]
+pub(crate) struct DeliveryService {
+    name: &'static str,
+    worker: Worker,
+    stop_signal: StopSignal,
+    catch_up: CatchUpWaiters,
+}
+
+impl DeliveryService {
+    /// Starts the work, which looks at `ending` in each step.
+    pub(crate) fn start(
+        runtime: &Runtime,
+        name: &'static str,
+        wake: &Wake,
+        stop_signal: StopSignal,
+        work: impl DueWork,
+    ) -> Result<Self, BrokerError> {
+        let failed = |source| BrokerError::Threads { what: name, source: Arc::new(source) };
+        let catch_up = CatchUpWaiters::default();
+        let worker = runtime.spawn(name, wake, catch_up.watch(work)).map_err(failed)?;
+        Ok(Self { name, worker, stop_signal, catch_up })
+    }
+}
+
+impl BackgroundService for DeliveryService {
+    fn catch_up(&self) -> BoxFuture<'static, ()> {
+        self.catch_up.wait(&self.worker)
+    }
+
+    /// Stops once the messages that are being appended are stored, so that a clean restart delivers none of them again.
+    fn stop(self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            *self.stop_signal.0.lock() = Some(sender);
+            self.worker.wake();
+            if tokio::time::timeout(STOP_TIMEOUT, receiver).await.is_err() {
+                tracing::warn!(service = self.name, "delayed messages that are due may be redelivered");
+            }
+            self.worker.stop();
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! The messages in `rmq_sys_wheel_timer`.
+//!
+//! Waiting messages and recalls are written as RocketMQ writes them. Copies, and notes about what was delivered or copied, are our
+//! own.
+//! They are marked in a field that no producer can set. To RocketMQ a copy is a waiting message, and a
+//! note deletes a message that does not exist.
+
+use md5::{Digest, Md5};
+use protocol::message::MessageView;
+use protocol::properties as names;
+use serde::{Deserialize, Serialize};
+use timer::DeliveredRange;
+
+use crate::produce::timer_out_to_due_ms;
+use crate::state::encode;
+
+/// The value of `preparedTransactionOffset` in a note. Ordinary messages have 0, and committed ones the position of their half
+/// message.
+const PROGRESS_MARKER: i64 = -1;
+
+/// Separates the topic and the unique key of a message to recall.
+const KEY_SEPARATOR: char = '+';
+
+/// The name of a message in TIMER_DEL_UNIQKEY. It contains the topic, because messages of two topics may have the same unique key.
+/// Source:
+/// RocketMQ 5.3.3 `TimerMessageStore.buildDeleteKey`.
+pub(super) fn timer_key(topic: &str, unique_key: &str) -> String {
+    format!("{topic}{KEY_SEPARATOR}{unique_key}")
+}
+
+/// The properties that RocketMQ may change when it copies a waiting message. Source: RocketMQ 5.3.3 `TimerMessageStore.convert`.
+const CHANGED_BY_COPY: [&str; 5] =
+    [names::TIMER_ROLL_TIMES, names::TIMER_ENQUEUE_MS, names::TIMER_DEQUEUE_MS, names::WAIT, names::CRC32];
+
+/// A digest of a waiting message and of how often it was rolled. Producers may give different messages the same unique key.
+pub(super) fn fingerprint(record: &[u8]) -> Vec<u8> {
+    fingerprint_before(record, 0)
+}
+
+/// The [`fingerprint`] that a message had so many rolls earlier.
+pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
+    let Ok(message) = MessageView::parse(record) else { return Md5::digest(record).to_vec() };
+    let properties = message.all_properties();
+    let mut stable: Vec<_> =
+        names::iter(&properties).filter(|(name, _)| !CHANGED_BY_COPY.contains(name)).collect();
+    stable.sort_unstable();
+    let mut digest = Md5::new();
+    digest.update(encode(&(message.born_timestamp, message.born_host.to_string(), message.flag, stable)));
+    let rolled = message.property(names::TIMER_ROLL_TIMES).and_then(|times| times.parse().ok());
+    // Our own copies are made of messages that no roll has replaced, so none may replace them.
+    let is_copy = message.prepared_transaction_offset > 0;
+    digest.update(encode(&(rolled.unwrap_or(0_i64).saturating_sub(rolls), is_copy)));
+    digest.update(message.body);
+    digest.finalize().to_vec()
+}
+
+/// One message of the queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum TimerEntry {
+    /// A message that waits.
+    Waits { due_ms: i64, key: String },
+    /// A newer copy of a waiting message, written by RocketMQ: it replaces one equal message that was rolled once less.
+    Again { due_ms: i64, key: String },
+    /// A newer copy of a waiting message, written by us. `origin` is the position of the first one.
+    Copy { origin: u64, due_ms: i64, key: String },
+    /// Deletes the messages with this key that wait for this time.
+    Recall { due_ms: i64, key: String },
+    /// A note about other messages.
+    Progress(ProgressRecord),
+}
+
+/// The leader's actions, as a record for later leaders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ProgressRecord {
+    /// These messages were delivered.
+    Delivered { due_ms: i64, position: u64, seen: u64 },
+    /// From this queue offset on, the queue holds every message that waits.
+    Copied { from: u64 },
+}
+
+impl From<DeliveredRange> for ProgressRecord {
+    fn from(delivered: DeliveredRange) -> Self {
+        let DeliveredRange { due_ms, position, added_through } = delivered;
+        Self::Delivered { due_ms, position, seen: added_through }
+    }
+}
+
+impl ProgressRecord {
+    /// The body of its message.
+    pub(super) fn body(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// The properties that make RocketMQ take the note for the deletion of a message that does not exist.
+    pub(super) fn properties(&self) -> String {
+        let due_ms = match self {
+            Self::Delivered { due_ms, .. } => *due_ms,
+            Self::Copied { .. } => 0,
+        };
+        let mut text = String::new();
+        names::append(&mut text, names::TIMER_OUT_MS, &due_ms.to_string());
+        names::append(&mut text, names::TIMER_DEL_UNIQKEY, "-");
+        // RocketMQ sends a deletion that it reads too late to this topic.
+        names::append(&mut text, names::REAL_TOPIC, protocol::topic::SELF_TEST);
+        names::append(&mut text, names::REAL_QUEUE_ID, "0");
+        text
+    }
+
+    /// The field that distinguishes a note from producers' messages.
+    pub(super) const MARKER: i64 = PROGRESS_MARKER;
+}
+
+impl TimerEntry {
+    /// Parses a message of the queue; `None` when it is of no known kind.
+    pub(super) fn parse(message: &MessageView<'_>) -> Option<Self> {
+        if message.prepared_transaction_offset == PROGRESS_MARKER {
+            return serde_json::from_slice(message.body).ok().map(Self::Progress);
+        }
+        let due_ms = timer_out_to_due_ms(message.property(names::TIMER_OUT_MS)?.parse().ok()?);
+        let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
+        if let Some(key) = message.property(names::TIMER_DEL_UNIQKEY) {
+            // Up to RocketMQ 5.3.1 producers give the unique key alone.
+            let key = if key.contains(KEY_SEPARATOR) { key.to_owned() } else { timer_key(topic, key) };
+            return Some(Self::Recall { due_ms, key });
+        }
+        // A message without a unique key cannot be recalled.
+        let key = message.property(names::UNIQ_KEY).map(|key| timer_key(topic, key)).unwrap_or_default();
+        Some(match u64::try_from(message.prepared_transaction_offset) {
+            Ok(origin @ 1..) => Self::Copy { origin, due_ms, key },
+            _ if message.property(names::TIMER_ROLL_TIMES).is_some() => Self::Again { due_ms, key },
+            _ => Self::Waits { due_ms, key },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::BytesMut;
+    use protocol::message::{MessageFields, encode_record};
+
+    use super::*;
+
+    fn read(origin: i64, properties: &str, body: &[u8]) -> String {
+        let host = "10.0.0.1:10911".parse().unwrap();
+        let fields = MessageFields {
+            properties,
+            prepared_transaction_offset: origin,
+            ..MessageFields::new(protocol::topic::TIMER, 0, body, host, host)
+        };
+        let mut record = BytesMut::new();
+        encode_record(&fields, &mut record).unwrap();
+        format!("{:?}", TimerEntry::parse(&MessageView::parse(&record).unwrap()))
+    }
+
+    #[test]
+    fn every_kind_of_entry_is_distinguished() {
+        let pending = "REAL_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}K\u{2}TIMER_OUT_MS\u{1}12000\u{2}";
+        assert_eq!(read(0, pending, b""), r#"Some(Waits { due_ms: 13000, key: "T+K" })"#);
+        assert_eq!(read(7, pending, b""), r#"Some(Copy { origin: 7, due_ms: 13000, key: "T+K" })"#);
+        let rolled = format!("{pending}TIMER_ROLL_TIMES\u{1}1\u{2}");
+        assert_eq!(read(0, &rolled, b""), r#"Some(Again { due_ms: 13000, key: "T+K" })"#);
+        for deleted in ["L", "T+L"] {
+            let deletes = format!("{pending}TIMER_DEL_UNIQKEY\u{1}{deleted}\u{2}");
+            assert_eq!(read(0, &deletes, b""), r#"Some(Recall { due_ms: 13000, key: "T+L" })"#);
+        }
+        for progress_record in [
+            ProgressRecord::Delivered { due_ms: 5, position: 6, seen: u64::MAX },
+            ProgressRecord::Copied { from: 3 },
+        ] {
+            let text = format!("{:?}", Some(TimerEntry::Progress(progress_record)));
+            assert_eq!(
+                read(ProgressRecord::MARKER, &progress_record.properties(), &progress_record.body()),
+                text
+            );
+            // A producer's message is never taken for a note, and RocketMQ takes a note for a deletion.
+            assert!(
+                read(0, &progress_record.properties(), &progress_record.body()).starts_with("Some(Recall")
+            );
+        }
+        for (origin, properties) in
+            [(0, ""), (0, "TIMER_OUT_MS\u{1}x\u{2}"), (ProgressRecord::MARKER, pending)]
+        {
+            assert_eq!(read(origin, properties, b"{}"), "None");
+        }
+    }
+}

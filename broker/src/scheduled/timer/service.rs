@@ -1,0 +1,382 @@
+//! The timers' thread: reads the queue on every broker, and delivers due messages on the leader.
+//!
+//! Always true: the timer store has the state of the queue up to the offset that was read, and nothing else changes it. So a batch
+//! is removed when its note has been read, like on every other broker, and the next one begins after that: after a crash, at most
+//! one batch is delivered twice. For the same reason a new leader reads everything that the previous one wrote before it delivers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use disk::{Bug, Disk, planted};
+use protocol::topic::TIMER;
+use runtime::{NextStep, Wake, Work};
+use store::StoreError;
+use timer::{BatchLimit, TimerError};
+
+use super::delivery::{self, TimerDelivery};
+use super::progress::TimerProgress;
+use super::queue_reader::TimerQueueReader;
+use super::rocketmq_checkpoint::RocketMqCheckpoint;
+use super::timer_move::{MoveStep, TimerMove};
+use crate::config::LiveConfig;
+use crate::error::BrokerError;
+use crate::feature::catch_up::DueWork;
+use crate::metadata::topic::TopicTable;
+use crate::produce::MessageWriter;
+use crate::scheduled::delivery::{DeliveryService, IDLE_POLL_INTERVAL, StopSignal};
+
+/// How often the queue is checked while messages arrive: a message may be due this soon after its arrival.
+const TICK: Duration = Duration::from_millis(20);
+/// The pause after a failure.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
+/// How often the files are synced. A restart reads the queue again from there.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check for a note that is stored and cannot be read yet.
+const PROGRESS_TICK: Duration = Duration::from_millis(1);
+/// The most reads of the queue between two checks for due messages.
+const READS_MAX: usize = 64;
+/// The most messages of one batch, and their bytes. A leadership transfer waits for a batch.
+const BATCH_LIMIT: BatchLimit = BatchLimit { count: 2_048, bytes: 4 << 20 };
+/// The directory under the store's root.
+const DIRECTORY: &str = "timers";
+
+/// What the timers need.
+pub(crate) struct TimerParts {
+    pub(crate) writer: Arc<MessageWriter>,
+    pub(crate) topics: Arc<TopicTable>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) progress: Arc<TimerProgress>,
+    pub(crate) rocketmq: Arc<RocketMqCheckpoint>,
+}
+
+/// Starts to read and deliver.
+pub(crate) fn start(parts: TimerParts) -> Result<DeliveryService, BrokerError> {
+    let (runtime, stop_signal) = (parts.writer.runtime.clone(), StopSignal::default());
+    let wake = parts.progress.activity.wake().clone();
+    let now = runtime.now();
+    let timers = TimerWorker {
+        reader: None,
+        queue_end_at_start: (!parts.writer.log.has_peers()).then(|| parts.writer.store.max_offset(TIMER, 0)),
+        parts,
+        deliver_from: None,
+        delivery: None,
+        is_rocketmq_recorded: false,
+        found_none_due: false,
+        has_read_all: false,
+        timer_move: None,
+        paused_until: now,
+        sync_at: now,
+        move_retry_at: now,
+        wake: wake.clone(),
+        stop_signal: stop_signal.clone(),
+    };
+    DeliveryService::start(&runtime, "timers", &wake, stop_signal, timers)
+}
+
+struct TimerWorker {
+    parts: TimerParts,
+    /// Opened when the queue has its first message.
+    reader: Option<TimerQueueReader>,
+    /// The end of the queue at the start, until the files are open. `None` for a replica, which may still have to apply some of
+    /// it.
+    queue_end_at_start: Option<u64>,
+    /// On a leader: it delivers once the queue was read up to this offset.
+    deliver_from: Option<u64>,
+    delivery: Option<TimerDelivery>,
+    /// Whether the log has a note of what a RocketMQ broker delivered before us.
+    is_rocketmq_recorded: bool,
+    /// Whether the last step has read the whole queue, and found no message that is due.
+    found_none_due: bool,
+    /// Whether the queue has been read to its end once. Before that, nothing is known to be delivered.
+    has_read_all: bool,
+    timer_move: Option<TimerMove>,
+    /// Nothing is delivered before this time, because the log refused a message.
+    paused_until: Instant,
+    sync_at: Instant,
+    /// Nothing is copied before this time, because the last step of that failed.
+    move_retry_at: Instant,
+    wake: Wake,
+    stop_signal: StopSignal,
+}
+
+impl Work for TimerWorker {
+    fn step(&mut self, now: Instant) -> NextStep {
+        let is_stopping = self.stop_signal.is_requested();
+        match self.work(now, is_stopping) {
+            Ok(_) if is_stopping && self.delivery.is_none() => self.stop(),
+            Ok(next) => next,
+            Err(error) if is_stopping => {
+                tracing::warn!(%error, "the timers failed; rebuilding them from the log");
+                self.stop()
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the timers failed; delayed messages will be late");
+                // After a failed sync the content of the files is unknown. A full disk has lost nothing, and neither has a read
+                // that waits for a repair.
+                let is_under_repair = matches!(&error, BrokerError::Store(StoreError::RepairPending { .. }));
+                if !is_under_repair && !matches!(&error, BrokerError::Disk(error) if error.is_full()) {
+                    (self.reader, self.deliver_from) = (None, None);
+                }
+                NextStep::At(now + FAILURE_BACKOFF)
+            }
+        }
+    }
+}
+
+impl DueWork for TimerWorker {
+    fn refresh(&mut self, _now: Instant) {
+        self.parts.progress.activity.signal();
+    }
+
+    fn has_caught_up(&self, _now: Instant) -> bool {
+        let TimerParts { writer, config, .. } = &self.parts;
+        self.found_none_due || !writer.log.is_leader() || config.get().store.timer_delivery_stopped
+    }
+}
+
+impl TimerWorker {
+    fn stop(&mut self) -> NextStep {
+        if let Some(reader) = &mut self.reader
+            && let Err(error) = reader.timers.sync()
+        {
+            tracing::warn!(%error, "failed to sync the timers; they can be rebuilt from the log");
+        }
+        self.stop_signal.acknowledge()
+    }
+
+    fn work(&mut self, now: Instant, is_stopping: bool) -> Result<NextStep, BrokerError> {
+        let writer = Arc::clone(&self.parts.writer);
+        self.found_none_due = false;
+        if self.reader.is_none() {
+            if writer.store.max_offset(TIMER, 0) == 0 {
+                self.found_none_due = true;
+                self.parts.progress.send_snapshots(None);
+                let is_active = self.parts.progress.activity.is_recent(now);
+                return Ok(NextStep::At(now + if is_active { TICK } else { IDLE_POLL_INTERVAL }));
+            }
+            self.reader = Some(self.open()?);
+        }
+        let is_leader = writer.log.is_leader();
+        self.poll_delivery(is_leader, now)?;
+        self.repair_corruption()?;
+        // A slave's checkpoint is its present master's, and counts only when it takes over.
+        if let Some(reader) = self.reader.as_mut().filter(|_| is_leader || writer.log.has_peers()) {
+            reader.delivered_by_rocketmq = self.parts.rocketmq.delivered(writer.runtime.unix_ms());
+        }
+        let has_more = self.read(is_leader)?;
+        self.has_read_all |= !has_more;
+        self.parts.progress.send_snapshots(self.reader.as_ref().map(|reader| &reader.timers));
+        if !is_leader {
+            (self.deliver_from, self.timer_move, self.is_rocketmq_recorded) = (None, None, false);
+        } else if !is_stopping {
+            self.move_pending(now);
+            if now >= self.paused_until && self.delivery.is_none() && self.may_deliver() {
+                self.deliver(writer.runtime.unix_ms())?;
+                self.found_none_due &= !has_more;
+            }
+        }
+        self.maintain(now, has_more)
+    }
+
+    fn open(&mut self) -> Result<TimerQueueReader, TimerError> {
+        let TimerParts { writer, config, disk, progress, .. } = &self.parts;
+        let directory = config.get().root_dir().join(DIRECTORY);
+        let mut reader =
+            TimerQueueReader::open(disk, directory, Arc::clone(&writer.store), Arc::clone(progress))?;
+        // The files of an earlier release may be ahead of a log whose end a power cut took.
+        if self.queue_end_at_start.is_some_and(|stop| reader.next_offset() > stop) {
+            reader.rebuild()?;
+        }
+        self.queue_end_at_start = None;
+        Ok(reader)
+    }
+
+    /// Reads timers that the disk has damaged from the log again.
+    fn repair_corruption(&mut self) -> Result<(), TimerError> {
+        let Some(reader) = &mut self.reader else { return Ok(()) };
+        let in_copies = self.timer_move.as_ref().map_or(0, TimerMove::corrupt_bytes);
+        if reader.rebuild_if_corrupt(reader.timers.corrupt_bytes().max(in_copies))? {
+            (self.deliver_from, self.timer_move) = (None, None);
+        }
+        Ok(())
+    }
+
+    /// Reads new messages; returns whether there are more.
+    fn read(&mut self, is_leader: bool) -> Result<bool, BrokerError> {
+        let Some(reader) = &mut self.reader else { return Ok(false) };
+        if is_leader && self.deliver_from.is_none() {
+            let stop = self.parts.writer.store.max_offset(TIMER, 0);
+            if reader.next_offset() > stop {
+                // These files belong to a log that was replaced by this one.
+                reader.rebuild()?;
+            }
+            self.deliver_from = Some(stop);
+        }
+        let has_retention_pin = self.parts.writer.log.has_peers();
+        for _ in 0..READS_MAX {
+            if !reader.read(is_leader, has_retention_pin)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether this leader has read everything that it must know.
+    fn is_up_to_date(&self) -> bool {
+        let (Some(reader), Some(from)) = (&self.reader, self.deliver_from) else { return false };
+        reader.next_offset() >= from
+    }
+
+    fn may_deliver(&self) -> bool {
+        self.is_up_to_date() && !self.parts.config.get().store.timer_delivery_stopped
+    }
+
+    fn deliver(&mut self, now_ms: i64) -> Result<(), BrokerError> {
+        let Some(reader) = &mut self.reader else { return Ok(()) };
+        // The order matters: the answer of `is_leader` stays valid while `guard` is held.
+        let guard = self.parts.writer.log.defer_transfer();
+        if !self.parts.writer.log.is_leader() {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut self.is_rocketmq_recorded, true)
+            && let Some(delivered) = self.parts.rocketmq.delivered(now_ms)
+            && delivered.added_through > reader.timers.range().filled_from
+        {
+            let appends = delivery::append_progress(&self.parts.writer, delivered.into(), &self.wake);
+            let timers = Vec::new();
+            self.delivery =
+                Some(TimerDelivery { timers, delivered, appends, is_recording: true, _guard: guard });
+            return Ok(());
+        }
+        let limit =
+            BatchLimit { bytes: BATCH_LIMIT.bytes.min(self.parts.writer.batch_bytes_max()), ..BATCH_LIMIT };
+        let Some(batch) = reader.timers.due(now_ms, limit) else {
+            self.found_none_due = true;
+            return Ok(());
+        };
+        if reader.rebuild_if_corrupt(batch.corrupt_bytes)? {
+            self.deliver_from = None;
+            return Ok(());
+        }
+        reader.in_delivery_until_ms = batch.delivered.due_ms;
+        if batch.timers.is_empty() {
+            // All of them were recalled. The next leader finds that out itself.
+            return Ok(reader.timers.remove_delivered(batch.delivered)?);
+        }
+        let TimerParts { writer, topics, .. } = &self.parts;
+        let appends = delivery::deliver(writer, topics, &batch.timers, 0..batch.timers.len(), &self.wake);
+        let (timers, delivered) = (batch.timers, batch.delivered);
+        self.delivery =
+            Some(TimerDelivery { timers, delivered, appends, is_recording: false, _guard: guard });
+        Ok(())
+    }
+
+    /// Continues the current batch. Refused messages are appended again.
+    fn poll_delivery(&mut self, is_leader: bool, now: Instant) -> Result<(), TimerError> {
+        let Some(delivery) = &mut self.delivery else { return Ok(()) };
+        let Some(results) = delivery.appends.results() else { return Ok(()) };
+        let TimerParts { writer, topics, progress, .. } = &self.parts;
+        if let Some(error) = results.error {
+            if !is_leader {
+                // The next leader delivers it.
+                self.delivery = None;
+            } else if now >= self.paused_until {
+                tracing::warn!(count = results.failed.len(), %error, "failed to append delayed messages that are due");
+                self.paused_until = now + FAILURE_BACKOFF;
+                delivery.appends = if delivery.is_recording {
+                    delivery::append_progress(writer, delivery.delivered.into(), &self.wake)
+                } else {
+                    delivery::deliver(
+                        writer,
+                        topics,
+                        &delivery.timers,
+                        results.failed.into_iter(),
+                        &self.wake,
+                    )
+                };
+            }
+        } else if delivery.is_recording {
+            // The next batch is due once this note has been read.
+            self.deliver_from = self.deliver_from.map(|from| from.max(results.end));
+            self.delivery = None;
+        } else {
+            progress.count_delivered(delivery.timers.len());
+            if planted(Bug::TimerUnnoted) {
+                let delivered = delivery.delivered;
+                self.delivery = None;
+                return self
+                    .reader
+                    .as_mut()
+                    .map_or(Ok(()), |reader| reader.timers.remove_delivered(delivered));
+            }
+            delivery.is_recording = true;
+            delivery.appends = delivery::append_progress(writer, delivery.delivered.into(), &self.wake);
+        }
+        Ok(())
+    }
+
+    /// Copies waiting messages that pin old segments, or that the log no longer has. A copy must precede the note of its
+    /// message's delivery, so nothing is copied while such a note is on its way.
+    fn move_pending(&mut self, now: Instant) {
+        let is_recording = self.delivery.as_ref().is_some_and(|delivery| delivery.is_recording);
+        let may_copy = now >= self.move_retry_at && self.is_up_to_date() && !is_recording;
+        let Some(reader) = self.reader.as_ref().filter(|_| may_copy) else { return };
+        let TimerParts { writer, progress, .. } = &self.parts;
+        if self.timer_move.is_none() {
+            self.timer_move = TimerMove::start(reader, &writer.store, progress.take_move_request());
+        }
+        let Some(timer_move) = &mut self.timer_move else { return };
+        match timer_move.step(writer, reader, &self.wake) {
+            Ok(MoveStep::More) => self.wake.wake(),
+            Ok(MoveStep::Appending) => {}
+            Ok(MoveStep::Done { end: stop }) => {
+                // The next one begins when this one's note has been read.
+                (self.timer_move, self.deliver_from) = (None, self.deliver_from.map(|from| from.max(stop)));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to move waiting timers; will retry");
+                self.move_retry_at = now + FAILURE_BACKOFF;
+            }
+        }
+    }
+
+    /// Syncs and merges files, and returns when to continue.
+    fn maintain(&mut self, now: Instant, has_more: bool) -> Result<NextStep, BrokerError> {
+        let Some(reader) = &mut self.reader else { return Ok(NextStep::At(now + TICK)) };
+        let now_ms = self.parts.writer.runtime.unix_ms();
+        let wait_ms = reader.timers.next_due_ms().map_or(i64::MAX, |due_ms| due_ms.saturating_sub(now_ms));
+        self.parts.progress.set_first_due(reader.next_offset(), reader.timers.next_due_ms());
+        // A slave cannot move a timer, and its master may never do so. Its own files keep what it has read.
+        let log = &self.parts.writer.log;
+        let is_slave = !log.has_peers() && !log.is_leader();
+        if !is_slave {
+            self.parts.progress.set_needed_from(reader.timers.range().complete_from);
+        }
+        let has_work = reader.timers.maintain()?;
+        if now >= self.sync_at {
+            self.sync_at = now + SYNC_INTERVAL;
+            reader.release_if_empty()?;
+            reader.timers.sync()?;
+            if is_slave {
+                self.parts.progress.set_needed_from(reader.next_offset());
+            }
+            let next_due_ms = reader.timers.next_due_ms();
+            let known_ms = if self.has_read_all { now_ms } else { 0 };
+            self.parts.progress.update_stats(reader.timers.pending_count(), next_due_ms, known_ms, now);
+        }
+        if has_more || has_work {
+            return Ok(NextStep::Now);
+        }
+        if self.deliver_from.is_some() && !self.is_up_to_date() {
+            return Ok(NextStep::At(now + PROGRESS_TICK));
+        }
+        let is_active = self.parts.progress.activity.is_recent(now);
+        let is_idle = !is_active && self.delivery.is_none() && self.timer_move.is_none();
+        // The next sync also notices a wall clock that was set.
+        let pause = if is_idle { self.sync_at - now } else { TICK };
+        // Due messages that are still here are being delivered, or wait for a leader.
+        let wait = u64::try_from(wait_ms).ok().filter(|wait| *wait > 0).map(Duration::from_millis);
+        Ok(NextStep::At(now + wait.map_or(TICK, |wait| wait.min(pause))))
+    }
+}

@@ -1,0 +1,311 @@
+//! Creates the handlers of all requests, each with the parts that it needs, and the request table.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+
+use tokio::runtime::Handle;
+
+use crate::admin;
+use crate::auth::{self, AuthRequests};
+use crate::clients;
+use crate::clients::{ClientLists, ForwardedRequests, HeartbeatRequests, PeerConsumers};
+use crate::consume::OffsetRequests;
+use crate::consume::lite::{LiteParts, LiteService};
+use crate::consume::locks::{LOCK_FILE, LockFile, LockRequests};
+use crate::consume::pop::{AssignmentRequests, PopParts, PopService};
+use crate::consume::pull::{PullService, PullServiceParts};
+use crate::consume::queries::MessageQueries;
+use crate::consume::{lite, locks, offset_requests, pop, pull, queries};
+use crate::feature::Feature;
+use crate::metadata::initial_offset::{InitialOffsets, PeerBrokers, StartOffsetSeeder};
+use crate::metadata::name_server::TopicRouteCache;
+use crate::parts::BrokerParts;
+use crate::produce;
+use crate::produce::{DedupSendQueue, SendBackService, SendRequests, SendService};
+use crate::request::{HandlerSpec, ReplicaClient, RequestTable};
+use crate::retention::tiered::{TieredParts, TieredService};
+use crate::scheduled::timer;
+use crate::scheduled::timer::RecallService;
+use crate::state::Table;
+use crate::transaction;
+
+/// Every request that this broker serves. Must be called once, on the runtime that serves connections. The tasks that share
+/// the handlers' state end with `tasks`.
+pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestTable {
+    let send_backs = send_back(parts);
+    let topics = || Arc::clone(&parts.topic_writer);
+    let other_brokers = PeerBrokers::new(topics(), Arc::clone(&parts.identity.broker), &parts.network);
+    let initial_offsets =
+        InitialOffsets::start(topics(), Arc::clone(&parts.groups), Arc::clone(&other_brokers), tasks);
+    let popper = popper(parts, Arc::clone(&send_backs), &initial_offsets);
+    let lite = LiteService::start(lite_parts(parts, Arc::clone(&send_backs)), tasks);
+    let timers = Arc::clone(&parts.timers);
+    pop::start_reviver(tasks, &popper, &parts.writer, move || timers.stats().delivered_before_ms);
+    let start_offsets =
+        StartOffsetSeeder::start(topics(), Arc::clone(&parts.group_writer), other_brokers, tasks);
+    let (puller, queries) = (puller(parts, &initial_offsets), queries(parts, &initial_offsets));
+    let by_subject = [
+        admin::handlers(parts, &start_offsets),
+        client_handlers(parts, &initial_offsets, tasks),
+        produce::handlers(&send_requests(parts, &start_offsets), &send_backs),
+        pull::handlers(&puller),
+        queries::handlers(&queries),
+        queries::queue_offsets::handlers(&queries),
+        pop::handlers(&popper, &assignments(parts))
+            .into_iter()
+            .map(|spec| lite::share_handler(&lite, spec))
+            .collect(),
+        lite.handlers(),
+        timer::handlers(&recalls(parts)),
+        transaction::handlers(&parts.transaction_checker),
+        TieredService::start(tiered_parts(parts), tasks),
+        auth::handlers(&auth_requests(parts)),
+    ];
+    RequestTable::new(by_subject.into_iter().flatten().collect())
+}
+
+fn client_handlers(
+    parts: &BrokerParts,
+    initial_offsets: &Arc<InitialOffsets>,
+    tasks: &daemon::Tasks,
+) -> Vec<HandlerSpec> {
+    let heartbeats = HeartbeatRequests {
+        initial_offsets: Arc::clone(initial_offsets),
+        refusals: Arc::clone(&parts.refusals),
+        relayed: Arc::clone(&parts.relayed_clients),
+        clients: Arc::clone(&parts.clients),
+        groups: Arc::clone(&parts.group_writer),
+        topics: Arc::clone(&parts.topic_writer),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+    };
+    let locks = LockRequests {
+        locks: Arc::clone(&parts.locks),
+        log: Arc::clone(&parts.log),
+        file: lock_file(parts, tasks),
+        runtime: parts.lock_runtime.clone(),
+    };
+    let offsets = OffsetRequests {
+        initial_offsets: Arc::clone(initial_offsets),
+        tasks: Handle::current(),
+        clients: Arc::clone(&parts.clients),
+        topics: Arc::clone(&parts.topics),
+        groups: Arc::clone(&parts.group_writer),
+        offsets: Arc::clone(&parts.offsets),
+        store: Arc::clone(&parts.store),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+    };
+    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = Arc::new(replicas);
+    let peers = Arc::new(PeerConsumers {
+        clients: Arc::clone(&parts.clients),
+        groups: Arc::clone(&parts.groups),
+        replicas: Arc::clone(&replicas),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+        former_leader: Default::default(),
+    });
+    tasks.spawn_until_stopped("consumers of peers", Arc::clone(&peers).run());
+    let lists = ClientLists { peers, clients: Arc::clone(&parts.clients), replicas: Arc::clone(&replicas) };
+    let forwarded = ForwardedRequests {
+        replicas,
+        clients: Arc::clone(&parts.clients),
+        store: Arc::clone(&parts.store),
+        workers: Arc::clone(&parts.workers),
+        identity: parts.identity.clone(),
+    };
+    let mut specs = clients::handlers(&Arc::new(heartbeats), &Arc::new(forwarded), &Arc::new(lists));
+    specs.append(&mut locks::handlers(&locks));
+    specs.append(&mut offset_requests::handlers(&Arc::new(offsets)));
+    specs
+}
+
+/// A Raft group has its locks in the log, and a slave grants none.
+fn lock_file(parts: &BrokerParts, tasks: &daemon::Tasks) -> Option<Arc<LockFile>> {
+    if parts.log.has_peers() || !parts.log.is_leader() {
+        return None;
+    }
+    let path = parts.config.get().root_dir().join("config").join(LOCK_FILE);
+    Some(LockFile::start(
+        Arc::clone(&parts.locks),
+        Arc::clone(&parts.disk),
+        path,
+        parts.lock_runtime.clone(),
+        tasks,
+    ))
+}
+
+fn recalls(parts: &BrokerParts) -> Arc<RecallService> {
+    Arc::new(RecallService {
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        config: Arc::clone(&parts.config),
+        progress: Arc::clone(&parts.timers),
+    })
+}
+
+fn send_requests(parts: &BrokerParts, start_offsets: &Arc<StartOffsetSeeder>) -> Arc<SendRequests> {
+    let sender = SendService {
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        registration: Arc::clone(&parts.registration),
+        groups: Arc::clone(&parts.groups),
+        locks: Arc::clone(&parts.locks),
+        stats: Arc::clone(&parts.stats),
+        config: Arc::clone(&parts.config),
+        retries: Arc::clone(&parts.repeated_sends.retries),
+        dedup_window: Arc::clone(&parts.transactions.dedup_window),
+        transactions: Arc::clone(&parts.transaction_table) as _,
+        lock_runtime: parts.lock_runtime.clone(),
+        next_queue: AtomicU32::new(0),
+    };
+    Arc::new(SendRequests {
+        sender: Arc::new(sender),
+        start_offsets: Arc::clone(start_offsets),
+        topics: Arc::clone(&parts.topic_writer),
+        clients: Arc::clone(&parts.clients),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        dedup_queue: DedupSendQueue::default(),
+        limiter: Arc::clone(&parts.send_limiter),
+        tasks: Handle::current(),
+    })
+}
+
+fn send_back(parts: &BrokerParts) -> Arc<SendBackService> {
+    Arc::new(SendBackService {
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topic_writer),
+        groups: Arc::clone(&parts.groups),
+        stats: Arc::clone(&parts.stats),
+        workers: Arc::clone(&parts.workers),
+    })
+}
+
+fn puller(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<PullService> {
+    PullService::new(PullServiceParts {
+        initial_offsets: Arc::clone(initial_offsets),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        backlog_reads: Arc::clone(&parts.backlog_reads),
+        topics: Arc::clone(&parts.topics),
+        groups: Arc::clone(&parts.group_writer),
+        offsets: Arc::clone(&parts.offsets),
+        clients: Arc::clone(&parts.clients),
+        store: Arc::clone(&parts.store),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+        stats: Arc::clone(&parts.stats),
+        long_polling: Arc::clone(&parts.long_polling),
+        cold_reads: Arc::clone(&parts.cold_reads),
+        runtime: parts.runtime.clone(),
+        tasks: Handle::current(),
+    })
+}
+
+fn queries(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<MessageQueries> {
+    Arc::new(MessageQueries {
+        initial_offsets: Arc::clone(initial_offsets),
+        offsets: Arc::clone(&parts.offsets),
+        topics: Arc::clone(&parts.topics),
+        store: Arc::clone(&parts.store),
+        clients: Arc::clone(&parts.clients),
+        config: Arc::clone(&parts.config),
+        tiered: Arc::clone(parts.tiered.reader()),
+        purges: Arc::clone(&parts.writer.purges),
+        workers: Arc::clone(&parts.workers),
+    })
+}
+
+fn tiered_parts(parts: &BrokerParts) -> TieredParts {
+    let mut saved: Vec<Arc<dyn Table>> = vec![
+        Arc::clone(&parts.topics) as _,
+        Arc::clone(&parts.groups) as _,
+        Arc::clone(&parts.offsets) as _,
+        Arc::clone(&parts.pop.modes) as _,
+    ];
+    saved.extend(parts.lite.tables());
+    TieredParts {
+        feature: Arc::clone(&parts.tiered),
+        store: Arc::clone(&parts.store),
+        log: Arc::clone(&parts.log),
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        retention_pin: Arc::clone(&parts.retention_pin),
+        manifest_tables: saved,
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        own_address: parts.identity.address.to_string(),
+    }
+}
+
+fn popper(
+    parts: &BrokerParts,
+    dead_letters: Arc<SendBackService>,
+    initial_offsets: &Arc<InitialOffsets>,
+) -> Arc<PopService> {
+    PopService::new(PopParts {
+        initial_offsets: Arc::clone(initial_offsets),
+        backlog_reads: Arc::clone(&parts.backlog_reads),
+        clients: Arc::clone(&parts.clients),
+        broker: Arc::clone(&parts.identity.broker),
+        topics: Arc::clone(&parts.topics),
+        groups: Arc::clone(&parts.group_writer),
+        offsets: Arc::clone(&parts.offsets),
+        table: Arc::clone(&parts.pop.table),
+        pending_pops: Arc::clone(&parts.pop.pending_pops),
+        in_flight: Arc::clone(&parts.pop.in_flight),
+        redeliveries: Arc::clone(&parts.pop.redeliveries),
+        store: Arc::clone(&parts.store),
+        log: Arc::clone(&parts.log),
+        config: Arc::clone(&parts.config),
+        stats: Arc::clone(&parts.stats),
+        dead_letters,
+        readers: Arc::clone(&parts.cold_reads),
+        workers: Arc::clone(&parts.workers),
+        runtime: parts.runtime.clone(),
+        advance: parts.clock_advance.clone(),
+        tasks: Handle::current(),
+    })
+}
+
+fn lite_parts(parts: &BrokerParts, dead_letters: Arc<SendBackService>) -> LiteParts {
+    LiteParts {
+        feature: Arc::clone(&parts.lite),
+        in_flight: Arc::clone(&parts.pop.in_flight),
+        features: Arc::clone(&parts.features),
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        offsets: Arc::clone(&parts.offsets),
+        clients: Arc::clone(&parts.clients),
+        config: Arc::clone(&parts.config),
+        stats: Arc::clone(&parts.stats),
+        dead_letters,
+        readers: Arc::clone(&parts.cold_reads),
+        tasks: Handle::current(),
+    }
+}
+
+fn assignments(parts: &BrokerParts) -> Arc<AssignmentRequests> {
+    Arc::new(AssignmentRequests {
+        modes: Arc::clone(&parts.pop.modes),
+        config: Arc::clone(&parts.config),
+        clients: Arc::clone(&parts.clients),
+        routes: TopicRouteCache::new(Arc::clone(&parts.config), parts.network.clone(), parts.runtime.clone()),
+        log: Arc::clone(&parts.log),
+    })
+}
+
+fn auth_requests(parts: &BrokerParts) -> Arc<AuthRequests> {
+    Arc::new(AuthRequests {
+        users: Arc::clone(&parts.users),
+        policies: Arc::clone(&parts.policies),
+        log: Arc::clone(&parts.log),
+        accounts: parts.accounts.clone(),
+        is_authenticated: parts.config.get().auth.authentication_enabled,
+        guard: parts.guard.clone(),
+        identity: parts.identity.clone(),
+        configured: Arc::clone(&parts.configured_users),
+        name_servers: auth::NameServerRelay::new(Arc::clone(&parts.config), parts.network.clone()),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        runtime: parts.runtime.clone(),
+    })
+}

@@ -1,0 +1,78 @@
+//! Starts the background work of the features, each with the parts that it needs.
+
+use std::sync::Arc;
+
+use daemon::Tasks;
+use runtime::Activity;
+
+use super::group_zone;
+use crate::admin;
+use crate::auth::run_password_expiry;
+use crate::error::BrokerError;
+use crate::feature::BackgroundService;
+use crate::parts::BrokerParts;
+use crate::request::Forwarder;
+use crate::retention::pin;
+use crate::retention::pin::MoverParts;
+use crate::scheduled::delay;
+use crate::scheduled::delay::DelayServiceParts;
+use crate::scheduled::timer;
+use crate::scheduled::timer::TimerParts;
+use crate::transaction::{self, CheckService};
+
+/// Starts the periodic tasks, which end with `tasks`, and returns the services, which the broker stops before them.
+pub(crate) fn start(
+    parts: &Arc<BrokerParts>,
+    tasks: &Tasks,
+    forwarder: &Arc<Forwarder>,
+) -> Result<Vec<Box<dyn BackgroundService>>, BrokerError> {
+    // Before the services begin, so that they miss no change.
+    let mut leadership = parts.log.leadership();
+    parts.long_polling.start(tasks, &parts.runtime);
+    parts.repeated_sends.start(tasks, Arc::clone(&parts.topics), Arc::clone(&parts.store));
+    parts.pop.start(tasks);
+    let delays = delay::start(DelayServiceParts {
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        feature: Arc::clone(&parts.delay),
+        timers: Arc::clone(&parts.timers),
+        config: Arc::clone(&parts.config),
+    })?;
+    let timers = timer::start(TimerParts {
+        writer: Arc::clone(&parts.writer),
+        topics: Arc::clone(&parts.topics),
+        config: Arc::clone(&parts.config),
+        disk: Arc::clone(&parts.disk),
+        progress: Arc::clone(&parts.timers),
+        rocketmq: Arc::clone(&parts.timer.rocketmq),
+    })?;
+    transaction::start_check_relay(tasks, &parts.transaction_checker, forwarder);
+    let transaction_checks = CheckService::start(&parts.transaction_checker, &parts.offsets, &parts.config)?;
+    pin::start(
+        tasks,
+        MoverParts {
+            retention_pin: Arc::clone(&parts.retention_pin),
+            writer: Arc::clone(&parts.writer),
+            delays: Arc::clone(&parts.delay),
+            timers: Arc::clone(&parts.timers),
+            transactions: Arc::clone(&parts.transactions),
+            pop: Arc::clone(&parts.pop),
+            lite: Arc::clone(&parts.lite),
+        },
+    );
+    let activities = [&parts.delay.activity, &parts.timers.activity, &parts.transaction_table.activity]
+        .map(Activity::clone);
+    tasks.spawn_until_stopped("leadership of services", async move {
+        while leadership.changed().await.is_ok() {
+            activities.iter().for_each(Activity::signal);
+        }
+    });
+    admin::follow_shared_config(parts, tasks);
+    group_zone::start(tasks, parts);
+    tasks.spawn_until_stopped(
+        "expired passwords",
+        run_password_expiry(Arc::clone(&parts.users), Arc::clone(&parts.log), parts.runtime.clone()),
+    );
+    parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
+    Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])
+}
