@@ -5,49 +5,39 @@
 //! are in [`RouteTable`], which knows no socket and no clock; [`NameServer`] connects it to both.
 
 mod address_server;
-mod advertised;
 mod command;
 mod config;
 mod departures;
 mod error;
 mod forgotten_brokers;
-mod group_file;
 mod guard;
 mod known_names;
 mod kv_config;
 mod metrics;
 mod name_server;
-mod name_snapshot;
-mod order_file;
-mod ordered_topics;
 mod other_machines;
 mod placeholders;
 mod reachability;
-mod registration;
-mod removal;
 mod requests;
-mod route;
 mod route_cache;
 mod route_table;
-mod second_name;
 mod state;
-mod topics;
 mod waiting_replicas;
 
-pub use advertised::{AdvertisedAddresses, RouteAudience};
 pub use command::run_command;
 pub use config::{Config, INERT_KEYS, MetricsExporter, NamesrvConfig, NettyServerConfig};
 pub use error::{NameTaken, NamesrvError, RequestError};
 pub use kv_config::{KvConfig, Namespace, ORDER_TOPIC_CONFIG};
 pub use metrics::REQUESTS;
 pub use name_server::{NameServer, run};
-pub use name_snapshot::NameSnapshot;
-pub use registration::{MasterAddresses, Registration, RegistrationResult};
-pub use removal::Removal;
 pub use requests::RAFT_GROUP;
-pub use route::retain_zone;
 pub use route_cache::{RouteCache, RouteVariant};
+pub use route_table::advertised::{AdvertisedAddresses, RouteAudience};
+pub use route_table::name_snapshot::NameSnapshot;
+pub use route_table::registration::{MasterAddresses, Registration, RegistrationResult};
+pub use route_table::removal::Removal;
+pub use route_table::route::retain_zone;
+pub use route_table::topics::UnitTopics;
 pub use route_table::{
     BrokerAddress, DEFAULT_HEARTBEAT_TIMEOUT, MASTER_ID, MinIdChange, RouteRules, RouteTable, TopicQueues,
 };
-pub use topics::UnitTopics;

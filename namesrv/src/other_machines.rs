@@ -11,7 +11,7 @@ use net::Network;
 
 use crate::config::Config;
 use crate::error::NamesrvError;
-use crate::group_file::GroupFile;
+use crate::state::group_file::GroupFile;
 
 /// Checks that the name server serves the replicas that its file of groups names.
 pub(crate) async fn check(

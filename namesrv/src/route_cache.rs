@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use protocol::Bytes;
 use protocol::json::Dialect;
 
-use crate::advertised::RouteAudience;
+use crate::route_table::advertised::RouteAudience;
 
 /// The size of the cache. A route with three brokers takes about 600 bytes.
 pub const BYTES_MAX: usize = 64 * 1024 * 1024;

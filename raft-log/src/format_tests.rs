@@ -18,9 +18,9 @@ use crate::net::frame::{
 use crate::net::handshake::{Channel, HandshakeRefusal, Hello, Welcome, decode_handshake, encode_handshake};
 use crate::storage::codec;
 use crate::storage::entry_header::{EntryHeader, EntryId, EntryKind};
+use crate::storage::log::recovery_checkpoints::RecoveryCheckpoint;
 use crate::storage::manifest::Manifest;
 use crate::storage::members::{Member, Members, MembersAt};
-use crate::storage::recovery_checkpoints::RecoveryCheckpoint;
 use crate::storage::slot_file::SlotFile;
 use crate::storage::snapshots::Snapshot;
 use crate::storage::vote::Vote;
@@ -110,13 +110,13 @@ fn files_of_this_version_are_read() {
     assert_encoding("vote", VOTE);
     assert_encoding("commit-index", ID);
     let (disk, path) = (MemDisk::new(), Path::new("/slots"));
-    SlotFile::open(&disk, path).unwrap().0.write(b"record", true).unwrap();
+    SlotFile::open(&disk, path).unwrap().file.write(b"record", true).unwrap();
     let mut written = read_file(&disk, path).unwrap().unwrap();
     // The first record lies in the second slot.
     let golden = assert_golden("slot", &written.split_off(4096)[..32]);
     let copy = MemDisk::new();
     copy.open(path, OpenMode::Create).unwrap().write_at(4096, &golden).unwrap();
-    assert_eq!(SlotFile::open(&copy, path).unwrap().1.unwrap(), b"record");
+    assert_eq!(SlotFile::open(&copy, path).unwrap().record.unwrap(), b"record");
 }
 
 #[test]

@@ -9,37 +9,26 @@
 //! Each folder uses only those to its left:
 //!
 //! ```text
-//! error, fatal, stages, status, bulk <- storage <- net <- membership <- repair <- consensus <- start, retention, raft_log
+//! error, fatal, stage_latencies, status, bulk <- storage <- net <- membership <- repair <- consensus <- start, raft_log
 //! ```
 
-mod backfill;
 mod bulk;
 mod config;
-mod configured_members;
 mod consensus;
 mod error;
 mod executor;
 mod fatal;
 #[cfg(test)]
 mod format_tests;
-mod identity;
-mod leader_health;
-mod member_changes;
 mod membership;
 mod migrations;
 mod net;
-mod peer_queries;
-mod proposals;
 mod raft_log;
 mod repair;
-mod replica_facts;
-mod retention;
 mod stage_latencies;
-mod stalls;
 mod start;
 mod status;
 mod storage;
-mod store_replacement;
 mod take_over_poll;
 #[cfg(test)]
 mod test_replica;
@@ -48,16 +37,17 @@ mod wait_diagnostics;
 pub use self::net::facts::FACTS_QUERY;
 pub use bulk::{BulkBudget, BulkLimit};
 pub use config::{GroupSecret, OnAuthFailure, PROPOSAL_BYTES_DEFAULT, RaftLogConfig, SEGMENT_BYTES_MIN};
-pub use configured_members::NodeAtAddress;
 pub use consensus::sink::{AppliedEntry, ApplySink, SinkError, SnapshotRestore};
 pub use error::{GroupError, LogError, ProposeError};
 pub use fatal::FatalHandler;
-pub use identity::persisted_identity;
 pub use membership::new_group::{NewGroupInfo, NewGroupOptions, start_new_group};
 pub use membership::replica::QueryHandler;
 pub use migrations::{LegacyLog, TranslateLegacy};
-pub use peer_queries::QueryError;
 pub use raft_log::RaftLog;
+pub use raft_log::configured_members::NodeAtAddress;
+pub use raft_log::identity::persisted_identity;
+pub use raft_log::peer_queries::QueryError;
+pub use raft_log::store_replacement::ReplacementStore;
 pub use raft_rules::BootstrapQuorum;
 pub use repair::attempt::RepairStats;
 pub use repair::copy_check::CopyCheck;
@@ -76,6 +66,5 @@ pub use storage::manifest::LogInfo;
 pub use storage::segment_scanner::RecordValidator;
 pub use storage::snapshots::SystemState;
 pub use storage::stamper::Stamper;
-pub use store_replacement::ReplacementStore;
 pub use take_over_poll::{TakeOverPollResult, missing_entries, poll_members};
 pub use wait_diagnostics::WaitDiagnostics;

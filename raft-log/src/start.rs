@@ -142,7 +142,7 @@ pub fn belongs_to_group(
     // A first entry that was durable is damaged, not lost.
     let was_durable = || {
         SlotFile::open(&**disk, &directory.join("durable"))
-            .map(|(_, watermark)| decode_position(watermark.as_deref()))
+            .map(|opened| decode_position(opened.record.as_deref()))
     };
     if start.position < segments.end()
         && (first_corrupt(segments, start, start.position + 1)?.is_none() || was_durable()? > start.position)

@@ -26,7 +26,7 @@ use crate::storage::flush::FlushMode;
 use crate::storage::log::{LocalLog, LogOptions};
 use crate::storage::manifest::ManifestSpec;
 use crate::storage::members::{Member, Members};
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 use crate::storage::snapshots::{SnapshotStore, SystemState};
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::Vote;
@@ -148,7 +148,7 @@ impl TestReplica {
         .unwrap()
     }
 
-    pub(crate) fn eligibility(&self) -> (SlotFile, Option<Vec<u8>>) {
+    pub(crate) fn eligibility(&self) -> OpenedSlotFile {
         SlotFile::open(&self.disk, Path::new("/raft/vote_eligibility")).unwrap()
     }
 

@@ -54,7 +54,7 @@ impl WaitDiagnostics {
 
     fn log(&self, view: &GroupView, waited: Duration) {
         let Some(mut diagnosis) = diagnose(view) else { return };
-        let (present, voters) = view.voter_counts();
+        let (present, voters) = raft_rules::voter_counts(view);
         // No machine that starts later ends the wait of voters that are all empty.
         let needs_operator = diagnosis.cause == DiagnosisCause::NotBootstrapped
             && diagnosis.last_resort.is_some()

@@ -4,17 +4,7 @@ use std::collections::BTreeSet;
 
 use protocol::body::{GetBrokerClusterAclConfigResponseBody as Accounts, PlainAccessConfig};
 
-use crate::plain_acl::{AccountPermission, PlainAcl};
-
-impl PlainAcl {
-    /// The accounts and the white list, as a broker reports them.
-    pub fn to_response_body(&self) -> Accounts {
-        Accounts {
-            global_white_addrs: self.white_list(),
-            plain_access_configs: self.accounts().map(|account| account.config().clone()).collect(),
-        }
-    }
-}
+use crate::plain_acl::AccountPermission;
 
 /// Names each account and each entry of the white list that only one side has, or that differs.
 pub fn account_changes(one: &Accounts, other: &Accounts) -> BTreeSet<String> {

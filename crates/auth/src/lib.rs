@@ -9,7 +9,6 @@ mod action;
 mod error;
 mod hosts;
 mod login_throttle;
-mod migration;
 mod peer_proof;
 mod permission;
 mod plain_acl;
@@ -17,7 +16,6 @@ mod policy;
 mod resource;
 mod resource_access;
 mod signature;
-mod tools_file;
 mod user;
 mod yaml;
 

@@ -7,18 +7,8 @@ use data_encoding::HEXLOWER;
 
 use crate::signature::{Credentials, KeyId, Proof, SigningKey};
 
-/// The label from which the key of forwarding connections is derived.
-const LINK_LABEL: &[u8] = b"between brokers of a group";
 /// The label from which the key of the Raft port is derived.
 const RAFT_LABEL: &[u8] = b"on the Raft port";
-
-impl Credentials {
-    /// The key with which brokers of a group authenticate each other. Requests are signed with another one, so that no
-    /// challenge can be a request that an attacker wants to have signed.
-    pub fn link_key(&self) -> SigningKey {
-        SigningKey::new(&self.key.sign_bytes(LINK_LABEL))
-    }
-}
 
 /// Random bytes that one side chooses for one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

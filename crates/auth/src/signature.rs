@@ -10,10 +10,15 @@ use protocol::body::SessionCredentials;
 use sha1::Sha1;
 use smallvec::SmallVec;
 
+use crate::error::AuthError;
+use crate::yaml::YamlNode;
+
 /// The field that names the user.
 pub const ACCESS_KEY: &str = "AccessKey";
 /// The field with the signature.
 pub const SIGNATURE: &str = "Signature";
+/// The label from which the key of forwarding connections is derived.
+const LINK_LABEL: &[u8] = b"between brokers of a group";
 const SECURITY_TOKEN: &str = "SecurityToken";
 /// Clients up to 4.9.3 add this field after they signed.
 const UNIQUE_KEY_QUERY: &[u8] = b"_UNIQUE_KEY_QUERY";
@@ -155,6 +160,24 @@ impl Credentials {
         let signature = BASE64.encode(&self.key.request_mac(request).finalize().into_bytes());
         request.ext_fields.insert(SIGNATURE, &signature);
     }
+
+    /// Parses `accessKey` and `secretKey` of `tools.yml`; `None` when one of them is missing.
+    /// Source: RocketMQ `AclUtils.getAclRPCHook`.
+    pub fn from_tools_file(file: impl AsRef<[u8]>) -> Result<Option<Self>, AuthError> {
+        let node = YamlNode::parse(file.as_ref())?;
+        let value = |key: &str| {
+            let member = node.members()?.iter().find(|(name, _)| name == key);
+            member.map_or(Ok(None), |(_, node)| node.text())
+        };
+        let (name, secret) = (value("accessKey")?, value("secretKey")?);
+        Ok(name.zip(secret).map(|(name, secret)| Self::new(name, secret)))
+    }
+
+    /// The key with which brokers of a group authenticate each other. Requests are signed with another one, so that no
+    /// challenge can be a request that an attacker wants to have signed.
+    pub fn link_key(&self) -> SigningKey {
+        SigningKey::new(&self.key.sign_bytes(LINK_LABEL))
+    }
 }
 
 impl From<&SessionCredentials> for Credentials {
@@ -215,5 +238,14 @@ mod tests {
     fn nothing_shows_a_secret() {
         let shown = format!("{:?}", Credentials::new("user", "secret"));
         assert!(shown.contains("user") && !shown.contains("secret"), "{shown}");
+    }
+
+    #[test]
+    fn rocketmqs_tools_file_is_understood() {
+        let credentials =
+            Credentials::from_tools_file("accessKey: rocketmq2\nsecretKey: 12345678\n").unwrap();
+        assert_eq!(credentials.unwrap().access_key(), "rocketmq2");
+        assert!(Credentials::from_tools_file("accessKey: rocketmq2\n").unwrap().is_none());
+        assert!(Credentials::from_tools_file("accessKey: [").is_err());
     }
 }

@@ -1,30 +1,15 @@
 //! The addresses that name servers give to clients for this broker (docs/adr/0061). They follow the configuration at run time,
-//! while the [`Identity`] stays as it was at the start.
+//! while the [`Identity`](crate::Identity) stays as it was at the start.
 
 use std::net::SocketAddr;
 
 use daemon::Binding;
 
-use crate::identity::{advertised_name, is_host, parse_ip};
-use crate::{Config, Identity};
+use crate::Config;
+use crate::identity::{is_host, parse_ip};
 
 /// The longest host or zone. Source: RFC 1035, for a host name.
 const NAME_BYTES_MAX: usize = 255;
-
-impl Config {
-    /// The address under which this broker registers.
-    pub fn advertised(&self, identity: &Identity) -> String {
-        let keys = &self.broker;
-        let ip = parse_ip(&keys.broker_ip1).unwrap_or_else(|| identity.address.ip());
-        let port = if keys.listen_port == 0 { identity.address.port() } else { keys.listen_port };
-        advertised_name(&keys.broker_ip1, SocketAddr::new(ip, port)).to_string()
-    }
-
-    /// Whether clients may reach this replica through an address of its group, besides its own.
-    pub fn has_group_address(&self) -> bool {
-        is_set(&self.raft.group_address) || is_set(&self.raft.group_external_address)
-    }
-}
 
 /// Checks the keys of the further addresses, and the zone.
 pub(crate) fn check<'a>(mut binding: Binding<'a>, config: &Config) -> Binding<'a> {
@@ -49,7 +34,7 @@ pub(crate) fn check<'a>(mut binding: Binding<'a>, config: &Config) -> Binding<'a
     )
 }
 
-fn is_set(text: &str) -> bool {
+pub(crate) fn is_set(text: &str) -> bool {
     !text.trim().is_empty()
 }
 
@@ -69,6 +54,7 @@ mod tests {
     use daemon::Properties;
 
     use super::*;
+    use crate::Identity;
 
     const REPLICA: &str = "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-h:1\ndLegerSelfId=n0\n";
 

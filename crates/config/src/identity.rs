@@ -25,13 +25,6 @@ pub struct Identity {
     pub ha_advertised: Arc<str>,
 }
 
-impl Config {
-    /// The identity of a broker with this configuration, if its ports are free.
-    pub fn identity(&self) -> Identity {
-        Identity::new(self, self.broker.listen_port, self.store.ha_listen_port)
-    }
-}
-
 impl Identity {
     /// Fills in what the configuration leaves open. `port` is the bound port.
     pub fn new(config: &Config, port: u16, ha_port: u16) -> Self {

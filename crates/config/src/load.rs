@@ -1,7 +1,8 @@
 //! Parses properties into a configuration that can be started, or into one error that lists all mistakes.
 
+use crate::advertised::is_set;
 use crate::delay_levels::DelayLevels;
-use crate::identity::{broker_name, is_host, parse_ip, resolve_ip};
+use crate::identity::{advertised_name, broker_name, is_host, parse_ip, resolve_ip};
 use crate::inert::{UNSUPPORTED_KEYS, inert_keys, remedy};
 use crate::peers::find_typos;
 use crate::{AuthKeys, BrokerKeys, BrokerRole, Identity, MetricsExporter, RaftKeys, StoreKeys, TieredKeys};
@@ -10,6 +11,7 @@ use daemon::{
     AccessProtection, BindReport, Binding, ByteCount, ConfigSection, DaemonError, Hours, Properties,
 };
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The first words of the broker's and the store's keys that each replica of a group has for itself: names, addresses, ports, paths, the
@@ -287,6 +289,24 @@ impl Config {
 
     fn sections(&self) -> [&dyn ConfigSection; 6] {
         [&self.broker, &self.store, &self.raft, &self.tls, &self.auth, &self.tiered]
+    }
+
+    /// The identity of a broker with this configuration, if its ports are free.
+    pub fn identity(&self) -> Identity {
+        Identity::new(self, self.broker.listen_port, self.store.ha_listen_port)
+    }
+
+    /// The address under which this broker registers.
+    pub fn advertised(&self, identity: &Identity) -> String {
+        let keys = &self.broker;
+        let ip = parse_ip(&keys.broker_ip1).unwrap_or_else(|| identity.address.ip());
+        let port = if keys.listen_port == 0 { identity.address.port() } else { keys.listen_port };
+        advertised_name(&keys.broker_ip1, SocketAddr::new(ip, port)).to_string()
+    }
+
+    /// Whether clients may reach this replica through an address of its group, besides its own.
+    pub fn has_group_address(&self) -> bool {
+        is_set(&self.raft.group_address) || is_set(&self.raft.group_external_address)
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::dns::MemoryDns;
+use crate::dns::{DnsFault, MemoryDns};
 
 mod pipe;
 
@@ -245,6 +245,16 @@ impl MemoryNetwork {
     fn is_blocked(&self, pipe: &Pipe) -> bool {
         let inner = self.inner.lock();
         inner.is_cut(pipe.link()) || inner.hanging.contains(&pipe.port)
+    }
+
+    /// Gives a host name these addresses. Without any the name is unknown.
+    pub fn set_dns_record(&self, name: &str, addresses: &[IpAddr]) {
+        self.dns().set_record(name, addresses);
+    }
+
+    /// Gives the lookups of a host a fault, or none.
+    pub fn set_dns_fault(&self, host: IpAddr, fault: Option<DnsFault>) {
+        self.dns().set_fault(host, fault);
     }
 }
 

@@ -32,11 +32,11 @@ impl PeekedStream {
         if reader.read_buf(&mut prefix).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(Self::new(prefix, (reader, writer), peer.addrs(local)))
+        Ok(Self::new(prefix, reader, writer, peer.addrs(local)))
     }
 
     /// Puts a connection together again.
-    pub fn new(prefix: BytesMut, (reader, writer): (ReadHalf, WriteHalf), addrs: ConnectionAddrs) -> Self {
+    pub fn new(prefix: BytesMut, reader: ReadHalf, writer: WriteHalf, addrs: ConnectionAddrs) -> Self {
         Self { prefix, reader, writer, addrs }
     }
 

@@ -113,13 +113,14 @@ impl FifoQueue {
     /// Begins the next delivery. Open messages behind it stay open, so that no pop's filter skips them.
     pub fn deliver(
         &mut self,
-        (attempt, held_by): (Option<&str>, LeaseOwner),
+        attempt: Option<&str>,
+        held_by: LeaseOwner,
         offsets: &[u64],
         popped_ms: i64,
         visible_ms: i64,
     ) {
         let message = |&offset: &u64| {
-            let count = self.last.next_count((offset, 0), self.is_same_attempt(attempt));
+            let count = self.last.next_count(offset, 0, self.is_same_attempt(attempt));
             OrderedMessage { offset, visible_ms, count, held_by, ..Default::default() }
         };
         let later = self.last.unacked().filter(|old| offsets.last().is_some_and(|last| old.offset > *last));
@@ -152,9 +153,9 @@ mod tests {
     fn all_unacknowledged_messages_are_retained_and_take_two_bytes_each_in_the_log() {
         let offsets: Vec<u64> = (0..10_000).map(|number| number * 3).collect();
         let mut queue = FifoQueue::new(0);
-        queue.deliver(Default::default(), &offsets, 100, 200);
+        queue.deliver(None, LeaseOwner::default(), &offsets, 100, 200);
         queue.last.messages.iter_mut().step_by(2).for_each(|message| message.count = 1);
-        queue.deliver(Default::default(), &[0], 200, 300);
+        queue.deliver(None, LeaseOwner::default(), &[0], 200, 300);
         queue.last.apply_ack(3_000, 200, AckAction::Done, 0);
         assert_eq!(queue.unacked().count(), 9_999);
         let logged = serde_json::to_vec(&queue).unwrap();

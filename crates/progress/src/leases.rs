@@ -39,7 +39,8 @@ impl<T> Leases<T> {
     /// Adds deliveries that a consumer holds.
     pub fn add(
         &mut self,
-        (group, owner): (&str, LeaseOwner),
+        group: &str,
+        owner: LeaseOwner,
         connection: Option<i32>,
         deliveries: Vec<T>,
         now: Instant,
@@ -58,26 +59,21 @@ impl<T> Leases<T> {
     }
 
     /// Takes a consumer's deliveries that have this `via`, for their renewal. The caller adds those again that it still holds.
-    pub fn take(
-        &mut self,
-        (group, owner): (&str, LeaseOwner),
-        connection: Option<i32>,
-        now: Instant,
-    ) -> Vec<T> {
+    pub fn take(&mut self, group: &str, owner: LeaseOwner, connection: Option<i32>, now: Instant) -> Vec<T> {
         let Some(leased) = self.0.get_mut(&(group.into(), owner)) else { return Vec::new() };
         leased.retain(|lease| now < lease.expires_at);
         leased.extract_if(.., |lease| lease.connection == connection).map(|lease| lease.delivery).collect()
     }
 
     /// Lets these deliveries of a consumer end with their current lease.
-    pub fn revoke(&mut self, (group, owner): (&str, LeaseOwner), is_revoked: impl Fn(&T) -> bool) {
+    pub fn revoke(&mut self, group: &str, owner: LeaseOwner, is_revoked: impl Fn(&T) -> bool) {
         if let Some(leased) = self.0.get_mut(&(group.into(), owner)) {
             leased.retain(|lease| !is_revoked(&lease.delivery));
         }
     }
 
     /// Whether a consumer has such a delivery.
-    pub fn has(&self, (group, owner): (&str, LeaseOwner), predicate: impl Fn(&T) -> bool) -> bool {
+    pub fn has(&self, group: &str, owner: LeaseOwner, predicate: impl Fn(&T) -> bool) -> bool {
         let leased = self.0.get(&(group.into(), owner));
         leased.is_some_and(|leased| leased.iter().any(|lease| predicate(&lease.delivery)))
     }

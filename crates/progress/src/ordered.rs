@@ -93,7 +93,7 @@ impl<A> OrderedDelivery<A> {
 
     /// The number of earlier deliveries that a message has in the next one. This one is not among them if it was suspended, or if
     /// the next one has the same attempt id: its consumer did not get it then.
-    pub fn next_count(&self, (offset, position): (u64, u64), is_same_attempt: bool) -> u32 {
+    pub fn next_count(&self, offset: u64, position: u64, is_same_attempt: bool) -> u32 {
         let counts = |message: &OrderedMessage| !is_same_attempt && message.held_by != LeaseOwner::SUSPENDED;
         let previous = self.find(offset).filter(|message| message.position == position);
         previous.map_or(0, |message| message.count.saturating_add(counts(message).into()))

@@ -81,10 +81,9 @@ impl Model {
         self.in_flight = offsets.iter().map(in_flight).collect();
         self.popped_ms = popped_ms;
 
-        self.fifo.deliver((None, owner()), &offsets, popped_ms, visible_ms);
+        self.fifo.deliver(None, owner(), &offsets, popped_ms, visible_ms);
         let message = |&offset: &u64| {
-            let count =
-                self.lite.delivery.as_ref().map_or(0, |last| last.next_count((offset, offset), false));
+            let count = self.lite.delivery.as_ref().map_or(0, |last| last.next_count(offset, offset, false));
             OrderedMessage { offset, position: offset, is_done: false, visible_ms, count, held_by: owner() }
         };
         let attempt = Arc::new(ReceiveAttempt { client: "c".to_owned(), id: String::new() });
@@ -172,7 +171,7 @@ proptest! {
 #[test]
 fn only_the_owner_renews_a_message_and_a_renewal_never_shortens_its_time() {
     let mut queue = FifoQueue::new(0);
-    queue.deliver((None, owner()), &[0, 1], 100, 200);
+    queue.deliver(None, owner(), &[0, 1], 100, 200);
     assert_eq!(
         queue.last.apply_ack(0, 100, AckAction::Renew(900, LeaseOwner::from_client_id(Some("d"))), 100),
         AckResult::UnknownDelivery
@@ -190,7 +189,7 @@ fn only_the_owner_renews_a_message_and_a_renewal_never_shortens_its_time() {
 fn a_delivery_to_the_same_attempt_id_is_no_further_attempt() {
     let mut queue = FifoQueue::new(0);
     let counts = [("a", 100), ("a", 200), ("b", 300)].map(|(attempt, now_ms)| {
-        queue.deliver((Some(attempt), owner()), &[0], now_ms, now_ms + 100);
+        queue.deliver(Some(attempt), owner(), &[0], now_ms, now_ms + 100);
         queue.last.messages[0].count
     });
     assert_eq!(counts, [0, 0, 1]);

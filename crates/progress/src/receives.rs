@@ -23,7 +23,7 @@ pub struct ReceiveId {
 
 impl ReceiveId {
     /// `assignment` stands for the queue that the call names, and `call` is unique among its calls.
-    pub fn new((group, topic): (&str, &str), owner: LeaseOwner, assignment: u64, call: u64) -> Self {
+    pub fn new(group: &str, topic: &str, owner: LeaseOwner, assignment: u64, call: u64) -> Self {
         Self { assignment: hash((group, topic, owner, assignment)), call }
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     fn a_receive_is_superseded_by_a_later_one_for_the_same_assignment() {
         let (mut receives, start) = (LatestReceives::default(), Instant::now());
         let id = |assignment, call| {
-            ReceiveId::new(("G", "T"), LeaseOwner::from_client_id(Some("c")), assignment, call)
+            ReceiveId::new("G", "T", LeaseOwner::from_client_id(Some("c")), assignment, call)
         };
         let (old, new, other) = (id(0, 1), id(0, 2), id(1, 3));
         for (id, seconds) in [(old, 0), (new, 1), (other, 2), (old, 0)] {

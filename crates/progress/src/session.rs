@@ -229,11 +229,11 @@ mod tests {
     #[test]
     fn a_suspension_hides_the_whole_delivery_and_counts_no_attempt() {
         let mut session = session_with(0..2);
-        assert_eq!(session.delivery_at(5).unwrap().next_count((1, 100), false), 1);
+        assert_eq!(session.delivery_at(5).unwrap().next_count(1, 100, false), 1);
         session.apply_ack(5, LoggedAck::Suspend(9));
         let delivery = session.delivery_at(5).unwrap();
         assert_eq!(
-            (delivery.visible_ms(), delivery.next_count((1, 100), false), delivery.is_leased()),
+            (delivery.visible_ms(), delivery.next_count(1, 100, false), delivery.is_leased()),
             (9, 0, false)
         );
     }
@@ -244,7 +244,7 @@ mod tests {
         session.apply_ack(5, LoggedAck::Return(1));
         let delivery = session.delivery_at(5).unwrap();
         assert_eq!(
-            (delivery.visible_ms(), delivery.next_count((0, 0), false), delivery.next_count((1, 100), false)),
+            (delivery.visible_ms(), delivery.next_count(0, 0, false), delivery.next_count(1, 100, false)),
             (60, 1, 0)
         );
     }

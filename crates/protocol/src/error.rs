@@ -198,6 +198,21 @@ pub enum BodyError {
     },
 }
 
+impl BodyError {
+    /// A value of the wrong type whose member is not known yet.
+    pub(crate) fn expected(expected: &'static str) -> Self {
+        Self::Member { member: "", expected }
+    }
+
+    /// The same error, of this member unless it belongs to an inner one already.
+    pub(crate) fn of_member(self, name: &'static str) -> Self {
+        match self {
+            Self::Member { member: "", expected } => Self::Member { member: name, expected },
+            other => other,
+        }
+    }
+}
+
 /// An integer that is no code of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("code {0} is unknown")]

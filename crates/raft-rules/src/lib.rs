@@ -24,6 +24,7 @@ pub use concurrent_bootstrap::LogContent;
 pub use diagnosis::{
     Diagnosis, DiagnosisCause, GroupView, LastResort, LogCorruption, MembershipStatus, PeerContact,
     PeerFacts, RecoveryStep, ReplicaActivity, ReplicaFacts, ShellCommand, UnfitReason, diagnose, shell_quote,
+    voter_counts,
 };
 pub use identity::{CommitPoint, GroupIdentity, LogEnd, generation_start_secs};
 pub use known_group::{ClaimDecision, ClaimObjection, GroupClaim, KnownGroup, NameServerReport};

@@ -210,7 +210,7 @@ impl ConnectionDriver {
     fn into_peeked_stream(self) -> Option<PeekedStream> {
         let Self { reader, connection, inbound, .. } = self;
         let writer = connection.take_socket()?;
-        Some(PeekedStream::new(inbound.into_bytes(), (reader, writer), connection.addrs()))
+        Some(PeekedStream::new(inbound.into_bytes(), reader, writer, connection.addrs()))
     }
 
     /// Runs until there is nothing to do but sleep.

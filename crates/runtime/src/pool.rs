@@ -63,7 +63,7 @@ struct JobQueue {
 
 impl std::fmt::Debug for PoolState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("waiting", &self.queue.lock().queued).finish_non_exhaustive()
+        f.debug_struct("PoolState").field("waiting", &self.queue.lock().queued).finish_non_exhaustive()
     }
 }
 

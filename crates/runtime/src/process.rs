@@ -45,7 +45,10 @@ struct ProcessEnded;
 impl fmt::Debug for SimulatedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.0.lock();
-        f.debug_struct("Process").field("tasks", &state.tasks.len()).field("end", &state.end).finish()
+        f.debug_struct("SimulatedProcess")
+            .field("tasks", &state.tasks.len())
+            .field("end", &state.end)
+            .finish()
     }
 }
 

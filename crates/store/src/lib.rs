@@ -15,7 +15,7 @@ mod index;
 mod light;
 mod maintenance;
 mod pending;
-mod read;
+pub(crate) mod read_request;
 mod recovery;
 mod remote;
 mod state;
@@ -24,8 +24,8 @@ mod unread;
 
 pub use commit_log::dispatch::DispatchResult;
 pub use commit_log::{
-    LIGHT_DELETIONS_QUEUE, OnPut, Put, PutCallback, PutResult, PutSource, PutStatus, ReplicationMode, SPACER,
-    StoredRecord, find_corruption,
+    LIGHT_DELETIONS_QUEUE, OnPut, Put, PutCallback, PutResult, PutSource, PutStatus, SPACER, StoredRecord,
+    find_corruption,
 };
 pub use config::{ConfigViolation, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};
@@ -34,20 +34,21 @@ pub use error::StoreError;
 pub use hooks::{Arrival, ArrivalListener, FatalHandler, LightArrival, NoopListener, StoreHooks};
 pub use index::KeyWindow;
 pub use light::{LightEnds, LightQueue, LightQueues, ShardedMap, light_expiry_body};
-pub use maintenance::disk_usage::{DiskLevel, DiskUsage};
 pub use maintenance::ends_snapshot::EndsSnapshot;
 pub use maintenance::expiry::ExpiryBounds;
+pub use maintenance::periodic::disk_usage::{DiskLevel, DiskUsage};
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;
 pub use pending::{AdmissionClass, PendingMessages, PinnedSegments, QueuePositions};
-pub use read::cold_reads::READ_AHEAD_REQUESTS;
-pub use read::key_scope::KeyScope;
-pub use read::light_reader::LightMessage;
-pub use read::lookup::{KeyQuery, KeyResult, TimeBoundary};
-pub use read::request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
+pub use read_request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
 pub use recovery::log_mismatch::{LogMismatch, checkpoint_position, is_raft_log, log_extent, log_mismatch};
 pub use remote::{PositionHint, RemoteLog, RemoteMessage, RemoteQueue};
 pub use state::counters::{PUT_TIME_BOUNDS, PutTimes, StoreStats};
+pub use state::group_commit::ReplicationMode;
+pub use state::read::cold_reads::READ_AHEAD_REQUESTS;
+pub use state::read::key_scope::KeyScope;
+pub use state::read::light_reader::LightMessage;
+pub use state::read::lookup::{KeyQuery, KeyResult, TimeBoundary};
 pub use store::MessageStore;
 pub use store::offset_shifts::OffsetShifts;
 pub use store::replicated::QueueEndsPolicy;

@@ -32,7 +32,8 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
         &self,
         queue: RemoteQueue<'_>,
         position_of: PositionHint<'_>,
-        range: (u64, usize),
+        from: u64,
+        count: usize,
         tags_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError>;

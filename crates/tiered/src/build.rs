@@ -22,7 +22,8 @@ const KEYS_PER_SECTION: usize = 4 << 20;
 /// Uploads the messages of a finished segment, and checks the object. `object` has the segment, the revision and the id.
 pub async fn upload(
     objects: &ObjectStore,
-    (store, runtime): (&Arc<MessageStore>, &Runtime),
+    store: &Arc<MessageStore>,
+    runtime: &Runtime,
     object: SegmentObject,
     has_keys: bool,
 ) -> Result<SegmentObject, TieredError> {
@@ -82,7 +83,7 @@ impl SegmentSorter<'_> {
         self.messages.sort_unstable_by_key(|message| message.position);
         let mut section = SectionWriter::new(Section::Positions);
         for message in &self.messages {
-            self.writer.add(&mut section, (&message.position.to_be_bytes(), &message.address), 0).await?;
+            self.writer.add(&mut section, &message.position.to_be_bytes(), &message.address, 0).await?;
         }
         self.writer.end_section(section).await?;
         let times = || self.messages.iter().map(|message| message.stored_ms);
@@ -95,7 +96,7 @@ impl SegmentSorter<'_> {
             summaries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
             let mut section = SectionWriter::new(section);
             for (key, summary) in summaries {
-                self.writer.add(&mut section, (&key, &summary.encode()), 0).await?;
+                self.writer.add(&mut section, &key, &summary.encode(), 0).await?;
             }
             self.writer.end_section(section).await?;
         }
@@ -159,7 +160,7 @@ impl SegmentSorter<'_> {
             });
             self.light.push((name, number, offset));
         }
-        self.writer.add(section, (&address, record.bytes), summary.last_ms).await?;
+        self.writer.add(section, &address, record.bytes, summary.last_ms).await?;
         if self.keys.len() >= KEYS_PER_SECTION { self.write_keys().await } else { Ok(()) }
     }
 
@@ -171,7 +172,7 @@ impl SegmentSorter<'_> {
         for (hash, number) in std::mem::take(&mut self.keys) {
             let WrittenMessage { position, address, .. } = messages[number as usize];
             let key = [hash.to_be_bytes(), position.to_be_bytes()];
-            self.writer.add(&mut section, (key.as_flattened(), &address), 0).await?;
+            self.writer.add(&mut section, key.as_flattened(), &address, 0).await?;
         }
         self.writer.end_section(section).await
     }
@@ -190,7 +191,7 @@ impl SegmentSorter<'_> {
                 summary.add(*offset, message.position, message.stored_ms);
                 let value = [&message.address[..], &message.stored_ms.to_be_bytes()].concat();
                 self.writer
-                    .add(&mut section, (&message_address(summary.number, *offset), &value), summary.last_ms)
+                    .add(&mut section, &message_address(summary.number, *offset), &value, summary.last_ms)
                     .await?;
             }
             summaries.push((Vec::new(), summary));
@@ -244,7 +245,7 @@ pub async fn rewrite(
                         for nth in 0..block.len() {
                             let (key, value) = (block.key(nth), block.value(nth));
                             if let Some(stored_ms) = retained_time(kind, key, value) {
-                                writer.add(&mut section, (key, value), stored_ms).await?;
+                                writer.add(&mut section, key, value, stored_ms).await?;
                             }
                         }
                     }

@@ -118,7 +118,7 @@ impl ExpiryScan {
             let longest_ms =
                 || catalog.queues.keys().map(|topic| self.retention_ms(topic)).max().unwrap_or(0);
             match summaries {
-                Ok(summaries) => self.classify(catalog, (object, newest_ms), summaries, &mut expiry),
+                Ok(summaries) => self.classify(catalog, object, newest_ms, summaries, &mut expiry),
                 Err(error)
                     if error.is_missing() && newest_ms.saturating_add(longest_ms()) <= self.params.now_ms =>
                 {
@@ -164,7 +164,7 @@ impl ExpiryScan {
         let mut due = Vec::new();
         for part in catalog.objects.parts(position..before) {
             if let ListPart::ListPage(page) = &part
-                && !self.is_due(page.segment..page.end, (newest_ms, newest_ms.max(page.last_ms)))
+                && !self.is_due(page.segment..page.end, newest_ms, newest_ms.max(page.last_ms))
             {
                 newest_ms = newest_ms.max(page.last_ms);
                 continue;
@@ -172,7 +172,7 @@ impl ExpiryScan {
             let all = objects.load_part(&part).await?;
             for object in all.iter().filter(|object| position <= object.segment && object.end <= before) {
                 newest_ms = newest_ms.max(object.last_ms);
-                if self.is_due(object.segment..object.end, (newest_ms, newest_ms)) {
+                if self.is_due(object.segment..object.end, newest_ms, newest_ms) {
                     due.push((*object, newest_ms));
                 }
                 if due.len() == DIRECTORIES_PER_STEP {
@@ -184,7 +184,7 @@ impl ExpiryScan {
     }
 
     /// Whether objects of these positions, with store times between two, have something that is not settled.
-    fn is_due(&self, positions: Range<u64>, (from_ms, to_ms): (i64, i64)) -> bool {
+    fn is_due(&self, positions: Range<u64>, from_ms: i64, to_ms: i64) -> bool {
         let (before, at_ms, open) = &self.settled;
         // The longest retention that may have ended is the last one to end.
         let ended = self.retentions_ms.range(..=self.params.now_ms.saturating_sub(from_ms)).next_back();
@@ -196,7 +196,8 @@ impl ExpiryScan {
     fn classify(
         &self,
         catalog: &Catalog,
-        (object, newest_ms): (SegmentObject, i64),
+        object: SegmentObject,
+        newest_ms: i64,
         summaries: Vec<(String, u32, QueueSummary)>,
         expiry: &mut ExpiryBatch,
     ) {

@@ -75,13 +75,14 @@ impl GarbageCollector {
     pub async fn collect(
         &self,
         objects: &ObjectStore,
-        (catalog, published): (&Catalog, u64),
+        catalog: &Catalog,
+        published: u64,
         saved_until_ms: i64,
     ) -> Result<Self, TieredError> {
         let (expired, retained): (Vec<_>, Vec<_>) =
             list_saved(objects).await?.into_iter().partition(|(ms, _)| *ms <= saved_until_ms);
         // Also if the catalog is unchanged: an upload that was given up may have ended since.
-        let mut names = unreferenced(objects, (catalog, published), &retained).await?;
+        let mut names = unreferenced(objects, catalog, published, &retained).await?;
         for (_, key) in &expired {
             objects.delete(key).await?;
         }
@@ -106,14 +107,15 @@ pub async fn count_expiring(
 ) -> Result<usize, TieredError> {
     let mut retained = list_saved(objects).await?;
     retained.retain(|(ms, _)| *ms > saved_until_ms);
-    let names = unreferenced(objects, (catalog, catalog.revision), &retained).await?;
+    let names = unreferenced(objects, catalog, catalog.revision, &retained).await?;
     Ok(names.iter().filter(|(.., is_page)| !is_page).count())
 }
 
 /// What the bucket has beside a catalog and some saved ones.
 async fn unreferenced(
     objects: &ObjectStore,
-    (catalog, published): (&Catalog, u64),
+    catalog: &Catalog,
+    published: u64,
     retained: &[(i64, String)],
 ) -> Result<BTreeSet<ObjectId>, TieredError> {
     let mut names: BTreeSet<ObjectId> = BTreeSet::new();
@@ -124,11 +126,11 @@ async fn unreferenced(
         names.extend(found.filter(|object| object.revision < catalog.revision).map(|one| id_of(&one)));
     }
     let mut read = HashSet::new();
-    exclude_referenced(objects, (&catalog.objects, published), &mut read, &mut names).await?;
+    exclude_referenced(objects, &catalog.objects, published, &mut read, &mut names).await?;
     for (_, key) in retained {
         if !names.is_empty() {
             let list = TieredManifest::read_as(objects, key).await?.catalog.objects;
-            exclude_referenced(objects, (&list, u64::MAX), &mut read, &mut names).await?;
+            exclude_referenced(objects, &list, u64::MAX, &mut read, &mut names).await?;
         }
     }
     Ok(names)
@@ -138,7 +140,8 @@ async fn unreferenced(
 /// that were dealt with.
 async fn exclude_referenced(
     objects: &ObjectStore,
-    (list, published): (&ObjectList, u64),
+    list: &ObjectList,
+    published: u64,
     read: &mut HashSet<(u64, u64)>,
     names: &mut BTreeSet<ObjectId>,
 ) -> Result<(), TieredError> {

@@ -76,9 +76,9 @@ impl Fixture {
         ] {
             let mut section = SectionWriter::new(kind);
             writer.start_index();
-            writer.add(&mut section, (&key, &value), stored_ms).await.unwrap();
+            writer.add(&mut section, &key, &value, stored_ms).await.unwrap();
             if let Some(summary) = sparse.as_ref().filter(|_| kind != Section::Messages) {
-                writer.add(&mut section, (&summary_key("U", 0), summary), stored_ms).await.unwrap();
+                writer.add(&mut section, &summary_key("U", 0), summary, stored_ms).await.unwrap();
             }
             writer.end_section(section).await.unwrap();
         }
@@ -88,7 +88,7 @@ impl Fixture {
     async fn commit(&mut self, edit: ListEdit) {
         let (at, ids) = (self.catalog.revision, || self.ids.fetch_add(1, Relaxed));
         let ListEdit { chosen, removed, pages } =
-            self.objects.write_pages((&self.catalog.objects, at), edit, &ids).await.unwrap();
+            self.objects.write_pages(&self.catalog.objects, at, edit, &ids).await.unwrap();
         assert!(chosen.len() <= TAIL_MAX);
         self.catalog.apply(CatalogChange::Commit { at, revision: at + 1, token: 9, chosen, removed, pages });
     }
@@ -118,9 +118,12 @@ impl Fixture {
     }
 
     async fn collect(&self, saved_until_ms: i64) {
-        let (mut garbage, catalog) = (GarbageCollector::default(), (&self.catalog, self.catalog.revision));
+        let mut garbage = GarbageCollector::default();
         for _ in 0..2 {
-            garbage = garbage.collect(&self.objects, catalog, saved_until_ms).await.unwrap();
+            garbage = garbage
+                .collect(&self.objects, &self.catalog, self.catalog.revision, saved_until_ms)
+                .await
+                .unwrap();
         }
     }
 
@@ -156,7 +159,8 @@ impl Fixture {
                 let read = reader.read(
                     RemoteQueue::Consume { topic: "T", queue_id: 0 },
                     &|_| None,
-                    (*offset, 1),
+                    *offset,
+                    1,
                     None,
                     &mut |message| {
                         assert_eq!(message.record.unwrap()[..], message.offset.to_be_bytes());
@@ -221,10 +225,10 @@ async fn an_old_catalog_with_a_deleted_page_gets_its_objects_from_the_new_one_an
     let difference = fixture.objects.diff(&fixture.catalog.objects, &new.objects).await.unwrap();
     assert!(difference.is_same_log() && difference.missing(fixture.catalog.end).is_empty());
     for (local_from, first) in [(3 * SEGMENT, Some(3 * SEGMENT)), (10 * SEGMENT, None)] {
-        assert_eq!(fixture.objects.first_unlisted(&difference, (local_from, SEGMENT)).await.unwrap(), first);
+        assert_eq!(fixture.objects.first_unlisted(&difference, local_from, SEGMENT).await.unwrap(), first);
     }
-    let list = (&fixture.catalog.objects, u64::MAX);
-    let edit = fixture.objects.reconcile(list, (&difference, new.end)).await.unwrap();
+    let list = &fixture.catalog.objects;
+    let edit = fixture.objects.reconcile(list, u64::MAX, &difference, new.end).await.unwrap();
     fixture.commit(edit).await;
     assert_eq!(
         (fixture.catalog.objects.count(), fixture.read(&[0, 4_000]).await),
@@ -270,9 +274,9 @@ async fn the_local_indexes_stay_within_a_twentieth_of_the_disk_and_an_upload_cop
     for number in 200..230 {
         let chosen = vec![fixture.upload(number).await];
         fixture.commit(ListEdit { chosen, ..ListEdit::default() }).await;
-        let (list, requests) =
-            ((fixture.catalog.objects.clone(), fixture.catalog.revision), fixture.bucket.requests());
-        copied = Some(objects.copy_indexes(list, copied, true).await.unwrap());
+        let (list, revision) = (fixture.catalog.objects.clone(), fixture.catalog.revision);
+        let requests = fixture.bucket.requests();
+        copied = Some(objects.copy_indexes(list, revision, copied, true).await.unwrap());
         assert!((90..=100).contains(&disk.list(directory).unwrap().len()));
         assert!(number == 200 || fixture.bucket.requests() == requests + 1);
     }

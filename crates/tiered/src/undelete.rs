@@ -97,7 +97,8 @@ pub async fn find_expired(
 pub async fn find_deleted(
     objects: &ObjectStore,
     catalog: &Catalog,
-    (topic, oldest_ms): (&str, i64),
+    topic: &str,
+    oldest_ms: i64,
 ) -> Result<DeletedMessages, TieredError> {
     // Where each queue begins, as far as the search has come. It passes the present topic first.
     let mut starts = catalog.queues.get(topic).cloned().unwrap_or_default();

@@ -52,7 +52,8 @@ impl<'a> ObjectWriter<'a> {
     pub(crate) async fn add(
         &mut self,
         section: &mut SectionWriter,
-        (key, value): (&[u8], &[u8]),
+        key: &[u8],
+        value: &[u8],
         stored_ms: i64,
     ) -> Result<(), TieredError> {
         if section.block.len() == 0 {

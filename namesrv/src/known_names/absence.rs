@@ -9,7 +9,7 @@ use diagnostics::LostBroker;
 use serde::{Deserialize, Serialize};
 
 use super::{KnownNames, NameRecord};
-use crate::name_snapshot::{NameSnapshot, TopicHashes};
+use crate::route_table::name_snapshot::{NameSnapshot, TopicHashes};
 use crate::route_table::{BrokerAddress, RouteTable};
 
 /// The most names that are remembered after their departure. Beyond that, the earliest departure is evicted.

@@ -8,17 +8,16 @@ mod admission;
 mod contenders;
 mod groups;
 mod history;
-mod owner;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use self::absence::LastSeen;
+use self::admission::NameOwner;
 pub(crate) use self::admission::{Applicant, NameAdmission};
 pub(crate) use self::groups::{Claimant, GroupRecord};
 use self::history::OwnerHistory;
-use self::owner::NameOwner;
 use crate::route_table::{ADDRESSES_MAX, RouteTable};
 
 /// The records by broker name.

@@ -19,12 +19,12 @@ use protocol::{RemotingCommand, RequestCode, Text, trireme_fields};
 use raft_rules::{ClaimDecision, ClaimObjection, GroupClaim};
 
 use super::{NamesrvRequest, RequestResult, masters, success};
-use crate::advertised::AdvertisedAddresses;
 use crate::departures::DepartureReason;
 use crate::error::{NameTaken, RequestError, truncate_name};
 use crate::known_names::Claimant;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
-use crate::registration::{MasterAddresses, Registration, RegistrationResult};
+use crate::route_table::advertised::AdvertisedAddresses;
+use crate::route_table::registration::{MasterAddresses, Registration, RegistrationResult};
 use crate::route_table::{BrokerAddress, MASTER_ID, RouteTable, TopicQueues};
 use crate::state::NamesrvState;
 

@@ -10,16 +10,16 @@ use protocol::json::{Dialect, Json};
 use protocol::{Bytes, LanguageCode, RemotingCommand, RequestCode, trireme_fields};
 
 use super::{NamesrvRequest, RequestResult, success};
-use crate::advertised::RouteAudience;
 use crate::error::{RequestError, truncate_name};
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::placeholders;
-use crate::route::retain_zone;
 use crate::route_cache::RouteVariant;
 use crate::route_table::RouteTable;
-use crate::second_name;
+use crate::route_table::advertised::RouteAudience;
+use crate::route_table::route::retain_zone;
+use crate::route_table::second_name;
+use crate::route_table::topics::UnitTopics;
 use crate::state::NamesrvState;
-use crate::topics::UnitTopics;
 
 pub(super) fn route(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
     let command = request.command;

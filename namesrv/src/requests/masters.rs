@@ -11,7 +11,7 @@ use remoting::RemotingError;
 use super::{NamesrvRequest, RequestResult, brokers, reply, success};
 use crate::error::{NameTaken, RequestError, truncate_name};
 use crate::known_names::{Applicant, NameAdmission};
-use crate::registration::Registration;
+use crate::route_table::registration::Registration;
 use crate::route_table::{MASTER_ID, NAME_BYTES_MAX, RouteTable};
 use crate::state::NamesrvState;
 

@@ -29,7 +29,7 @@ use crate::repair::online::{OnlineRepair, committed_end};
 use crate::storage::entry::NewEntry;
 use crate::storage::entry_header::EntryId;
 use crate::storage::log::LocalLog;
-use crate::storage::recovery_checkpoints::CHECKPOINT_INTERVAL_BYTES;
+use crate::storage::log::recovery_checkpoints::CHECKPOINT_INTERVAL_BYTES;
 use crate::storage::stamper::Stamper;
 use crate::storage::vote::Vote;
 

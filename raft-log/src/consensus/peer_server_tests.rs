@@ -34,7 +34,7 @@ fn others() -> BTreeMap<u64, Member> {
 async fn an_old_leader_does_not_let_a_member_vote_again() {
     let test = TestReplica::new(2);
     test.write_log(others(), 10);
-    test.eligibility().0.write(&[1], true).unwrap();
+    test.eligibility().file.write(&[1], true).unwrap();
     let log = test.open(FlushMode::Sync).unwrap();
     log.save_vote(Vote { term: 2, node: 2, is_committed: false }).unwrap();
     drop(log);

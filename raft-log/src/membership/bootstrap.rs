@@ -19,7 +19,8 @@ pub(crate) type ProbedMember = (u64, String, Option<Result<Welcome, CallError>>)
 pub(crate) fn initial_members(
     probed: &[ProbedMember],
     own_member: &Member,
-    (bootstrap, witness): (BootstrapQuorum, NameServerReport),
+    bootstrap: BootstrapQuorum,
+    report: NameServerReport,
     had_data: impl Fn(u64) -> bool,
 ) -> Result<BTreeMap<u64, Member>, GroupError> {
     let to_state = |(node, _, response): &ProbedMember| match response {
@@ -30,7 +31,7 @@ pub(crate) fn initial_members(
         Some(Err(_)) => BootstrapPeer::Absent { had_data: had_data(*node) },
     };
     let states: Vec<BootstrapPeer> = probed.iter().map(to_state).collect();
-    may_bootstrap(&states, bootstrap, witness).map_err(|reason| to_group_error(reason, probed))?;
+    may_bootstrap(&states, bootstrap, report).map_err(|reason| to_group_error(reason, probed))?;
     let member = |(node, address, response): &ProbedMember| {
         let store = response
             .as_ref()
@@ -92,7 +93,8 @@ mod tests {
         let nodes = initial_members(
             &Vec::from_iter(probed),
             &own_member,
-            (bootstrap, NameServerReport::Unknown),
+            bootstrap,
+            NameServerReport::Unknown,
             |_| false,
         )?;
         Ok(nodes.into_values().map(|node| node.store).collect())

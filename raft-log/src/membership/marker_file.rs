@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use disk::{Disk, DiskError};
 
 use crate::error::LogError;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// This store has taken over, and has not found all of its log sound yet. Meanwhile no reader skips damage, and the members that it
 /// has superseded are asked to repair it. The record is the position up to which the log is sound.
@@ -21,9 +21,6 @@ pub(crate) struct MarkerFile {
     file: Option<(Arc<dyn Disk>, PathBuf)>,
     is_set: AtomicBool,
 }
-
-/// The file of a mark, and its record.
-type OpenedSlotFile = (SlotFile, Option<Vec<u8>>);
 
 impl MarkerFile {
     /// Looks for the file in the log's directory.
@@ -45,7 +42,7 @@ impl MarkerFile {
     /// Sets the mark durably, with position 0 as its record. After an error it holds until the process ends.
     pub(crate) fn set(&self) -> Result<(), LogError> {
         self.is_set.store(true, Ordering::Relaxed);
-        let Some((mut file, _)) = self.read().transpose()? else { return Ok(()) };
+        let Some(OpenedSlotFile { mut file, .. }) = self.read().transpose()? else { return Ok(()) };
         Ok(file.write(&0_u64.to_be_bytes(), true)?)
     }
 

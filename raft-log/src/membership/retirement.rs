@@ -26,7 +26,8 @@ const NOTIFY_WINDOW_SECONDS: u64 = 30 * 24 * 3600;
 pub(crate) async fn run(replica: Arc<ReplicaState>, dialer: Dialer) {
     // Any member may have taken over while this node was down, also one without a vote.
     let members = replica.other_members();
-    join_all(members.iter().map(|member| call(&replica, &dialer, member, Channel::Handshake))).await;
+    join_all(members.iter().map(|(node, member)| call(&replica, &dialer, *node, member, Channel::Handshake)))
+        .await;
     let mut notified = BTreeSet::new();
     loop {
         let generation = replica.group_file.latest_generation();
@@ -36,7 +37,8 @@ pub(crate) async fn run(replica: Arc<ReplicaState>, dialer: Dialer) {
             replica.has_retired.notified().await;
             continue;
         }
-        let calls = unnotified.iter().map(|member| notify(&replica, &dialer, member, generation));
+        let calls =
+            unnotified.iter().map(|(node, member)| notify(&replica, &dialer, *node, member, generation));
         for ((_, member), is_notified) in unnotified.iter().zip(join_all(calls).await) {
             notified.extend(is_notified.then_some(member.store));
         }
@@ -55,23 +57,30 @@ fn members_to_notify(replica: &ReplicaState, generation: u64) -> Vec<(u64, Membe
 }
 
 /// Returns whether the member needs no further call. During the check of the log it does, because it may restart.
-async fn notify(replica: &ReplicaState, dialer: &Dialer, member: &(u64, Member), generation: u64) -> bool {
+async fn notify(
+    replica: &ReplicaState,
+    dialer: &Dialer,
+    node: u64,
+    member: &Member,
+    generation: u64,
+) -> bool {
     let needs_repairs = replica.log_check.is_set() && replica.group_file.superseded_by().is_none();
     if needs_repairs {
-        drop(call(replica, dialer, member, Channel::Repair { generation }).await);
+        drop(call(replica, dialer, node, member, Channel::Repair { generation }).await);
         return false;
     }
-    call(replica, dialer, member, Channel::Retire { generation }).await.is_ok()
+    call(replica, dialer, node, member, Channel::Retire { generation }).await.is_ok()
 }
 
 /// Succeeds if the member has heard it, or another store has its address by now.
 async fn call(
     replica: &ReplicaState,
     dialer: &Dialer,
-    (node, member): &(u64, Member),
+    node: u64,
+    member: &Member,
     channel: Channel,
 ) -> Result<(), CallError> {
-    match dialer.connect(*node, member, channel, replica.acked.get(member.store), RESPONSE_TIMEOUT).await {
+    match dialer.connect(node, member, channel, replica.acked.get(member.store), RESPONSE_TIMEOUT).await {
         Err(CallError::Refused(HandshakeRefusal::Superseded { generation })) => {
             replica.observe_generation(generation);
             Ok(())

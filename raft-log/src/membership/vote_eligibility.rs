@@ -10,7 +10,7 @@ use raft_rules::{LogEnd, NameServerReport, VotingRight};
 
 use crate::status::DataLoss;
 use crate::storage::entry_header::EntryId;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 use crate::storage::vote::Vote;
 
 /// Whether this node may vote.
@@ -30,10 +30,8 @@ impl From<EntryId> for LogEnd {
 
 impl VoteEligibility {
     /// Begins with the state in the file.
-    pub(crate) fn open(
-        (mut file, record): (SlotFile, Option<Vec<u8>>),
-        past: PreviousRun,
-    ) -> Result<Self, DiskError> {
+    pub(crate) fn open(opened: OpenedSlotFile, past: PreviousRun) -> Result<Self, DiskError> {
+        let OpenedSlotFile { mut file, record } = opened;
         let is_recorded = |loss: &DataLoss| record.as_deref() == Some(&[*loss as u8]);
         let loss = Mutex::new([DataLoss::PowerCut, DataLoss::Restore].into_iter().find(is_recorded));
         let was_missing_entries = record.is_some_and(|record| record == [1]);

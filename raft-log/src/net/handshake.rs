@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use ::net::Network;
 use auth::{Challenge, HandshakeSide, HandshakeTranscript};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -214,7 +213,10 @@ impl Dialer {
                 with_timeout(timeout, self.authenticate(connection, &first, &challenge)).await
             }
             Ok(_) if requires_auth => Err(HandshakeRefusal::AuthFailed { has_data: false }.into()),
-            response => read_welcome(response?),
+            response => {
+                let (frame, payload) = response?;
+                read_welcome(frame, &payload)
+            }
         }
     }
 
@@ -240,7 +242,8 @@ impl Dialer {
             (FrameType::Proof, signature)
                 if self.authenticator.verify(HandshakeSide::Responder, transcript, &signature) =>
             {
-                read_welcome(connection.reader.read().await?)
+                let (frame, payload) = connection.reader.read().await?;
+                read_welcome(frame, &payload)
             }
             (_, payload) => {
                 let has_data =
@@ -251,10 +254,10 @@ impl Dialer {
     }
 }
 
-fn read_welcome((frame, payload): (FrameType, Bytes)) -> Result<Welcome, CallError> {
+fn read_welcome(frame: FrameType, payload: &[u8]) -> Result<Welcome, CallError> {
     match frame {
-        FrameType::Welcome => decode_handshake(&payload),
-        FrameType::Refused => Err(decode_handshake::<HandshakeRefusal>(&payload)?.into()),
+        FrameType::Welcome => decode_handshake(payload),
+        FrameType::Refused => Err(decode_handshake::<HandshakeRefusal>(payload)?.into()),
         _ => Err(CallError::Unexpected),
     }
 }

@@ -51,22 +51,25 @@ pub(crate) async fn send_snapshot(
     let PeerConnection { reader, writer } = connection;
     let sent = tokio::select! {
         biased;
-        response = reader.read() => return decode_installed(response?),
+        response = reader.read() => {
+            let (frame, payload) = response?;
+            return decode_installed(frame, &payload);
+        }
         sent = send_all(scanner, budget, writer, vote, snapshot) => sent,
     };
     let timeout = if sent.is_ok() { INSTALL_TIMEOUT } else { REASON_TIMEOUT };
     match (tokio::time::timeout(timeout, reader.read()).await, sent) {
-        (Ok(Ok(response)), _) => decode_installed(response),
+        (Ok(Ok((frame, payload))), _) => decode_installed(frame, &payload),
         (_, Err(error)) => Err(error),
         (Ok(Err(error)), Ok(())) => Err(error.into()),
         (Err(_), Ok(())) => Err(CallError::TimedOut),
     }
 }
 
-fn decode_installed((frame, payload): (FrameType, Bytes)) -> Result<Vote, CallError> {
-    match (frame, codec::decode("answer", &payload)) {
+fn decode_installed(frame: FrameType, payload: &[u8]) -> Result<Vote, CallError> {
+    match (frame, codec::decode("answer", payload)) {
         (FrameType::ControlResponse, Ok(ControlResponse::Installed(vote))) => Ok(vote),
-        (FrameType::Failed, _) => Err(CallError::Failed(String::from_utf8_lossy(&payload).into_owned())),
+        (FrameType::Failed, _) => Err(CallError::Failed(String::from_utf8_lossy(payload).into_owned())),
         _ => Err(CallError::Unexpected),
     }
 }

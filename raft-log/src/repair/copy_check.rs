@@ -10,9 +10,9 @@ use std::sync::Arc;
 use disk::{Disk, Segments};
 
 use crate::error::LogError;
+use crate::storage::log::recovery_checkpoints::{RecoveryCheckpoint, RecoveryCheckpoints};
 use crate::storage::manifest::ManifestFile;
 use crate::storage::recovery::{ScanCursor, ScanResult, next_entry};
-use crate::storage::recovery_checkpoints::{RecoveryCheckpoint, RecoveryCheckpoints};
 use crate::storage::segment_scanner::{RecordValidator, SegmentScanner};
 
 /// A walk through the original of a log that is being copied.

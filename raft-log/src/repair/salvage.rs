@@ -75,7 +75,7 @@ impl<'a> Salvage<'a> {
                     let first = next_index(after).saturating_sub(bytes.div_ceil(segments.segment_bytes()));
                     let first = cursor.last.map_or(first, |_| next_index(cursor));
                     let timestamp = next.map_or(0, |next| next.timestamp);
-                    gaps.extend(Gap::between((cursor, first), after, timestamp, segments));
+                    gaps.extend(Gap::between(cursor, first, after, timestamp, segments));
                     cursor = after;
                 }
             }
@@ -88,7 +88,8 @@ impl<'a> Salvage<'a> {
             let gap = loop {
                 let Some(entry) = next else { break None };
                 match Gap::between(
-                    (cursor, next_index(cursor)),
+                    cursor,
+                    next_index(cursor),
                     cursor_before(&entry),
                     entry.timestamp,
                     segments,
@@ -195,7 +196,8 @@ fn next_index(cursor: ScanCursor) -> u64 {
 impl Gap {
     /// `None` if no entries from the index `first` on lead from one to the other.
     fn between(
-        (before, first): (ScanCursor, u64),
+        before: ScanCursor,
+        first: u64,
         after: ScanCursor,
         timestamp: u64,
         segments: &Segments,

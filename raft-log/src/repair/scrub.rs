@@ -17,7 +17,7 @@ use crate::repair::online::{OnlineRepair, committed_end};
 use crate::repair::{REPAIR_LOG_INTERVAL, REPAIR_RETRY_INTERVAL};
 use crate::storage::log::decode_position;
 use crate::storage::recovery::ScanCursor;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// How much is read at a time. A sync may have to wait for it.
 const STEP_BYTES: u64 = 1024 * 1024;
@@ -33,8 +33,9 @@ pub(crate) struct ScrubProgress {
 }
 
 impl ScrubProgress {
-    pub(crate) fn new(opened: Result<(SlotFile, Option<Vec<u8>>), LogError>) -> Self {
-        let (file, record) = opened.ok().filter(|_| !planted(Bug::ScrubStartsOver)).unzip();
+    pub(crate) fn new(opened: Result<OpenedSlotFile, LogError>) -> Self {
+        let opened = opened.ok().filter(|_| !planted(Bug::ScrubStartsOver));
+        let (file, record) = opened.map(|opened| (opened.file, opened.record)).unzip();
         Self { file, position: decode_position(record.flatten().as_deref()) }
     }
 

@@ -19,12 +19,12 @@ use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, ENTRY_HEADER_MAGIC, EntryHeader, EntryId, EntryKind, FILLER_BYTES, is_one_bit_off,
 };
 use crate::storage::log::decode_position;
+use crate::storage::log::recovery_checkpoints::RecoveryCheckpoints;
 use crate::storage::manifest::{Manifest, ManifestFile};
 use crate::storage::members::{Member, Members};
 use crate::storage::recovery::{ScanCursor, ScanResult, scan_to_end, skip_filler};
-use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
 use crate::storage::segment_scanner::SegmentScanner;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 use crate::storage::snapshots::{Snapshot, SnapshotStore};
 use crate::storage::vote::VoteFile;
 
@@ -84,8 +84,8 @@ impl<'a> StoppedLog<'a> {
         if manifest.is_resetting {
             return Ok(None);
         }
-        let (_, watermark) = SlotFile::open(&**disk, &directory.join("durable"))?;
-        let (_, committed) = SlotFile::open(&**disk, &directory.join("committed"))?;
+        let OpenedSlotFile { record: watermark, .. } = SlotFile::open(&**disk, &directory.join("durable"))?;
+        let OpenedSlotFile { record: committed, .. } = SlotFile::open(&**disk, &directory.join("committed"))?;
         let mut scanned = ScanResult::at(manifest.start_cursor());
         RecoveryCheckpoints::open(disk.clone(), directory.join("recovery_checkpoints"))?
             .advance(segments, &mut scanned)?;
@@ -224,7 +224,7 @@ impl<'a> StoppedLog<'a> {
         let directory = &self.config.directory;
         // The checkpoints also said how far the log was durable.
         SlotFile::open(&**self.disk, &directory.join("durable"))?
-            .0
+            .file
             .write(&self.durable.to_be_bytes(), true)?;
         RecoveryCheckpoints::open(self.disk.clone(), directory.join("recovery_checkpoints"))?.remove_all()
     }
@@ -232,7 +232,7 @@ impl<'a> StoppedLog<'a> {
     /// Removes everything from `end` on, durably.
     pub(crate) fn truncate(&self, end: u64) -> Result<(), LogError> {
         let (segments, directory) = (&self.scanner.segments, &self.config.directory);
-        SlotFile::open(&**self.disk, &directory.join("durable"))?.0.write(&end.to_be_bytes(), true)?;
+        SlotFile::open(&**self.disk, &directory.join("durable"))?.file.write(&end.to_be_bytes(), true)?;
         if (segments.start()..segments.end()).contains(&end) {
             self.make_readable(end)?;
             segments.truncate(end)?;

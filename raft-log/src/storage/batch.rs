@@ -107,7 +107,7 @@ impl Drop for Completions {
 
 impl fmt::Debug for Completions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Completions").field("waiting", &self.tickets.len()).finish()
+        f.debug_struct("Completions").field("pending", &self.tickets.len()).finish()
     }
 }
 
@@ -128,7 +128,10 @@ pub(crate) struct BatchState {
 
 impl fmt::Debug for BatchState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cell").field("batch", &self.batch).field("is_appended", &self.is_appended).finish()
+        f.debug_struct("BatchState")
+            .field("batch", &self.batch)
+            .field("is_appended", &self.is_appended)
+            .finish()
     }
 }
 

@@ -29,6 +29,14 @@ pub enum FlushMode {
     Sync,
 }
 
+/// When a log is synced.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FlushPolicy {
+    pub(crate) mode: FlushMode,
+    /// The time between syncs in ASYNC_FLUSH.
+    pub(crate) interval: Duration,
+}
+
 /// Called with the log's durable end each time it has grown. An error is the last call.
 pub(crate) type OnFlushed = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
 
@@ -45,7 +53,7 @@ impl Flusher {
     /// Starts to flush a log that is durable up to `end`.
     pub(crate) fn start(
         runtime: &Runtime,
-        (mode, interval): (FlushMode, Duration),
+        policy: FlushPolicy,
         end: u64,
         segments: Arc<Segments>,
         durable_watermark: Arc<Mutex<SlotFile>>,
@@ -65,9 +73,9 @@ impl Flusher {
             synced_watermark = if syncs_watermark { to } else { synced_watermark.min(to) };
             Ok(())
         };
-        let interval = (mode == FlushMode::Async).then_some(interval);
+        let interval = (policy.mode == FlushMode::Async).then_some(policy.interval);
         let group = GroupFlush::start(runtime, "raft-flush", end, interval, sync, on_flushed)?;
-        Ok(Self { mode, group, requested: AtomicU64::new(end) })
+        Ok(Self { mode: policy.mode, group, requested: AtomicU64::new(end) })
     }
 
     /// Notes that the log was written up to `end`.

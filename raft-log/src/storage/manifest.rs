@@ -235,7 +235,7 @@ mod tests {
         let disk = MemDisk::new();
         let created = open(&disk, &spec()).unwrap().manifest;
         assert_eq!(open(&disk, &spec()).unwrap().manifest, created);
-        SlotFile::open(&disk, Path::new("/vote")).unwrap().0.write(b"vote", true).unwrap();
+        SlotFile::open(&disk, Path::new("/vote")).unwrap().file.write(b"vote", true).unwrap();
         let wrong = [
             ManifestSpec { group: "h".to_owned(), ..spec() },
             ManifestSpec { node: 2, ..spec() },

@@ -15,7 +15,6 @@ pub(crate) mod log;
 pub(crate) mod manifest;
 pub(crate) mod members;
 pub(crate) mod recovery;
-pub(crate) mod recovery_checkpoints;
 pub(crate) mod segment_scanner;
 pub(crate) mod slot_file;
 pub(crate) mod snapshots;

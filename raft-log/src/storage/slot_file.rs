@@ -30,9 +30,16 @@ pub(crate) struct SlotFile {
     sequence: u64,
 }
 
+/// A file that was just opened, and its newest record.
+#[derive(Debug)]
+pub(crate) struct OpenedSlotFile {
+    pub(crate) file: SlotFile,
+    pub(crate) record: Option<Vec<u8>>,
+}
+
 impl SlotFile {
     /// Opens or creates the file and reads the newest record, which is durable from then on.
-    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<(Self, Option<Vec<u8>>), LogError> {
+    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<OpenedSlotFile, LogError> {
         let is_new = !disk.exists(path);
         let file = disk.open(path, OpenMode::Create).map_err(|error| DiskError::io("open", path, error))?;
         let len = file.len().map_err(|error| DiskError::io("stat", path, error))?;
@@ -67,7 +74,7 @@ impl SlotFile {
             file.sync_data().map_err(|error| DiskError::io("sync", path, error))?;
         }
         let (sequence, record) = newest.map_or((0, None), |(sequence, record)| (sequence, Some(record)));
-        Ok((Self { file, path: path.to_path_buf(), sequence }, record))
+        Ok(OpenedSlotFile { file: Self { file, path: path.to_path_buf(), sequence }, record })
     }
 
     /// Overwrites the older slot. With `is_durable` the record is on the disk when this returns.
@@ -142,14 +149,14 @@ mod tests {
             for step in 0..3 {
                 let disk = MemDisk::new();
                 let path = Path::new("/vote");
-                let (mut file, record) = SlotFile::open(&disk, path).unwrap();
+                let OpenedSlotFile { mut file, record } = SlotFile::open(&disk, path).unwrap();
                 assert_eq!(record, None);
                 file.write(b"one", true).unwrap();
                 file.write(b"two", true).unwrap();
                 disk.power_off_after(step);
                 let is_done = file.write(b"three", true).is_ok();
                 disk.crash_with(seed);
-                let found = SlotFile::open(&disk, path).unwrap().1.unwrap();
+                let found = SlotFile::open(&disk, path).unwrap().record.unwrap();
                 assert!(found == b"three" || (!is_done && found == b"two"), "seed {seed} step {step}");
             }
         }
@@ -160,7 +167,7 @@ mod tests {
         for failures in 1..=2 {
             let disk = MemDisk::new();
             let path = Path::new("/vote");
-            let mut file = SlotFile::open(&disk, path).unwrap().0;
+            let mut file = SlotFile::open(&disk, path).unwrap().file;
             file.write(b"one", true).unwrap();
             disk.fail_sync(1);
             file.write(b"two", true).unwrap_err();
@@ -168,9 +175,9 @@ mod tests {
                 disk.fail_sync(1);
                 SlotFile::open(&disk, path).unwrap_err();
             }
-            assert_eq!(SlotFile::open(&disk, path).unwrap().1.unwrap(), b"two");
+            assert_eq!(SlotFile::open(&disk, path).unwrap().record.unwrap(), b"two");
             disk.crash();
-            assert_eq!(SlotFile::open(&disk, path).unwrap().1.unwrap(), b"two");
+            assert_eq!(SlotFile::open(&disk, path).unwrap().record.unwrap(), b"two");
         }
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct UnencodedSnapshot {
 
 impl fmt::Debug for UnencodedSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TakenSnapshot").field("last", &self.head.last).finish_non_exhaustive()
+        f.debug_struct("UnencodedSnapshot").field("last", &self.head.last).finish_non_exhaustive()
     }
 }
 

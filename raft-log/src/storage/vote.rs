@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
 use crate::storage::codec;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// A vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub(crate) struct VoteFile {
 
 impl VoteFile {
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, LogError> {
-        let (file, record) = SlotFile::open(disk, path)?;
+        let OpenedSlotFile { file, record } = SlotFile::open(disk, path)?;
         let vote = record.map(|record| codec::decode("vote", &record)).transpose()?;
         Ok(Self { saved: Mutex::new((file, vote)), latest: Mutex::new(vote) })
     }

@@ -112,7 +112,8 @@ impl BrokerFacts {
     /// What blocks a move, each with what to do. The copy of the log begins at `copied_from`, and the broker has these topics.
     pub(crate) fn blockers(
         &self,
-        (disk, settings): (&dyn Disk, &ImportSettings),
+        disk: &dyn Disk,
+        settings: &ImportSettings,
         copied_from: u64,
         topics: &BTreeSet<String>,
     ) -> Vec<String> {

@@ -76,7 +76,8 @@ pub(crate) fn committed_index(disk: &dyn Disk, directory: &Path) -> Option<u64> 
 pub(crate) fn is_indexed(
     disk: &dyn Disk,
     directory: &Path,
-    (index, position): (u64, u64),
+    index: u64,
+    position: u64,
     term_min: u64,
 ) -> Result<bool, ImportError> {
     let at = index.saturating_mul(INDEX_UNIT_BYTES);

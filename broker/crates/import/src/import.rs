@@ -61,6 +61,14 @@ pub enum ImportOutcome {
     Finished(LogPosition),
 }
 
+/// The source's store, and what its broker has reported.
+#[derive(Clone, Copy)]
+struct SourceState<'s, 'a> {
+    source: &'s SourceStore,
+    fetched: Option<&'a FetchedTables>,
+    running: &'a BrokerFacts,
+}
+
 /// What `complete` has found.
 struct CompletedStore<'a> {
     rocketmq: RocketMqState<'a>,
@@ -154,7 +162,7 @@ impl Import<'_> {
         let (mut fetched, path) = (FetchedTables::default(), target.path.clone());
         let disk = target.shared_disk();
         let refresh = |fetched: &mut FetchedTables, copied| {
-            fetched.refresh((&*disk, &path), (self.host, self.settings), self.runtime.unix_ms(), copied)
+            fetched.refresh(&*disk, &path, self.host, self.settings, self.runtime.unix_ms(), copied)
         };
         // The first copy may take hours, and must not end in a refusal that can be known now.
         if let Err(error @ ImportError::OtherBroker { .. }) = BrokerFacts::fetch(self.host, self.settings, 0)
@@ -251,9 +259,10 @@ impl Import<'_> {
         }
         let mut totals = std::mem::take(&mut target.state.queues);
         let completed = self.complete(
-            (&*target.shared_disk(), &target.path),
+            &*target.shared_disk(),
+            &target.path,
             &store,
-            (source, fetched.as_ref(), &target.state.running),
+            SourceState { source, fetched: fetched.as_ref(), running: &target.state.running },
             cursor.position,
             &mut totals,
         )?;
@@ -310,9 +319,10 @@ impl Import<'_> {
         let store = target.open_on_overlay(&overlay, &self.runtime)?;
         let mut totals = target.state.queues.clone();
         let mut completed = self.complete(
-            (&*overlay, &target.path),
+            &*overlay,
+            &target.path,
             &store,
-            (source, fetched.as_ref(), &target.state.running),
+            SourceState { source, fetched: fetched.as_ref(), running: &target.state.running },
             log_end,
             &mut totals,
         )?;
@@ -340,9 +350,10 @@ impl Import<'_> {
     /// Gives the store at `path` what its log does not say: the ends of expired queues, and the tables.
     fn complete<'s>(
         &'s self,
-        (disk, path): (&dyn Disk, &Path),
+        disk: &dyn Disk,
+        path: &Path,
         store: &MessageStore,
-        (source, fetched, running): (&'s SourceStore, Option<&FetchedTables>, &BrokerFacts),
+        SourceState { source, fetched, running }: SourceState<'s, '_>,
         log_end: u64,
         totals: &mut ByQueue<QueueTally>,
     ) -> Result<CompletedStore<'s>, ImportError> {
@@ -362,8 +373,8 @@ impl Import<'_> {
             tallies.iter().any(|(id, tally)| tally.moved > 0 || (!is_in_rocksdb && is_shorter(id, tally)))
         });
         let rocketmq =
-            RocketMqState::load((old, source), (self.host, self.settings, running), &files, !is_in_rocksdb);
-        let blockers = running.blockers((old, self.settings), store.commit_log_min(), &topics);
+            RocketMqState::load(old, source, self.host, self.settings, running, &files, !is_in_rocksdb);
+        let blockers = running.blockers(old, self.settings, store.commit_log_min(), &topics);
         progress::shift(&mut files, store, totals)?;
         write_tables(disk, path, &files)?;
         Ok(CompletedStore { rocketmq, blockers, queues, topics, deleted, reads_timers })

@@ -80,8 +80,11 @@ pub struct RocketMqState<'a> {
 impl<'a> RocketMqState<'a> {
     /// `files` are its tables. What a running broker says itself counts more than they and its configuration file do.
     pub(crate) fn load(
-        (disk, source): (&'a dyn Disk, &'a SourceStore),
-        (host, settings, running): (&dyn ImportHost, &ImportSettings, &BrokerFacts),
+        disk: &'a dyn Disk,
+        source: &'a SourceStore,
+        host: &dyn ImportHost,
+        settings: &ImportSettings,
+        running: &BrokerFacts,
         files: &ConfigFiles,
         has_queue_files: bool,
     ) -> Self {

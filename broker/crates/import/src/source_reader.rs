@@ -280,7 +280,7 @@ impl<'a> SourceReader<'a> {
                 let term = last.map_or(0, |last| last.term);
                 match committed.filter(|committed| *committed >= next) {
                     Some(committed) => Some(format!("the entries up to {committed} are committed")),
-                    None => dledger::is_indexed(self.disk, directory, (next, position), term)?
+                    None => dledger::is_indexed(self.disk, directory, next, position, term)?
                         .then(|| format!("DLedger's index has entry {next}")),
                 }
             }

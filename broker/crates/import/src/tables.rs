@@ -140,8 +140,10 @@ impl FetchedTables {
     /// the broker does not list is deleted. The queues take a request for each topic, and are fetched again only when the topics have changed.
     pub(crate) fn refresh(
         &mut self,
-        (disk, target): (&dyn Disk, &Path),
-        (host, settings): (&dyn ImportHost, &ImportSettings),
+        disk: &dyn Disk,
+        target: &Path,
+        host: &dyn ImportHost,
+        settings: &ImportSettings,
         now_ms: i64,
         copied: u64,
     ) -> Result<(), ImportError> {

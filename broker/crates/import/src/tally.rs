@@ -81,7 +81,8 @@ impl CopyRound {
     /// Compares the round, which covers `range` inside the last segment of the store at `path`, and adds it to the totals.
     pub(crate) fn compare(
         self,
-        (store, path): (&MessageStore, &Path),
+        store: &MessageStore,
+        path: &Path,
         range: Range<u64>,
         totals: &mut ByQueue<QueueTally>,
     ) -> Result<(), ImportError> {
@@ -91,7 +92,7 @@ impl CopyRound {
         for (topic, queues) in self.0 {
             for (queue_id, read) in queues {
                 let queue = store.queue(&topic, queue_id)?;
-                let found = last_messages(&queue, read.count, (&log, range.start))?;
+                let found = last_messages(&queue, read.count, &log, range.start)?;
                 if (found.count, found.checksum) != (read.count, read.checksum) {
                     let difference = format!(
                         "between the offsets {} and {} the source's log has {} messages with checksum {:x}, and the new queue {} with {:x}",
@@ -131,7 +132,8 @@ pub(crate) fn is_queued(message: &MessageView<'_>) -> bool {
 fn last_messages(
     queue: &ConsumeQueue,
     count: u64,
-    (log, start): (&[u8], u64),
+    log: &[u8],
+    start: u64,
 ) -> Result<QueueTally, ImportError> {
     let (mut found, mut units, mut to) = (QueueTally::default(), Vec::new(), queue.max_offset());
     while found.count < count && to > queue.min_offset() {

@@ -203,7 +203,7 @@ impl TargetStore {
         // The store is ahead if a run was killed beside a stopped broker, which has been started since. A later pass catches up.
         if reader.cursor.position > start && reader.cursor.position >= recovered.min(segment_end) {
             store.flush()?;
-            round.compare((store, &self.path), start..reader.cursor.position, &mut self.state.queues)?;
+            round.compare(store, &self.path, start..reader.cursor.position, &mut self.state.queues)?;
             self.state.cursor = Some(reader.cursor);
             self.state.save(self.disk(), &self.path)?;
         }

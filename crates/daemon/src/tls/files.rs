@@ -250,8 +250,8 @@ impl<'a> TlsLoader<'a> {
                 Identity::made_up().map_err(|source| unusable("tls.test.mode.enable", "true", source))?;
             return Ok((identity, ClientCertificates::NotRequested));
         }
-        let certificate = ("tls.server.certPath", keys.server_cert.as_str());
-        let key = ("tls.server.keyPath", keys.server_key.as_str());
+        let certificate = ConfiguredFile { key: "tls.server.certPath", path: &keys.server_cert };
+        let key = ConfiguredFile { key: "tls.server.keyPath", path: &keys.server_key };
         let identity = self.identity(certificate, key, &keys.server_password)?;
         let clients = match keys.need_client_auth {
             NeedClientAuth::None => ClientCertificates::NotRequested,
@@ -281,30 +281,30 @@ impl<'a> TlsLoader<'a> {
         if keys.client_cert.is_empty() {
             return Ok((trust, None));
         }
-        let certificate = ("tls.client.certPath", keys.client_cert.as_str());
-        let key = ("tls.client.keyPath", keys.client_key.as_str());
+        let certificate = ConfiguredFile { key: "tls.client.certPath", path: &keys.client_cert };
+        let key = ConfiguredFile { key: "tls.client.keyPath", path: &keys.client_key };
         Ok((trust, Some(self.identity(certificate, key, &keys.client_password)?)))
     }
 
     fn identity(
         &mut self,
-        certificate: (&'static str, &str),
-        key: (&'static str, &str),
+        certificate: ConfiguredFile<'_>,
+        key: ConfiguredFile<'_>,
         password: &Secret,
     ) -> Result<Identity, DaemonError> {
         let (certificates, private) = (self.read(certificate)?, self.read(key)?);
         let identity = Identity::from_pem(&certificates, &private, Some(password.text()));
         if let Ok(identity) = &identity {
-            self.identities.insert(certificate.1.to_owned(), identity.clone());
+            self.identities.insert(certificate.path.to_owned(), identity.clone());
         }
         identity.map_err(|source| {
-            let (name, path) = match source {
+            let file = match source {
                 TlsError::NoCertificate | TlsError::CertificateDamaged { .. } | TlsError::KeyOfAnother => {
                     certificate
                 }
                 _ => key,
             };
-            unusable(name, path, source)
+            unusable(file.key, file.path, source)
         })
     }
 
@@ -313,13 +313,13 @@ impl<'a> TlsLoader<'a> {
     }
 
     fn trusted(&mut self, key: &'static str, path: &str) -> Result<TrustedCertificates, DaemonError> {
-        let trusted = TrustedCertificates::from_pem(&self.read((key, path))?)
+        let trusted = TrustedCertificates::from_pem(&self.read(ConfiguredFile { key, path })?)
             .map_err(|source| unusable(key, path, source))?;
         self.authorities.push(trusted.clone());
         Ok(trusted)
     }
 
-    fn read(&mut self, (key, path): (&'static str, &str)) -> Result<Vec<u8>, DaemonError> {
+    fn read(&mut self, ConfiguredFile { key, path }: ConfiguredFile<'_>) -> Result<Vec<u8>, DaemonError> {
         let bytes = std::fs::read(Path::new(path)).map_err(|source| DaemonError::TlsFileUnreadable {
             key,
             path: PathBuf::from(path),
@@ -328,6 +328,13 @@ impl<'a> TlsLoader<'a> {
         bytes.hash(&mut self.hasher);
         Ok(bytes)
     }
+}
+
+/// A file, and the key of the configuration that names it.
+#[derive(Clone, Copy)]
+struct ConfiguredFile<'a> {
+    key: &'static str,
+    path: &'a str,
 }
 
 fn unusable(key: &'static str, path: &str, source: TlsError) -> DaemonError {

@@ -15,9 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep};
 
 use super::buffer_pool::{self, READ_BYTES_MAX, READ_BYTES_MIN};
-use super::deadlines::SHORT_STALL_TIMEOUT;
 use super::frame::ProtocolViolation;
 use super::protocol::ConnectionState;
+use super::protocol::deadlines::SHORT_STALL_TIMEOUT;
 use crate::budget::MemoryReservation;
 use crate::connections::CallEnvironment;
 

@@ -9,16 +9,12 @@
 //! stream or its connection with the code of RFC 9113.
 
 mod buffer_pool;
-mod call_polling;
 mod connection;
-mod deadlines;
 mod flood_limiter;
 mod frame;
 mod frame_decoder;
 mod hpack;
 mod protocol;
-mod read_receipts;
-mod requests;
 mod response_writer;
 mod settings;
 mod streams;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lookups::{DnsAnswer, DnsCache, NO_SUCH_NAME, NameLookups};
-use crate::memory::MemoryNetwork;
 
 /// What is wrong with the lookups of a host in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,23 +29,18 @@ pub(crate) struct MemoryDns {
     caches: BTreeMap<IpAddr, DnsCache>,
 }
 
-impl MemoryNetwork {
-    /// Gives a host name these addresses. Without any the name is unknown.
-    pub fn set_dns_record(&self, name: &str, addresses: &[IpAddr]) {
-        self.dns().records.insert(name.to_owned(), addresses.to_vec());
+impl MemoryDns {
+    pub(crate) fn set_record(&mut self, name: &str, addresses: &[IpAddr]) {
+        self.records.insert(name.to_owned(), addresses.to_vec());
     }
 
-    /// Gives the lookups of a host a fault, or none.
-    pub fn set_dns_fault(&self, host: IpAddr, fault: Option<DnsFault>) {
-        let dns = &mut *self.dns();
+    pub(crate) fn set_fault(&mut self, host: IpAddr, fault: Option<DnsFault>) {
         match fault {
-            Some(fault) => _ = dns.faults.insert(host, (fault, dns.records.clone())),
-            None => _ = dns.faults.remove(&host),
+            Some(fault) => _ = self.faults.insert(host, (fault, self.records.clone())),
+            None => _ = self.faults.remove(&host),
         }
     }
-}
 
-impl MemoryDns {
     /// Drops the answers of a host whose programs have ended.
     pub(crate) fn clear_cache(&mut self, host: IpAddr) {
         self.caches.remove(&host);

@@ -47,21 +47,6 @@ pub trait JsonKey: Sized + Ord {
     fn read_key(key: Value) -> Result<Self, BodyError>;
 }
 
-impl BodyError {
-    /// A value of the wrong type whose member is not known yet.
-    pub(crate) fn expected(expected: &'static str) -> Self {
-        Self::Member { member: "", expected }
-    }
-
-    /// The same error, of this member unless it belongs to an inner one already.
-    pub(crate) fn of_member(self, name: &'static str) -> Self {
-        match self {
-            Self::Member { member: "", expected } => Self::Member { member: name, expected },
-            other => other,
-        }
-    }
-}
-
 /// Reads the value of a struct's member, whose name an error gets.
 pub(crate) fn read_member<T: Json>(value: Value, name: &'static str) -> Result<T, BodyError> {
     T::read(value).map_err(|error| error.of_member(name))

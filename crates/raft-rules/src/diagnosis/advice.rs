@@ -155,56 +155,54 @@ impl ShellCommand {
     }
 }
 
-impl ReplicaFacts {
-    /// The value of `-b` for this replica.
-    pub(super) fn admin_address(&self) -> String {
-        if self.address.is_empty() { format!("ADDRESS_OF_n{}", self.node) } else { self.address.clone() }
-    }
+/// The value of `-b` for this replica.
+pub(super) fn admin_address(replica: &ReplicaFacts) -> String {
+    if replica.address.is_empty() { format!("ADDRESS_OF_n{}", replica.node) } else { replica.address.clone() }
+}
 
-    /// What its store holds.
-    pub(super) fn describe_store(&self) -> String {
-        let group = if self.identity.id == 0 { "its group".to_owned() } else { self.identity.to_string() };
-        let end = self.last.map(|last| format!(", up to entry {}", last.index)).unwrap_or_default();
-        format!("the messages, topics and offsets of {group}{end}")
-    }
+/// What its store holds.
+pub(super) fn describe_store(replica: &ReplicaFacts) -> String {
+    let group = if replica.identity.id == 0 { "its group".to_owned() } else { replica.identity.to_string() };
+    let end = replica.last.map(|last| format!(", up to entry {}", last.index)).unwrap_or_default();
+    format!("the messages, topics and offsets of {group}{end}")
+}
 
-    /// A step for which this replica must not run.
-    pub(super) fn offline_step(&self, description: &str, line: Option<String>) -> RecoveryStep {
-        let address = self.peer(self.node).map_or(&self.address, |peer| &peer.address);
-        let command = line.map(|line| match self.options {
-            None => format!("systemctl stop mqbroker && {line}; systemctl start mqbroker"),
-            Some(_) => line,
-        });
-        let description = format!("stop n{}, {description}, and start it again", self.node);
-        RecoveryStep::new(description, command.map(|line| ShellCommand::on_host(address, line)))
-    }
+/// A step for which this replica must not run.
+fn offline_step(replica: &ReplicaFacts, description: &str, line: Option<String>) -> RecoveryStep {
+    let address = replica.peer(replica.node).map_or(&replica.address, |peer| &peer.address);
+    let command = line.map(|line| match replica.options {
+        None => format!("systemctl stop mqbroker && {line}; systemctl start mqbroker"),
+        Some(_) => line,
+    });
+    let description = format!("stop n{}, {description}, and start it again", replica.node);
+    RecoveryStep::new(description, command.map(|line| ShellCommand::on_host(address, line)))
+}
 
-    /// The step that makes this store the beginning of a new group.
-    pub(super) fn take_over_step(&self) -> RecoveryStep {
-        let program = match &self.options {
-            None => SERVICE_COMMAND.to_owned(),
-            Some(options) => {
-                options.iter().fold("mqbroker".to_owned(), |line, word| line + " " + &shell_quote(word))
-            }
-        };
-        let salvage_option = if self.is_corrupt() { " --salvage" } else { "" };
-        let line =
-            format!("{program} --beginNewGroup --brokerName {}{salvage_option}", shell_quote(&self.broker));
-        let secrets = if line.contains(SECRET_MASK) {
-            format!(" (write its secrets in place of {SECRET_MASK})")
-        } else {
-            String::new()
-        };
-        self.offline_step(&format!("begin a new group from its store{secrets}"), Some(line))
-    }
+/// The step that makes this store the beginning of a new group.
+pub(super) fn take_over_step(replica: &ReplicaFacts) -> RecoveryStep {
+    let program = match &replica.options {
+        None => SERVICE_COMMAND.to_owned(),
+        Some(options) => {
+            options.iter().fold("mqbroker".to_owned(), |line, word| line + " " + &shell_quote(word))
+        }
+    };
+    let salvage_option = if replica.is_corrupt() { " --salvage" } else { "" };
+    let line =
+        format!("{program} --beginNewGroup --brokerName {}{salvage_option}", shell_quote(&replica.broker));
+    let secrets = if line.contains(SECRET_MASK) {
+        format!(" (write its secrets in place of {SECRET_MASK})")
+    } else {
+        String::new()
+    };
+    offline_step(replica, &format!("begin a new group from its store{secrets}"), Some(line))
+}
 
-    /// The step after which this replica copies the log of its group.
-    pub(super) fn move_store_step(&self) -> RecoveryStep {
-        // The directory stays: it may be a mount point or a link, and the broker may be unable to create it.
-        let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, shell_quote(path));
-        let line = self.directories.iter().map(moved).reduce(|first, next| format!("{first} && {next}"));
-        self.offline_step("move its store away to a disk with room for it", line)
-    }
+/// The step after which this replica copies the log of its group.
+pub(super) fn move_store_step(replica: &ReplicaFacts) -> RecoveryStep {
+    // The directory stays: it may be a mount point or a link, and the broker may be unable to create it.
+    let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, shell_quote(path));
+    let line = replica.directories.iter().map(moved).reduce(|first, next| format!("{first} && {next}"));
+    offline_step(replica, "move its store away to a disk with room for it", line)
 }
 
 /// A word that a shell passes on unchanged.

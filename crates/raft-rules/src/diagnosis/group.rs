@@ -4,7 +4,10 @@
 
 use std::cmp::Reverse;
 
-use super::advice::{Diagnosis, DiagnosisCause, RecoveryStep, ShellCommand, join_with_and, node_list};
+use super::advice::{
+    Diagnosis, DiagnosisCause, RecoveryStep, ShellCommand, admin_address, join_with_and, move_store_step,
+    node_list, take_over_step,
+};
 use super::facts::{
     GroupView, MembershipStatus, PeerContact, PeerFacts, ReplicaActivity, ReplicaFacts, UnfitReason,
 };
@@ -77,12 +80,10 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     Some(diagnosis)
 }
 
-impl GroupView {
-    /// How many voters run, and how many there are. Before a group is founded, the configured peers count.
-    pub fn voter_counts(&self) -> (usize, usize) {
-        let GroupAnalysis { voters, .. } = GroupAnalysis::new(self);
-        (self.all().filter(|replica| voters.contains(&replica.node)).count(), voters.len())
-    }
+/// How many voters run, and how many there are. Before a group is founded, the configured peers count.
+pub fn voter_counts(view: &GroupView) -> (usize, usize) {
+    let GroupAnalysis { voters, .. } = GroupAnalysis::new(view);
+    (view.all().filter(|replica| voters.contains(&replica.node)).count(), voters.len())
 }
 
 /// The members, sorted by what they can contribute.
@@ -247,7 +248,7 @@ impl<'a> GroupAnalysis<'a> {
         // Replicas that do not reach each other have not tried a repair.
         let partitioned = if cause == DiagnosisCause::Corrupt { self.partitioned() } else { None };
         Some(partitioned.unwrap_or_else(|| {
-            diagnosis.with_last_resort(self.loss_condition(), best.take_over_step(), self.describe_loss(best))
+            diagnosis.with_last_resort(self.loss_condition(), take_over_step(best), self.describe_loss(best))
         }))
     }
 
@@ -313,7 +314,7 @@ impl<'a> GroupAnalysis<'a> {
             RecoveryStep::new(
                 description,
                 trusted
-                    .map(|replica| ShellCommand::mqadmin(&["trustReplica", "-b", &replica.admin_address()])),
+                    .map(|replica| ShellCommand::mqadmin(&["trustReplica", "-b", &admin_address(replica)])),
             )
         };
         let corrupt = self
@@ -338,7 +339,7 @@ impl<'a> GroupAnalysis<'a> {
         let reason = join_clauses([describe_corruption(own), self.describe_unavailable()]);
         let is_shared = own.corruption.as_ref().is_some_and(|corruption| corruption.is_shared);
         if !is_shared && own.activity == ReplicaActivity::AwaitsRepair {
-            return Diagnosis::new(DiagnosisCause::Corrupt, reason, own.move_store_step());
+            return Diagnosis::new(DiagnosisCause::Corrupt, reason, move_store_step(own));
         }
         if let Some(bytes) = own.unchecked_bytes {
             return corrupt_after_take_over(own, bytes, reason);
@@ -391,7 +392,7 @@ impl<'a> GroupAnalysis<'a> {
             "wait for the election. If it takes more than seconds, read their logs for a differing password, and {}",
             self.port_advice()
         );
-        let status = ShellCommand::mqadmin(&["raftStatus", "-b", &self.view.own.admin_address()]);
+        let status = ShellCommand::mqadmin(&["raftStatus", "-b", &admin_address(&self.view.own)]);
         Diagnosis::new(
             DiagnosisCause::Electing,
             "enough replicas run to elect a leader",
@@ -518,7 +519,7 @@ fn corrupt_after_take_over(own: &ReplicaFacts, unchecked_bytes: u64, reason: Str
             format!("{step}. Then wait until n{} has checked the remaining {left} MiB of its log", own.node);
         return Diagnosis::new(DiagnosisCause::Corrupt, reason, RecoveryStep::new(step, []));
     }
-    let mut salvage = own.take_over_step();
+    let mut salvage = take_over_step(own);
     salvage.description.insert_str(
         0,
         "pause the producers, and stop the replicas that have joined since the take-over; then ",
@@ -533,7 +534,7 @@ fn corrupt_after_take_over(own: &ReplicaFacts, unchecked_bytes: u64, reason: Str
 
 /// A take-over that a live majority would refuse.
 fn solo_take_over_step(replica: &ReplicaFacts) -> RecoveryStep {
-    let RecoveryStep { description, commands } = replica.take_over_step();
+    let RecoveryStep { description, commands } = take_over_step(replica);
     RecoveryStep::new(format!("stop the other replicas; then {description}"), commands)
 }
 

@@ -14,4 +14,4 @@ pub use facts::{
     GroupView, LogCorruption, MembershipStatus, PeerContact, PeerFacts, ReplicaActivity, ReplicaFacts,
     UnfitReason,
 };
-pub use group::diagnose;
+pub use group::{diagnose, voter_counts};

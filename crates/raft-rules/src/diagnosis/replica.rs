@@ -1,6 +1,9 @@
 //! The troubles of one replica, which do not depend on whether its group has a majority.
 
-use super::advice::{Diagnosis, DiagnosisCause, RecoveryStep, ShellCommand, join_with_and};
+use super::advice::{
+    Diagnosis, DiagnosisCause, RecoveryStep, ShellCommand, admin_address, describe_store, join_with_and,
+    move_store_step,
+};
 use super::facts::{MembershipStatus, PeerContact, ReplicaActivity, ReplicaFacts};
 use crate::known_group::ClaimObjection;
 
@@ -24,9 +27,9 @@ pub(super) fn retired(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Diag
          with name servers of its own, mqbroker --beginNewGroup --rescue makes its messages readable",
         own.node
     );
-    let mut step = own.move_store_step();
+    let mut step = move_store_step(own);
     step.description += ", so that it joins the new generation once that runs";
-    Diagnosis::new(DiagnosisCause::NotParticipating, reason, step).with_moved_data(own.describe_store())
+    Diagnosis::new(DiagnosisCause::NotParticipating, reason, step).with_moved_data(describe_store(own))
 }
 
 /// A replica with the store of another group than the one that serves. That one may have been founded on empty disks.
@@ -40,14 +43,14 @@ pub(super) fn foreign_store(own: &ReplicaFacts, leader: &ReplicaFacts) -> Option
     let reason = format!(
         "n{} holds {}, but {} serves under this broker name",
         own.node,
-        own.describe_store(),
+        describe_store(own),
         leader.identity
     );
     let step = "to get those messages back, stop the replicas of the group that serves, keep their stores, and run mqadmin doctor \
                 again. To join that group instead, stop this replica, move its store away, and start it again";
     Some(
         Diagnosis::new(DiagnosisCause::NotParticipating, reason, RecoveryStep::new(step, []))
-            .with_moved_data(own.describe_store()),
+            .with_moved_data(describe_store(own)),
     )
 }
 
@@ -60,7 +63,7 @@ pub(super) fn lost_bootstrap(own: &ReplicaFacts) -> Diagnosis {
     let data_loss = "no message, because this store holds none";
     Diagnosis::new(DiagnosisCause::NotBootstrapped, reason, RecoveryStep::new(step, [])).with_last_resort(
         condition,
-        own.move_store_step(),
+        move_store_step(own),
         data_loss,
     )
 }
@@ -69,7 +72,7 @@ pub(super) fn lost_bootstrap(own: &ReplicaFacts) -> Diagnosis {
 pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Option<Diagnosis> {
     let node = format!("n{}", own.node);
     let known = leader.and_then(|leader| leader.peer(own.node)).filter(|peer| peer.is_member);
-    let group = leader.map_or_else(|| own.broker.clone(), ReplicaFacts::admin_address);
+    let group = leader.map_or_else(|| own.broker.clone(), admin_address);
     let address = own.peer(own.node).map_or("RAFT_ADDRESS", |peer| &peer.address);
     let mut add = vec!["addReplica", "-b", &group, "-i", &node, "-a", address];
     let is_standby = is_configured_as_standby(own, leader);
@@ -113,7 +116,7 @@ pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts
                  store: stop all replicas, move the stores of the others away, and start this replica first. The next step gives \
                  them up instead"
             ),
-            own.move_store_step(),
+            move_store_step(own),
         ),
         MembershipStatus::Member
             if leader.is_some() && known.is_none() && own.activity == ReplicaActivity::Waits =>
@@ -122,7 +125,7 @@ pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts
                 format!(
                     "{node} was removed from its group. If that was meant, stop it for good. It joins again only with an empty store"
                 ),
-                own.move_store_step(),
+                move_store_step(own),
             )
         }
         MembershipStatus::Member
@@ -133,7 +136,7 @@ pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts
     let is_same_group = leader.is_some_and(|leader| leader.identity == own.identity);
     let moved_data = match own.membership {
         MembershipStatus::HoldsRecords => Some("the messages that it stored as a classic broker".to_owned()),
-        MembershipStatus::Member if !is_same_group => Some(own.describe_store()),
+        MembershipStatus::Member if !is_same_group => Some(describe_store(own)),
         _ => None,
     };
     Some(Diagnosis { moved_data, ..Diagnosis::new(DiagnosisCause::NotParticipating, reason, step) })
@@ -175,7 +178,7 @@ pub(super) fn name_refused(replica: &ReplicaFacts) -> Option<Diagnosis> {
     let reason = format!("n{} is refused: name server {server} {objection}", replica.node);
     let data_loss = "the messages that only its stores have";
     let moved_data =
-        matches!(objection, ClaimObjection::AnotherGroup { .. }).then(|| replica.describe_store());
+        matches!(objection, ClaimObjection::AnotherGroup { .. }).then(|| describe_store(replica));
     let refused = Diagnosis {
         moved_data,
         ..Diagnosis::new(DiagnosisCause::NameRefused, reason, RecoveryStep::new(step, []))

@@ -28,7 +28,7 @@ const MEASURED_TIME_MIN: Duration = Duration::from_millis(1);
 
 /// The unconfirmed end of a log, and the pace of its last rounds.
 #[derive(Debug, Default)]
-pub(super) struct AppendWindow {
+pub(crate) struct AppendWindow {
     written: u64,
     /// The flush mode has confirmed the log up to here.
     flushed: u64,
@@ -67,22 +67,22 @@ struct Sample {
 
 /// What a window allows at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct WindowCapacity {
+pub(crate) struct WindowCapacity {
     /// A send is written if the log ends before this position.
-    pub(super) limit: u64,
-    pub(super) round_bytes: u64,
+    pub(crate) limit: u64,
+    pub(crate) round_bytes: u64,
     /// So many bytes wait for room without being refused early.
-    pub(super) queued_bytes_max: u64,
-    pub(super) commit_time: Duration,
+    pub(crate) queued_bytes_max: u64,
+    pub(crate) commit_time: Duration,
 }
 
 impl AppendWindow {
     /// The window of a log that is confirmed up to its end.
-    pub(super) fn new(end: u64) -> Self {
+    pub(crate) fn new(end: u64) -> Self {
         Self { written: end, flushed: end, syncing_to: end, confirmed: end, ..Self::default() }
     }
 
-    pub(super) fn capacity(&self, now: Instant) -> WindowCapacity {
+    pub(crate) fn capacity(&self, now: Instant) -> WindowCapacity {
         let samples = if self.is_idle(now) { Default::default() } else { self.samples };
         let mut times = samples.map(|sample| sample.duration);
         times.sort_unstable();
@@ -115,7 +115,7 @@ impl AppendWindow {
     }
 
     /// Notes that a write, which `began` then, has moved the end of the log.
-    pub(super) fn record_write(&mut self, end: u64, started_at: Instant) {
+    pub(crate) fn record_write(&mut self, end: u64, started_at: Instant) {
         if self.is_idle(started_at) {
             self.samples = Default::default();
         }
@@ -124,18 +124,18 @@ impl AppendWindow {
     }
 
     /// Notes that a sync up to this position begins. What is written from now on belongs to the next one.
-    pub(super) fn record_sync_start(&mut self, position: u64) {
+    pub(crate) fn record_sync_start(&mut self, position: u64) {
         self.syncing_to = self.syncing_to.max(position);
     }
 
     /// Notes that the flush mode has confirmed the log up to this position.
-    pub(super) fn record_flush(&mut self, position: u64) {
+    pub(crate) fn record_flush(&mut self, position: u64) {
         self.flushed = position;
         self.record_sync_start(position);
     }
 
     /// Notes the position of the oldest put that waits for the slave, if there is one.
-    pub(super) fn confirm(&mut self, unreplicated: Option<u64>, now: Instant) {
+    pub(crate) fn confirm(&mut self, unreplicated: Option<u64>, now: Instant) {
         self.confirmed = unreplicated.map_or(self.flushed, |position| position.min(self.flushed));
         let Some(round) = self.round.take_if(|round| round.end <= self.confirmed) else { return };
         let duration = now.saturating_duration_since(round.started_at);
@@ -156,17 +156,17 @@ impl AppendWindow {
     }
 
     /// Notes how many sends wait for room, and the time if others have just been refused.
-    pub(super) fn set_pending(&mut self, pending: usize, rejected_at: Option<Instant>) {
+    pub(crate) fn set_pending(&mut self, pending: usize, rejected_at: Option<Instant>) {
         self.pending = pending;
         self.rejected_at = rejected_at.or(self.rejected_at);
     }
 
-    pub(super) fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.pending
     }
 
     /// Whether a send that waits may be written now.
-    pub(super) fn can_admit(&self, now: Instant) -> bool {
+    pub(crate) fn can_admit(&self, now: Instant) -> bool {
         self.pending > 0 && self.written < self.capacity(now).limit
     }
 

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::light_records::add_light;
-use crate::commit_log::{IndexedProperties, QueuedUnit, StoredRecord};
+use crate::commit_log::{IndexedProperties, StoredRecord};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity, offset_after_gap};
 use crate::error::StoreError;
 use crate::index::{IndexEntry, TimeSpan};
 use crate::light::LightBatch;
 use crate::state::StoreState;
+use crate::state::group_commit::QueuedUnit;
 
 /// At most this many records are gathered: they take memory, and consumers do not see them yet.
 const RECORDS_MAX: usize = 1024;

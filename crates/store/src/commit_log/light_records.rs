@@ -7,7 +7,6 @@ use super::log_reader::LogReader;
 use super::record::StoredRecord;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
-use crate::hooks::LightArrival;
 use crate::light::LightBatch;
 use crate::state::StoreState;
 
@@ -68,7 +67,8 @@ pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
 /// returns whether there was other damage.
 pub(crate) fn walk_light(
     segments: &Segments,
-    (from, to): (u64, u64),
+    from: u64,
+    to: u64,
     mut on_batch: impl FnMut(&mut LightBatch) -> Result<(), StoreError>,
 ) -> Result<bool, StoreError> {
     let mut batch = LightBatch::default();
@@ -82,13 +82,4 @@ pub(crate) fn walk_light(
         Ok(true)
     })?;
     on_batch(&mut batch).map(|()| reader.has_seen_corruption())
-}
-
-impl StoreState {
-    pub(crate) fn notify_light_arrivals(&self, batch: &LightBatch) {
-        for (queue, unit) in batch.messages() {
-            let (queue_offset, tags_code) = (unit.offset, unit.unit.tags_code);
-            self.hooks.listener.on_light_arrival(&LightArrival { queue, queue_offset, tags_code });
-        }
-    }
 }

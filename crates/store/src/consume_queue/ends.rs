@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use disk::{Disk, bak_path, read_file, replace_file};
 
-use super::buffered::BufferedUnits;
+use super::queue::buffered::BufferedUnits;
 use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::read::request::PropertiesFilter;
+use crate::read_request::PropertiesFilter;
 
 /// A word of bits stands for this many messages, beginning at a multiple of it. Callers ask about messages of one word at a time.
 pub(crate) const WORD_MESSAGES: u64 = u64::BITS as u64;

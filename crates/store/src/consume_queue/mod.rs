@@ -1,28 +1,23 @@
 //! Consume queues: which messages a queue of a topic has, and where they lie in the commit log.
 
-mod buffered;
 mod ends;
-mod extend;
 mod files;
 mod filter_bitmaps;
-mod gap;
 mod offset_assigner;
 mod offset_bounds;
 mod open_files;
 mod queue;
-mod restore;
 mod table;
 mod tail;
 mod unit;
-mod unit_reader;
 
-pub(crate) use buffered::{BufferPlan, BufferedUnits, WRITE_OUT_UNITS};
 pub(crate) use ends::{EncodedEnds, QueueEnd, QueueEnds, QueueEndsFile};
-pub(crate) use extend::{Continuity, HOLE_MAX};
 pub(crate) use filter_bitmaps::WORD_MESSAGES;
-pub(crate) use gap::{GAP_MIN, exposure_limit, offset_after_gap};
 pub use offset_assigner::QueueOffsetAssigner;
 pub(crate) use offset_bounds::{OffsetBounds, OffsetBoundsFile, QueueBounds};
 pub use queue::ConsumeQueue;
+pub(crate) use queue::buffered::{BufferPlan, BufferedUnits, WRITE_OUT_UNITS};
+pub(crate) use queue::extend::{Continuity, HOLE_MAX};
+pub(crate) use queue::gap::{GAP_MIN, exposure_limit, offset_after_gap};
 pub(crate) use table::{QueueList, QueueTable};
 pub use unit::{ConsumeQueueUnit, UNIT_BYTES};

@@ -12,10 +12,10 @@ use std::time::Instant;
 use disk::{Bug, Disk, DiskError, planted};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
-use super::buffered::BufferedUnits;
 use super::ends::QueueEnd;
 use super::open_files::OpenFiles;
 use super::queue::ConsumeQueue;
+use super::queue::buffered::BufferedUnits;
 use crate::config::StoreConfig;
 use crate::error::StoreError;
 
@@ -138,7 +138,8 @@ impl QueueTable {
     /// messages since, and the queues their files. Returns whether a topic has lost its directory.
     pub(crate) fn restore(
         &self,
-        (ends, buffered): (&[QueueEnd], &BufferedUnits),
+        ends: &[QueueEnd],
+        buffered: &BufferedUnits,
         may_be_torn: bool,
         is_trimmed: bool,
         is_replica: bool,

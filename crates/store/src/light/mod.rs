@@ -9,9 +9,7 @@ mod files;
 mod memtable;
 mod queues;
 mod run;
-mod sealing;
 mod sharded_map;
-mod unit_search;
 
 pub(crate) use batch::LightBatch;
 pub use batch::light_expiry_body;
@@ -19,5 +17,5 @@ pub use ends::{LightEnds, LightQueue};
 pub(crate) use memtable::LightUnit;
 pub(crate) use queues::LightLoadResult;
 pub use queues::LightQueues;
+pub(crate) use queues::unit_search::CorruptRun;
 pub use sharded_map::ShardedMap;
-pub(crate) use unit_search::CorruptRun;

@@ -4,8 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::disk_usage::{DiskLevel, DiskUsage};
 use super::expiry::ExpiryBounds;
+use super::periodic::disk_usage::{DiskLevel, DiskUsage};
 use crate::config::ConfigViolation;
 
 /// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
@@ -213,7 +213,7 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::maintenance::disk_usage::tests::usage;
+    use crate::maintenance::periodic::disk_usage::tests::usage;
 
     const HOUR: i64 = 3_600_000;
     const NOW: i64 = 1_000 * HOUR;

@@ -36,7 +36,7 @@ pub(crate) fn catch_up(
             if segments.start() <= from && from <= to && to <= segments.end() =>
         {
             light.trim(segments.start());
-            let walked = walk_light(segments, (from, to), |batch| light.extend(batch));
+            let walked = walk_light(segments, from, to, |batch| light.extend(batch));
             match &walked {
                 Ok(true) => light.mark_ends_lost(),
                 Ok(false) => {}
@@ -61,5 +61,5 @@ pub(crate) fn rebuild(
     let log_start = segments.start();
     light.mark_ends_lost();
     light.reset(log_start, log_start)?;
-    walk_light(segments, (log_start, start.end.position), |batch| light.extend(batch)).map(drop)
+    walk_light(segments, log_start, start.end.position, |batch| light.extend(batch)).map(drop)
 }

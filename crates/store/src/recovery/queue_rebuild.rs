@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use super::startup::trim_queue;
 use crate::commit_log::dispatch::{is_queued, unit_of};
-use crate::commit_log::{IndexedProperties, LogReader, StoredRecord, UNWRITTEN_MAX};
+use crate::commit_log::{IndexedProperties, LogReader, StoredRecord};
 use crate::consume_queue::{ConsumeQueue, Continuity, QueueEnd};
 use crate::error::StoreError;
 use crate::state::StoreState;
+use crate::state::group_commit::UNWRITTEN_MAX;
 
 /// How much of the log is read at once.
 const STEP_BYTES: u64 = 8 << 20;

@@ -14,13 +14,12 @@ use runtime::Runtime;
 use super::checkpoint::Checkpoint;
 use crate::commit_log::dispatch::DispatchBatch;
 use crate::commit_log::store_times::CLOCK_TOLERANCE_MS;
-use crate::commit_log::{
-    HEAD_BYTES, LogReader, SPACER, StoredRecord, UNWRITTEN_MAX, end_of, has_missing_write,
-};
+use crate::commit_log::{HEAD_BYTES, LogReader, SPACER, StoredRecord, has_missing_write};
 use crate::consume_queue::{
     BufferedUnits, ConsumeQueue, ConsumeQueueUnit, Continuity, QueueEnd, QueueEnds, QueueTable,
 };
 use crate::error::{StoreError, ignore_disk_full};
+use crate::state::group_commit::{UNWRITTEN_MAX, end_of};
 use crate::state::{LogEnd, StoreState};
 
 /// The margin for the times of a Java checkpoint. Source: RocketMQ `StoreCheckpoint.getMinTimestamp`, 3 s.
@@ -87,7 +86,7 @@ pub(crate) fn find_queues(
         return Ok(RecoveredQueues { start, lost: input.ends.unwrap_or(newest) });
     };
     let is_trimmed = checkpoint.log_start != segments.start();
-    let is_any_missing = queues.restore((ends, &input.buffered), is_crash, is_trimmed, !is_writer)?;
+    let is_any_missing = queues.restore(ends, &input.buffered, is_crash, is_trimmed, !is_writer)?;
     let start = RecoveryStart { end, is_exact: true, durable: end.position.max(input.newest.position) };
     // The queues have dropped the units of files that were missing at an earlier start, and are back.
     let has_grown = segments.start() < segments.segment_start(checkpoint.log_start);

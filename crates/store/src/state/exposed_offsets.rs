@@ -180,19 +180,3 @@ impl StoreState {
         }
     }
 }
-
-impl ConsumeQueue {
-    /// How far ahead the next bound is set: four times as far as the queue grew since the last one.
-    fn next_bound_distance(&self) -> u64 {
-        let has_bound = self.exposed_bound.load(Ordering::Relaxed) > 0;
-        let grown = self.max_offset().saturating_sub(self.exposed_end.load(Ordering::Relaxed));
-        if has_bound { grown.saturating_mul(4) } else { 0 }
-    }
-
-    /// Whether the queue has gone more than half of the way to its bound.
-    pub(crate) fn is_near_bound(&self) -> bool {
-        let bound = self.exposed_bound.load(Ordering::Relaxed);
-        let half = (bound - self.exposed_end.load(Ordering::Relaxed).min(bound)) / 2;
-        bound > 0 && self.max_offset() + half > bound
-    }
-}

@@ -1,7 +1,12 @@
 //! The state that all parts of a store share.
 
+mod apply;
 pub(crate) mod counters;
 pub(crate) mod exposed_offsets;
+pub(crate) mod group_commit;
+mod pin;
+mod raft_exposed_offsets;
+pub(crate) mod read;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,17 +19,18 @@ use runtime::Wake;
 use self::counters::Counters;
 use self::exposed_offsets::ExposedOffsets;
 use crate::commit_log::store_times::{CLOCK_TOLERANCE_MS, ClockRollback, ClockRollbacks};
-use crate::commit_log::{EntryVerifier, GroupCommit, PageChecksums};
+use crate::commit_log::{EntryVerifier, PageChecksums};
 use crate::config::{FlushDiskType, ReadLimits, StoreConfig};
 use crate::consume_queue::{ConsumeQueue, QueueEnd, QueueTable};
 use crate::error::StoreError;
-use crate::hooks::StoreHooks;
+use crate::hooks::{LightArrival, StoreHooks};
 use crate::index::KeyIndex;
-use crate::light::LightQueues;
+use crate::light::{LightBatch, LightQueues};
 use crate::maintenance::retention::RetentionConfig;
-use crate::read::cold_reads::ColdReads;
-use crate::read::lookup::FirstMessage;
-use crate::read::verified::RecentEnds;
+use crate::state::group_commit::GroupCommit;
+use crate::state::read::cold_reads::ColdReads;
+use crate::state::read::lookup::FirstMessage;
+use crate::state::read::verified::RecentEnds;
 
 /// Called with the end of what slaves may read, each time it has moved.
 pub(crate) struct OnReadable(pub(crate) Box<dyn Fn(u64) + Send + Sync>);
@@ -301,6 +307,13 @@ impl StoreState {
         tracing::error!(%error, "the store failed");
         self.group_commit.fail();
         (self.hooks.fatal)(error);
+    }
+
+    pub(crate) fn notify_light_arrivals(&self, batch: &LightBatch) {
+        for (queue, unit) in batch.messages() {
+            let (queue_offset, tags_code) = (unit.offset, unit.unit.tags_code);
+            self.hooks.listener.on_light_arrival(&LightArrival { queue, queue_offset, tags_code });
+        }
     }
 }
 

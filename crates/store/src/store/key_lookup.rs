@@ -10,9 +10,9 @@ use crate::commit_log::PutStatus;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
 use crate::index::{KeyHash, KeyWindow};
-use crate::read::cold_reads::READ_AHEAD_REQUESTS;
-use crate::read::key_scope::KeyScope;
-use crate::read::lookup::{KeyQuery, KeyResult};
+use crate::state::read::cold_reads::READ_AHEAD_REQUESTS;
+use crate::state::read::key_scope::KeyScope;
+use crate::state::read::lookup::{KeyQuery, KeyResult};
 use crate::store::MessageStore;
 
 /// The topics in which a message waits for its time.

@@ -5,9 +5,9 @@ use protocol::light_queue::is_light;
 use super::MessageStore;
 use crate::error::StoreError;
 use crate::light::{LightEnds, LightQueue, LightQueues};
-use crate::read::light_reader::LightMessage;
-use crate::read::request::{ReadRequest, ReadResult};
-use crate::read::verified::VerifiedRead;
+use crate::read_request::{ReadRequest, ReadResult};
+use crate::state::read::light_reader::LightMessage;
+use crate::state::read::verified::VerifiedRead;
 
 impl MessageStore {
     /// Where the light queues end.
@@ -26,7 +26,8 @@ impl MessageStore {
         &self,
         name: &str,
         from: u64,
-        (count_max, bytes_max): (usize, usize),
+        count_max: usize,
+        bytes_max: usize,
     ) -> Result<Option<(LightQueue, Vec<LightMessage>)>, StoreError> {
         let Some(queue) = self.light().get(name) else { return Ok(None) };
         // A session that was idle has one new message as a rule, and then no run is opened.
@@ -53,7 +54,7 @@ impl MessageStore {
         if !messages.first().is_some_and(is_local)
             && let Some(tiered) = self.tiered_at(name, 0, from)?
         {
-            let remote = tiered.messages(from, (count_max, bytes_max))?;
+            let remote = tiered.messages(from, count_max, bytes_max)?;
             // The queue may have expired meanwhile, and begun again.
             let is_same =
                 self.light().get(name).is_some_and(|now| now.first_position == queue.first_position);

@@ -6,8 +6,8 @@ mod key_lookup;
 mod light;
 pub(crate) mod offset_shifts;
 mod open;
+mod power_cuts;
 mod queue_reads;
-mod raft_exposed_offsets;
 mod remote_reads;
 mod repair;
 pub(crate) mod replicated;
@@ -36,9 +36,9 @@ use crate::error::{StoreError, ignore_disk_full};
 use crate::maintenance::periodic::Maintenance;
 use crate::maintenance::retention::RetentionConfig;
 use crate::pending::AdmissionClass;
-use crate::read::key_scope::KeyScope;
-use crate::read::lookup::{KeyQuery, KeyResult};
 use crate::state::counters::StoreStats;
+use crate::state::read::key_scope::KeyScope;
+use crate::state::read::lookup::{KeyQuery, KeyResult};
 use crate::state::{OnReadable, StoreState};
 
 /// Messages on one machine.

@@ -6,8 +6,8 @@ use super::MessageStore;
 use crate::commit_log::store_timestamp;
 use crate::config::ReadLimits;
 use crate::error::StoreError;
-use crate::read::lookup::TimeBoundary;
-use crate::read::request::{ReadRequest, ReadResult};
+use crate::read_request::{ReadRequest, ReadResult};
+use crate::state::read::lookup::TimeBoundary;
 
 impl MessageStore {
     /// Reads messages of a queue.
@@ -57,7 +57,7 @@ impl MessageStore {
         if !matches!(local, Ok(Some(_)))
             && let Some(tiered) = self.tiered_at(topic, queue_id, queue_offset)?
         {
-            let next = tiered.messages(queue_offset, (1, 0))?.pop();
+            let next = tiered.messages(queue_offset, 1, 0)?.pop();
             return Ok(next.filter(|next| next.offset == queue_offset).and_then(|next| next.record));
         }
         local

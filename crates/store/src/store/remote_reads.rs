@@ -9,10 +9,10 @@ use super::MessageStore;
 use crate::commit_log::StoredRecord;
 use crate::consume_queue::UNIT_BYTES;
 use crate::error::StoreError;
-use crate::read::light_reader::LightMessage;
-use crate::read::lookup::TimeBoundary;
-use crate::read::request::{GetStatus, ReadRequest, ReadResult};
+use crate::read_request::{GetStatus, ReadRequest, ReadResult};
 use crate::remote::{RemoteLog, RemoteMessage, RemoteQueue};
+use crate::state::read::light_reader::LightMessage;
+use crate::state::read::lookup::TimeBoundary;
 
 /// A queue that has messages in tiered storage.
 #[derive(Clone, Copy)]
@@ -141,7 +141,8 @@ impl TieredQueue<'_> {
         self.log.read(
             self.queue,
             &|offset| self.position_of(offset),
-            (from, count_max),
+            from,
+            count_max,
             request.tags,
             &mut |RemoteMessage { offset, record }| {
                 let bytes = read.bytes + record.as_ref().map_or(0, Bytes::len);
@@ -172,7 +173,8 @@ impl TieredQueue<'_> {
     pub(super) fn messages(
         self,
         from: u64,
-        (count_max, bytes_max): (usize, usize),
+        count_max: usize,
+        bytes_max: usize,
     ) -> Result<Vec<LightMessage>, StoreError> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         // A consumer's progress needs a position in its light queue, also behind a message that is gone.
@@ -181,7 +183,8 @@ impl TieredQueue<'_> {
         self.log.read(
             self.queue,
             &|offset| self.position_of(offset),
-            (from, count_max),
+            from,
+            count_max,
             None,
             &mut |RemoteMessage { offset, record }| {
                 bytes += record.as_ref().map_or(0, Bytes::len);

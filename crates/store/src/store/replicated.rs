@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::commit_log::dispatch::DispatchResult;
 use crate::commit_log::store_times::ClockRollbacks;
-use crate::commit_log::{AppendRequest, AppendedBy, ReplicationMode, fill_checksum, stamp_light};
+use crate::commit_log::{AppendRequest, AppendedBy, fill_checksum, stamp_light};
 use crate::consume_queue::{ConsumeQueue, QueueOffsetAssigner};
 use crate::error::StoreError;
 use crate::index::KeyIndex;
@@ -20,6 +20,7 @@ use crate::maintenance::periodic::pressure::{DiskPressure, expired_before, segme
 use crate::pending::AdmissionClass;
 use crate::recovery::startup::resume_expired;
 use crate::state::LogEnd;
+use crate::state::group_commit::ReplicationMode;
 use crate::store::MessageStore;
 
 /// What `reset_queues` does with the ends of the old queues.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::error::StoreError;
-use crate::maintenance::disk_usage::DiskUsage;
+use crate::maintenance::periodic::disk_usage::DiskUsage;
 use crate::pending::{AdmissionClass, PinnedSegments, QueuePositions};
 use crate::state::OnDiskPressure;
 use crate::store::MessageStore;

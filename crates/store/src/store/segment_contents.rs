@@ -8,7 +8,7 @@ use protocol::topic;
 use super::MessageStore;
 use crate::commit_log::LogReader;
 use crate::error::StoreError;
-use crate::read::request::{ReadRequest, ReadResult};
+use crate::read_request::{ReadRequest, ReadResult};
 
 /// The messages that one queue has in a part of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]

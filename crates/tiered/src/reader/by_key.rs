@@ -101,12 +101,12 @@ impl TieredReader {
     ) -> Result<(VecDeque<Bytes>, usize), StoreError> {
         let (index, topic, hash) = (self.index()?, summary_key(query.topic, 0), query.hash().to_be_bytes());
         let (mut has_topic, mut addresses, mut earlier) = (false, VecDeque::new(), 0);
-        index.scan((object, Section::Queues), (&topic, query.topic.len() + 1), &mut |_, _| {
+        index.scan(object, Section::Queues, &topic, query.topic.len() + 1, &mut |_, _| {
             has_topic = true;
             false
         })?;
         if has_topic {
-            index.scan((object, Section::Keys), (&hash, hash.len()), &mut |block, nth| {
+            index.scan(object, Section::Keys, &hash, hash.len(), &mut |block, nth| {
                 if addresses.len() == ADDRESS_BATCH_MAX {
                     addresses.pop_front();
                     earlier += 1;

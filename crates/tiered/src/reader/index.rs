@@ -45,7 +45,8 @@ impl ObjectIndex<'_> {
     /// The blocks that may have keys from `from` on which share its first `shared` bytes, each with the store time of its first entry.
     pub(super) fn blocks<'a>(
         pointers: &'a Block,
-        (from, shared): (&'a [u8], usize),
+        from: &'a [u8],
+        shared: usize,
     ) -> impl Iterator<Item = (&'a [u8], BlockHandle, i64)> {
         let is_near =
             move |nth: &usize| pointers.key(*nth) <= from || pointers.key(*nth).starts_with(&from[..shared]);
@@ -58,12 +59,14 @@ impl ObjectIndex<'_> {
     /// Calls `found` with each such entry, until it returns false.
     pub(super) fn scan(
         self,
-        (object, section): (&SegmentObject, Section),
-        (from, shared): (&[u8], usize),
+        object: &SegmentObject,
+        section: Section,
+        from: &[u8],
+        shared: usize,
         visit: &mut dyn FnMut(&Block, usize) -> bool,
     ) -> Result<(), StoreError> {
         for pointers in self.pointers(object, section)? {
-            for (first, handle, _) in Self::blocks(&pointers, (from, shared)) {
+            for (first, handle, _) in Self::blocks(&pointers, from, shared) {
                 let block = self.0.block(object, handle)?;
                 if block.key(0) != first {
                     return Err(self.inconsistent(object));
@@ -88,7 +91,7 @@ impl ObjectIndex<'_> {
         key: &[u8],
     ) -> Result<Option<Bytes>, StoreError> {
         let mut value = None;
-        self.scan((object, section), (key, key.len()), &mut |block, nth| {
+        self.scan(object, section, key, key.len(), &mut |block, nth| {
             value = Some(block.shared_value(nth));
             false
         })?;

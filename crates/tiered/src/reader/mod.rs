@@ -75,7 +75,7 @@ pub struct TieredReader {
 
 impl fmt::Debug for TieredReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("TieredReader").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
@@ -206,11 +206,12 @@ impl RemoteLog for TieredReader {
         &self,
         queue: RemoteQueue<'_>,
         position_of: PositionHint<'_>,
-        range: (u64, usize),
+        from: u64,
+        count: usize,
         tag_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        self.queue(queue, position_of)?.read(range, tag_filter, take)
+        self.queue(queue, position_of)?.read(from, count, tag_filter, take)
     }
 
     fn offset_by_time(

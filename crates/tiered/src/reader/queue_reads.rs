@@ -92,7 +92,8 @@ impl TieredReader {
 impl RemoteQueueReader<'_> {
     pub(super) fn read(
         &self,
-        (from, count): (u64, usize),
+        from: u64,
+        count: usize,
         tag_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
@@ -117,7 +118,7 @@ impl RemoteQueueReader<'_> {
             take(RemoteMessage { offset: summary.end - 1, record: None });
             Ok(())
         } else if self.entries == Section::Light {
-            self.read_light(&object, &summary, (from, count), &mut take)
+            self.read_light(&object, &summary, from, count, &mut take)
         } else {
             self.read_messages(&object, &summary, from, &mut take)
         };
@@ -128,7 +129,7 @@ impl RemoteQueueReader<'_> {
             let window = self.reader.cursors.lock().window(cursor, has_waited, window_max, budget);
             if window > cursor.window || cursor.read_bytes >= window / 4 {
                 cursor.read_bytes = 0;
-                let _found_by_the_next_read = self.read_ahead((object, summary), next, window, tag_filter);
+                let _found_by_the_next_read = self.read_ahead(object, summary, next, window, tag_filter);
             }
             cursor.window = window;
         }
@@ -154,8 +155,10 @@ impl RemoteQueueReader<'_> {
         let (from, _) = self.last_block(&object, &summary, &|_, stored_ms| is_before(stored_ms))?;
         let mut found = summary.end;
         self.index.scan(
-            (&object, self.entries),
-            (&message_address(summary.number, from), QUEUE_NUMBER_BYTES),
+            &object,
+            self.entries,
+            &message_address(summary.number, from),
+            QUEUE_NUMBER_BYTES,
             &mut |block, nth| {
                 let is_before = is_before(self.time_of(block, nth));
                 if !is_before {
@@ -187,8 +190,10 @@ impl RemoteQueueReader<'_> {
         let from = from.max(summary.first);
         let (has_holes, mut is_found) = (summary.count < summary.end - summary.first, false);
         self.index.scan(
-            (object, Section::Messages),
-            (&message_address(summary.number, from), QUEUE_NUMBER_BYTES),
+            object,
+            Section::Messages,
+            &message_address(summary.number, from),
+            QUEUE_NUMBER_BYTES,
             &mut |block, nth| {
                 let offset = offset_of(block.key(nth));
                 is_found = is_found || has_holes || offset == from;
@@ -202,13 +207,14 @@ impl RemoteQueueReader<'_> {
         &self,
         object: &SegmentObject,
         summary: &QueueSummary,
-        (from, count): (u64, usize),
+        from: u64,
+        count: usize,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
         let (mut offsets, mut addresses) = (Vec::new(), Vec::new());
         let from = message_address(summary.number, from.max(summary.first));
         let scanned =
-            self.index.scan((object, Section::Light), (&from, QUEUE_NUMBER_BYTES), &mut |block, nth| {
+            self.index.scan(object, Section::Light, &from, QUEUE_NUMBER_BYTES, &mut |block, nth| {
                 offsets.push(offset_of(block.key(nth)));
                 addresses.push(block.shared_value(nth));
                 addresses.len() < count.min(LIGHT_BATCH_MAX)
@@ -231,7 +237,8 @@ impl RemoteQueueReader<'_> {
     /// Starts the downloads of the next `window` bytes from an offset on.
     fn read_ahead(
         &self,
-        (first, summary): (SegmentObject, QueueSummary),
+        first: SegmentObject,
+        summary: QueueSummary,
         from: u64,
         window: u64,
         tag_filter: Option<&dyn Fn(i64) -> bool>,
@@ -255,7 +262,7 @@ impl RemoteQueueReader<'_> {
             let from = message_address(summary.number, from.max(summary.first));
             for pointers in self.index.pointers(object, Section::Messages)? {
                 let handles =
-                    ObjectIndex::blocks(&pointers, (&from, QUEUE_NUMBER_BYTES)).map(|(_, handle, _)| handle);
+                    ObjectIndex::blocks(&pointers, &from, QUEUE_NUMBER_BYTES).map(|(_, handle, _)| handle);
                 let handles: Vec<_> = handles
                     .take_while(|handle| {
                         let is_inside = bytes < window;
@@ -282,7 +289,7 @@ impl RemoteQueueReader<'_> {
         let (from, mut last) =
             (message_address(summary.number, summary.first), (summary.first, summary.first_ms));
         for pointers in self.index.pointers(object, self.entries)? {
-            let later = ObjectIndex::blocks(&pointers, (&from, QUEUE_NUMBER_BYTES))
+            let later = ObjectIndex::blocks(&pointers, &from, QUEUE_NUMBER_BYTES)
                 .filter(|(key, ..)| *key > &from[..]);
             let later = later.map(|(key, _, stored_ms)| (offset_of(key), stored_ms));
             last =
@@ -422,7 +429,7 @@ impl RemoteQueueReader<'_> {
         if let Some(end) = self.gaps.end_at(&self.summary_key, object.segment) {
             return Ok((None, end));
         }
-        let summary = summary_in(self.index, &self.gaps, &self.summary_key, (position, object))?;
+        let summary = summary_in(self.index, &self.gaps, &self.summary_key, position, object)?;
         let summary = summary.filter(|summary| match self.name {
             RemoteQueue::Consume { .. } => true,
             RemoteQueue::Light { queue, .. } => summary.last_position >= queue.first_position,
@@ -448,7 +455,7 @@ impl RemoteQueueReader<'_> {
                 for _ in 0..=DOWNLOADS_PER_SUMMARY {
                     // The search meets any other error itself.
                     let Err(StoreError::Downloading(download)) =
-                        summary_in(ObjectIndex(&cache), &gaps, &name, (position, &object))
+                        summary_in(ObjectIndex(&cache), &gaps, &name, position, &object)
                     else {
                         break;
                     };
@@ -474,7 +481,8 @@ fn summary_in(
     index: ObjectIndex<'_>,
     gaps: &QueueGaps,
     name: &SummaryKey,
-    (position, object): (u64, &SegmentObject),
+    position: u64,
+    object: &SegmentObject,
 ) -> Result<Option<QueueSummary>, StoreError> {
     let value = index.get(object, name.directory, &name.key)?;
     if value.is_none() {

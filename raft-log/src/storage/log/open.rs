@@ -17,11 +17,11 @@ use crate::error::LogError;
 use crate::stage_latencies::StageLatencies;
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
-use crate::storage::flush::{FlushMode, Flusher, OnFlushed};
+use crate::storage::flush::{FlushMode, FlushPolicy, Flusher, OnFlushed};
+use crate::storage::log::recovery_checkpoints::RecoveryCheckpoints;
 use crate::storage::manifest::{Manifest, ManifestFile, ManifestSpec};
 use crate::storage::recovery::{self, ScanResult};
-use crate::storage::recovery_checkpoints::RecoveryCheckpoints;
-use crate::storage::slot_file::SlotFile;
+use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 use crate::storage::vote::VoteFile;
 
 /// The input to open a log.
@@ -43,7 +43,8 @@ impl LocalLog {
         let LogOptions { node, runtime, disk, directory, segments, spec, .. } = options;
         create_and_sync_dir(&*disk, &directory)?;
         let mut manifest = ManifestFile::open(&runtime, &*disk, &directory, &spec, &segments)?;
-        let (mut durable_watermark, watermark) = SlotFile::open(&*disk, &directory.join("durable"))?;
+        let OpenedSlotFile { file: mut durable_watermark, record: watermark } =
+            SlotFile::open(&*disk, &directory.join("durable"))?;
         let before = manifest.manifest.clone();
         if before.is_resetting {
             segments.clear()?;
@@ -68,18 +69,19 @@ impl LocalLog {
             segments.rewrite(durable, scanned.end)?;
         }
         let vote = VoteFile::open(&*disk, &directory.join("vote"))?;
-        let (committed_file, committed) = SlotFile::open(&*disk, &directory.join("committed"))?;
+        let OpenedSlotFile { file: committed_file, record: committed } =
+            SlotFile::open(&*disk, &directory.join("committed"))?;
         let committed = committed.map(|bytes| codec::decode("commit index", &bytes)).transpose()?;
         let lost_power = !before.is_clean && before.boot_id != boot_id(&*disk);
         if before.is_resetting {
             manifest.replace(&*disk, Manifest { is_resetting: false, ..before.clone() })?;
         }
         let durable_watermark = Arc::new(Mutex::new(durable_watermark));
-        let mode = (options.flush, options.flush_interval);
+        let policy = FlushPolicy { mode: options.flush, interval: options.flush_interval };
         let stages = Arc::<StageLatencies>::default();
         let flusher = Flusher::start(
             &runtime,
-            mode,
+            policy,
             scanned.end,
             segments.clone(),
             durable_watermark.clone(),

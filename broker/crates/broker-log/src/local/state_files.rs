@@ -66,7 +66,7 @@ struct SavedTable {
 
 impl std::fmt::Debug for StateFilesInner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("directory", &self.directory).finish_non_exhaustive()
+        f.debug_struct("StateFilesInner").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 

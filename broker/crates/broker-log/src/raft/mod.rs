@@ -11,13 +11,35 @@ mod identity;
 mod integrity;
 mod leading;
 mod members;
-mod replica;
 mod replica_config;
 mod replica_log;
 mod retention;
 mod start;
 mod status;
 mod version;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+
+use config::{Identity, LiveConfig, RaftPeer, parse_node_id};
+use disk::{Bug, DiskReserve, Segments, planted};
+use parking_lot::RwLock;
+use raft_log::{RaftLog, Role};
+use runtime::Runtime;
+use store::{AdmissionClass, MessageStore};
+use store_dir::OwnedStore;
+
+use self::appending::append_state::AppendState;
+use self::applying::applier::Applier;
+use self::identity::broker_name_state::BrokerNameState;
+use self::leading::leader_state::LeaderState;
+use self::leading::succession::SuccessionState;
+use self::members::membership_lock::MembershipLock;
+use self::retention::retention_state::RetentionState;
+use self::status::group_monitor::GroupMonitor;
+use crate::LogOwner;
 
 pub use appending::size_limits::BODY_BYTES_MAX;
 pub use applying::snapshot::QueueEnds;
@@ -26,7 +48,6 @@ pub use integrity::{IntegrityState, IntegrityStatus};
 pub use leading::leader_state::{RequestGuard, TransferGuard};
 pub use members::replica_addresses::ReplicaAddresses;
 pub use raft_log::WaitDiagnostics;
-pub use replica::RaftReplica;
 pub use replica_config::check_config;
 pub(crate) use replica_config::configured_replica;
 pub use retention::log_start::LogStart;
@@ -50,3 +71,115 @@ const _: () = {
     assert!(message::MAGIC_FILLER == raft_log::FILLER_MAGIC);
     assert!(message::FILLER_BYTES_MIN == raft_log::FILLER_BYTES);
 };
+
+/// A replica and its parts. `start/startup.rs` creates them, and `start/tasks.rs` lists the tasks that work on them.
+///
+/// Always true: what the tasks of a folder write is in that folder's own type, whose fields the other folders cannot reach.
+pub struct RaftReplica {
+    // What the replica was started with. Every folder may use it.
+    group_name: String,
+    /// This replica's Raft node: the number in its `dLegerSelfId`.
+    node_id: u64,
+    peers: Vec<RaftPeer>,
+    config: Arc<LiveConfig>,
+    identity: Identity,
+    /// The address for its clients. It begins as that of the identity, and follows a host name in `brokerIP1`.
+    address: RwLock<SocketAddr>,
+    runtime: Runtime,
+    network: net::Network,
+    owner: Arc<dyn LogOwner>,
+
+    // The log and its files.
+    directory: Arc<OwnedStore>,
+    log: Arc<RaftLog>,
+    segments: Arc<Segments>,
+    store: Arc<MessageStore>,
+    /// Space for what retention and a shutdown have to write on a full disk.
+    reserve: Arc<DiskReserve>,
+
+    // Replicated tables, which a folder changes by a proposal.
+    addresses: Arc<ReplicaAddresses>,
+    version: Arc<VersionTable>,
+    log_start: Arc<LogStart>,
+
+    // The state of each folder.
+    append_state: AppendState,
+    applier: Arc<Applier>,
+    clock: Arc<GroupClock>,
+    name_state: BrokerNameState,
+    leader_state: Arc<LeaderState>,
+    succession: SuccessionState,
+    membership_lock: MembershipLock,
+    retention: RetentionState,
+    monitor: GroupMonitor,
+}
+
+impl std::fmt::Debug for RaftReplica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RaftReplica")
+            .field("group", &self.group_name)
+            .field("node", &self.node_id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl RaftReplica {
+    /// The address that this replica announces to its group, and writes into messages.
+    pub fn address(&self) -> SocketAddr {
+        *self.address.read()
+    }
+
+    /// Changes that address. The group learns of it with the next announcement.
+    pub fn set_address(&self, address: SocketAddr) {
+        *self.address.write() = address;
+    }
+
+    /// The store that the log is read through.
+    pub(crate) fn store(&self) -> &Arc<MessageStore> {
+        &self.store
+    }
+
+    /// The part of the log that this replica has applied and still retains.
+    fn retained(&self) -> Range<u64> {
+        let (start, applied) = (self.segments.start(), self.log.applied().1);
+        if start < self.segments.end() { start..applied.max(start) } else { applied..applied }
+    }
+
+    /// How many bytes at the start of the group's log this replica lacks. With any, it is incomplete.
+    pub fn missing_bytes(&self) -> u64 {
+        let start = self.log_start.needed_from();
+        if planted(Bug::IncompleteServes) { 0 } else { self.retained().start.saturating_sub(start) }
+    }
+
+    /// The follower that this leader needs for a majority, if its disk has no room for an append of this kind.
+    pub fn follower_without_space(&self, admission: AdmissionClass) -> Option<u64> {
+        let limit = self.retention.space_limit()?;
+        // The status also has the entries that are not committed, but it lags under load.
+        let end = self.log.status().borrow().last_position.max(self.log.applied().1);
+        (end + admission.reserved_bytes(self.segments.segment_bytes()) > limit.writable_until)
+            .then_some(limit.node)
+    }
+
+    /// The term for which this replica was elected. It may not serve yet: full disks can keep its first entry from committing.
+    fn elected_term(&self) -> Option<u64> {
+        let status = self.log.status();
+        let status = status.borrow();
+        (status.role == Role::Leader && status.leader == Some(self.node_id)).then_some(status.term)
+    }
+
+    /// The replicated log itself.
+    pub fn raft_log(&self) -> Arc<RaftLog> {
+        Arc::clone(&self.log)
+    }
+
+    /// The members that `preferredLeaderIds` names, the most preferred first.
+    fn preferred_leaders(&self) -> Vec<u64> {
+        self.config.get().raft.preferred().into_iter().filter_map(parse_node_id).collect()
+    }
+
+    /// The peers of the configuration by number.
+    fn peer_addresses(&self) -> BTreeMap<u64, String> {
+        let address = |peer: &RaftPeer| Some((parse_node_id(&peer.id)?, peer.address.clone()));
+        self.peers.iter().filter_map(address).collect()
+    }
+}

@@ -12,9 +12,9 @@ use raft_log::{CommitLocation, Freshness, ProposeError, Ticket};
 use raft_rules::TransferReason;
 use runtime::watch;
 
+use super::RaftReplica;
 use super::appending::stamper;
 use super::leading::leader_state::{RequestGuard, TransferGuard};
-use super::replica::RaftReplica;
 use super::retention;
 use super::start::tasks;
 use crate::state::{Change, TableId, encode_changes};

@@ -7,11 +7,11 @@ use disk::DiskError;
 
 use super::CommitLogAppender;
 use crate::commit_log::append_queue::RawCallback;
-use crate::commit_log::group_commit::AppendedBatch;
 use crate::config::FlushDiskType;
 use crate::error::StoreError;
 use crate::light::LightBatch;
 use crate::state::LogEnd;
+use crate::state::group_commit::AppendedBatch;
 
 /// A master's bytes that are written together.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use super::Maintenance;
 use super::pressure::expired_before;
 use crate::error::{StoreError, ignore_disk_full};
-use crate::maintenance::disk_usage::{DiskLevel, DiskUsage};
+use crate::maintenance::periodic::disk_usage::{DiskLevel, DiskUsage};
 use crate::maintenance::retention::RetentionView;
 use crate::pending::PinnedSegments;
 

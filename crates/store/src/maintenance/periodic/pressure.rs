@@ -5,7 +5,7 @@ use protocol::message::{ENTRY_HEADER_BYTES, MAGIC_ENTRY};
 
 use super::Maintenance;
 use crate::error::StoreError;
-use crate::maintenance::disk_usage::DiskUsage;
+use crate::maintenance::periodic::disk_usage::DiskUsage;
 use crate::recovery::startup::first_store_time;
 use crate::state::StoreState;
 

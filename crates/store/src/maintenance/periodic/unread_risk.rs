@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::pressure::segment_start_time;
-use crate::maintenance::disk_usage::DiskUsage;
+use crate::maintenance::periodic::disk_usage::DiskUsage;
 use crate::maintenance::retention::RetentionConfig;
 use crate::pending::QueuePositions;
 use crate::state::StoreState;

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use raft_log::{CommitLocation, ProposeError, Ticket};
 
+use crate::raft::RaftReplica;
 use crate::raft::applying::applier::Applier;
-use crate::raft::replica::RaftReplica;
 use crate::state::{Change, encode_changes, group_into_entries};
 use crate::{BUFFERED_BATCHES_MAX, Leadership, LogError, OnApplied};
 

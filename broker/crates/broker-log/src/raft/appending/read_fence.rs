@@ -12,8 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use raft_rules::Quorum;
 use store::AdmissionClass;
 
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 use crate::{BrokerLog, Leadership, LogError, OnApplied};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use protocol::properties::PROPERTIES_BYTES_MAX;
 use raft_log::{ENTRY_HEADER_BYTES, FILLER_BYTES, PROPOSAL_BYTES_DEFAULT};
 
 use crate::LogError;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// The longest body. The rest of a frame is for the rest of the record, and for the header of a request or a response.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (64 << 10);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How often the tables are saved, so that a restart has little to apply again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);

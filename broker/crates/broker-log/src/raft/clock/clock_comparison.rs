@@ -14,8 +14,8 @@ use raft_rules::Quorum;
 use runtime::Clock;
 
 use super::group_clock::{SKEW_MAX_MS, UNKNOWN};
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 
 /// An answer that took longer tells too little about a clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_MAX_MS as u64);

@@ -13,12 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use super::rebuild::rebuild;
 use super::rpc::{ComparisonHandler, fetch_digest, request_digest_point};
 use crate::commit_changes;
+use crate::raft::RaftReplica;
 use crate::raft::integrity::digest_point::DigestPoint;
 use crate::raft::integrity::evaluation::{
     ComparisonResult, DigestReport, DigestResponse, PollProgress, evaluate, evaluate_standby,
 };
 use crate::raft::integrity::tracker::{IntegrityInner, IntegrityState};
-use crate::raft::replica::RaftReplica;
 
 /// The time between two comparisons.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
@@ -161,7 +161,7 @@ async fn poll_voters(replica: &RaftReplica, index: u64, own: &DigestReport) -> O
         let others = replica.log.other_voters();
         let decide = |responses: &[_], progress| match replica.is_standby() {
             true => evaluate_standby(own, responses, others.len(), progress),
-            false => evaluate((replica.node_id, own), responses, others.len() + 1, progress),
+            false => evaluate(replica.node_id, own, responses, others.len() + 1, progress),
         };
         let fetch = |&node: &u64| async move { (node, fetch_digest(&replica.log, node, index).await) };
         let mut requests: FuturesUnordered<_> = others.iter().map(fetch).collect();

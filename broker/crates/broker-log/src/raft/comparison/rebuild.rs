@@ -6,8 +6,8 @@ use std::time::Duration;
 use store::StoreError;
 
 use super::rpc::fetch_state;
+use crate::raft::RaftReplica;
 use crate::raft::integrity::tracker::IntegrityState;
-use crate::raft::replica::RaftReplica;
 
 /// The pause after an attempt that found no replica with a state to give.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

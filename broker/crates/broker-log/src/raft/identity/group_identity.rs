@@ -14,8 +14,8 @@ use raft_rules::{CommitPoint, GroupClaim, GroupIdentity, Standbys};
 
 use super::broker_name_state::PreparedIdentity;
 use crate::commit_changes;
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 
 /// How often the file is compared with the table, and a leader without an id looks for one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use disk::{Bug, planted};
 use raft_log::DataLoss;
 use tokio::sync::oneshot;
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::state::{Change, group_into_entries};
 use crate::{BrokerLog, LogError, RecoveryKind};
 

@@ -9,7 +9,7 @@ use raft_log::Status;
 use raft_rules::{ClaimObjection, DiagnosisCause, KnownGroup, NameServerReport, Standbys, diagnose};
 
 use super::broker_name_state::NameServerViews;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// A name server that is silent for longer is not just restarting.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);

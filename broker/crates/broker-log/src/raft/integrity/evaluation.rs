@@ -103,7 +103,8 @@ pub(in crate::raft) enum PollProgress {
 
 /// Judges the report of `node` in a group of `voters`; `None` while the answers allow no verdict.
 pub(in crate::raft) fn evaluate(
-    (node, own): (u64, &DigestReport),
+    node: u64,
+    own: &DigestReport,
     responses: &[(u64, DigestResponse)],
     voters: usize,
     progress: PollProgress,
@@ -192,7 +193,7 @@ mod tests {
         progress: PollProgress,
     ) -> Option<ComparisonResult> {
         let responses: Vec<_> = (1..).zip(others).collect();
-        evaluate((0, own), &responses, 3, progress)
+        evaluate(0, own, &responses, 3, progress)
     }
 
     fn differs_from(node: u64) -> Option<ComparisonResult> {
@@ -211,7 +212,7 @@ mod tests {
             differs_from(1)
         );
         assert_eq!(
-            evaluate((0, &with_end(5)), &[], 1, PollProgress::InProgress),
+            evaluate(0, &with_end(5), &[], 1, PollProgress::InProgress),
             Some(ComparisonResult::Agrees)
         );
     }

@@ -8,7 +8,7 @@ use raft_log::{Role, Status};
 use raft_rules::{LeaderPreference, TransferReason};
 
 use super::space_search::SpaceSearchState;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How often a leader looks for a successor. A new obstacle, or a send that meets a full disk, has it look at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

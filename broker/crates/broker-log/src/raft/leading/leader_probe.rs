@@ -16,8 +16,8 @@ use raft_log::Status;
 use raft_rules::{LeaderRank, Quorum, rank};
 use remoting::{ClientConfig, NoRequests, RemotingClient, RemotingError};
 
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 
 /// How often a follower probes its leader, and how long other probes and questions may take.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::leader_state::PauseGuard;
 use crate::BrokerLog;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How long a transfer waits for admitted requests, and for one replica to take over.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);

@@ -8,8 +8,8 @@ use raft_log::Status;
 use raft_rules::{HEALTH_CHECK_INTERVAL, HealthSample, LeaderObstacle, LeaderRank, MachineHealth, rank};
 
 use crate::Leadership;
+use crate::raft::RaftReplica;
 use crate::raft::integrity::IntegrityState;
-use crate::raft::replica::RaftReplica;
 
 /// How often the machine is examined while the replica gets neither requests nor entries.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use raft_rules::LeaderObstacle;
 
 use super::role::{self, RoleAction};
 use super::term;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::{Leadership, UnknownCause};
 
 /// How often the clock is checked: messages that have waited too long for their majority are answered.

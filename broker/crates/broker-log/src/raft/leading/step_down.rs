@@ -11,8 +11,8 @@ use raft_log::{GroupError, PeerStatus};
 use raft_rules::{LeaderFitness, LeaderRank, Quorum, TransferCandidate, TransferReason, rank, successors};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 
 /// Once an ideal successor has responded, the other voters get this long to show a higher rank. A silent one must not delay the usual
 /// transfer.

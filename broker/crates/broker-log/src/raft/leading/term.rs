@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::state::ChangeStamp;
 use crate::{BrokerLog, Leadership, LogError};
 

@@ -6,7 +6,7 @@ use config::parse_node_id;
 use raft_log::{BootstrapQuorum, GroupError};
 use store_dir::StoreProvenance;
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How long a new group waits for all of its members before a majority forms it.
 const ALL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);

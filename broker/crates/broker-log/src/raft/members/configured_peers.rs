@@ -11,7 +11,7 @@ use std::time::Duration;
 use config::parse_node_id;
 use raft_log::{GroupError, NodeAtAddress, Role, Status};
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
 /// How long a replica without a group waits to hear from a leader before it reports that it is no member.

@@ -6,7 +6,7 @@ use raft_log::PeerStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::state::encode;
 
 /// A question; it and its answer are JSON.

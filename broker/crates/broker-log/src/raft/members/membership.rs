@@ -7,8 +7,8 @@ use raft_log::{GroupError, Role};
 use raft_rules::{GroupIdentity, TransferReason, rank};
 
 use super::replica_addresses::AddressChange;
+use crate::raft::RaftReplica;
 use crate::raft::integrity::{IntegrityState, IntegrityStatus};
-use crate::raft::replica::RaftReplica;
 use crate::raft::version::version_table::version_max;
 use crate::state::Change;
 use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, commit_changes};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_log::{GroupError, PeerStatus, ReplacementStore};
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How often a leader greets its silent members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

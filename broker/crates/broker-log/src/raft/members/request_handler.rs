@@ -10,8 +10,8 @@ use raft_rules::{LeaderFitness, LeaderRank, rank};
 use tokio::sync::{mpsc, oneshot};
 
 use super::member_request::MemberRequest;
+use crate::raft::RaftReplica;
 use crate::raft::comparison;
-use crate::raft::replica::RaftReplica;
 use crate::raft::retention;
 use crate::state::encode;
 

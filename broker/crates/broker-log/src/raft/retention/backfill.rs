@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use disk::{DiskError, StagedSegment};
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
 /// The pause after a rebuild that failed, as it does until damage in the fetched segments is repaired.

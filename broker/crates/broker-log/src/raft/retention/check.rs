@@ -12,8 +12,8 @@ use super::decision::RetentionReports;
 use super::deletion::{delete, restore_start};
 use super::eviction::Eviction;
 use super::reporting::{ExpiryScope, collect_reports};
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
 use crate::{BrokerLog, LogError, OperationError, ReplicaError, commit_changes};
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::position_file::PositionFile;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
 /// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.

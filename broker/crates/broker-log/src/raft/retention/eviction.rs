@@ -6,7 +6,7 @@ use super::decision::RetentionReports;
 use super::deletion::delete_up_to;
 use super::position_file::PositionFile;
 use crate::OperationError;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// Has `replicated_before`, because a voter that is down cannot be asked after a restart.
 const FILE: &str = "replicated";

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use disk::{Disk, OpenMode, read_file};
 use store_dir::marker;
 
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// A file in `raft/` with the position and its complement, big-endian.
 #[derive(Debug, Clone)]

@@ -8,8 +8,8 @@ use store::{AdmissionClass, DiskLevel};
 
 use super::decision::{RetentionReport, RetentionReports};
 use crate::OperationError;
+use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
-use crate::raft::replica::RaftReplica;
 use crate::raft::retention::group_space::EvictionPermit;
 
 /// How long a member may take for its report.

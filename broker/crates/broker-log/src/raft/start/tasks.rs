@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use daemon::Tasks;
 
+use crate::raft::RaftReplica;
 use crate::raft::appending::read_fence;
 use crate::raft::applying::saver;
 use crate::raft::clock::clock_comparison;
 use crate::raft::identity::group_identity;
 use crate::raft::leading::{auto_transfer, leader_probe, obstacles, role_watcher};
 use crate::raft::members::{configured_peers, rejoining, request_handler};
-use crate::raft::replica::RaftReplica;
 use crate::raft::status::diagnosis;
 use crate::raft::version::{migrations, upgrade};
 use crate::raft::{comparison, retention};

@@ -11,7 +11,7 @@ use raft_rules::{
 };
 
 use crate::BrokerLog;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 /// How often a replica looks whether it waits, and then asks its peers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use protocol::body::{HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 use raft_log::{PeerStatus, Role};
 
 use super::group_history::Failover;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 
 impl RaftReplica {
     /// The last failover.

@@ -15,7 +15,7 @@ use raft_rules::{Quorum, TransferReason};
 use super::migrations;
 use super::version_table::{VersionTable, version_max};
 use crate::error::too_old_message;
-use crate::raft::replica::RaftReplica;
+use crate::raft::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
 use crate::state::Change;
 use crate::{BrokerLog, GroupVersion, LogError, OperationError, ReplicaError, commit_changes};

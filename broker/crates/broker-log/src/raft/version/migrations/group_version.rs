@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::raft::RaftReplica;
 use crate::raft::members::replica_addresses::AddressChange;
-use crate::raft::replica::RaftReplica;
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::retention::{ExpiryScope, collect_reports};
 use crate::raft::version::version_table::VersionTable;

@@ -1,0 +1,125 @@
+//! From the calls that can go on to the frames of their answers.
+//!
+//! Always true: a call is polled only when the client took what it said before.
+
+use std::task::{Context, Poll};
+
+use super::{ConnectionState, catch_panic};
+use crate::http2::frame::{ErrorCode, put_reset};
+use crate::http2::response_writer::ResponseWriter;
+use crate::http2::streams::RequestBody;
+
+impl ConnectionState {
+    /// Lets the calls go on that were woken, and writes what they answer. What is left when the queue is full goes on after the next
+    /// write.
+    pub(in crate::http2) fn poll_ready_calls(&mut self) {
+        self.streams.wake_queue.drain_into(&mut self.ready);
+        self.flush_blocked();
+        while !self.out.is_full()
+            && let Some(slot) = self.ready.pop_front()
+        {
+            self.poll_call(slot);
+        }
+        self.ping_for_receipts();
+        self.notify_calls_started();
+    }
+
+    /// Lets the calls go on although the client does not read. Each writes at most one message, which waits and is charged to the
+    /// budget. What the service has ready for a call that is not polled would take memory that nothing counts.
+    pub(in crate::http2) fn poll_calls_while_blocked(&mut self) {
+        for slot in std::mem::take(&mut self.ready) {
+            self.poll_call(slot);
+        }
+        self.notify_calls_started();
+        self.schedule_stall_check();
+    }
+
+    fn notify_calls_started(&mut self) {
+        if std::mem::take(&mut self.has_started_calls) {
+            self.env.service.on_calls_started();
+        }
+    }
+
+    /// Polls the call at a place until it waits, for itself or for the client.
+    pub(in crate::http2) fn poll_call(&mut self, slot: u32) {
+        let Some((stream, waker)) = self.streams.start_poll(slot) else { return };
+        let (id, mut cx) = (stream.id, Context::from_waker(waker));
+        if let Some(admission) = &mut stream.admission {
+            return match catch_panic(|| admission.as_mut().poll(&mut cx)) {
+                Some(Poll::Pending) => {}
+                Some(Poll::Ready(result)) => self.on_admission(slot, result),
+                None => self.cancel(id, ErrorCode::Internal),
+            };
+        }
+        let Some(reply) = &mut stream.reply else { return };
+        while stream.response.is_ready() {
+            let mut writer = ResponseWriter::new(id, &mut stream.response, &mut self.out);
+            match catch_panic(|| reply.poll_write(&mut cx, &mut writer)) {
+                Some(written) if written.is_pending() => break,
+                Some(_) => stream.stalled_since = None,
+                None => return self.cancel(id, ErrorCode::Internal),
+            }
+            if self.out.is_full() && stream.response.is_ready() {
+                self.ready.push_back(slot);
+                return;
+            }
+        }
+        if stream.response.has_ended {
+            return self.finish_stream(slot);
+        }
+        if stream.response.is_over_budget {
+            return self.cancel(id, ErrorCode::EnhanceYourCalm);
+        }
+        if matches!(stream.body, RequestBody::Streaming(_)) {
+            self.reopen_window(slot);
+        }
+        self.mark_blocked(slot);
+    }
+
+    /// Forgets a stream whose answer was written. A client that still sends is asked to stop.
+    pub(in crate::http2) fn finish_stream(&mut self, slot: u32) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        let (id, has_request, read_receipt) =
+            (stream.id, stream.is_request_complete, stream.read_receipt.take());
+        self.remove(slot);
+        if let Some(read_receipt) = read_receipt {
+            self.read_receipts.add(id, read_receipt);
+        }
+        if !has_request {
+            put_reset(&mut self.out.bytes, id, ErrorCode::NoError);
+            self.record_reset(id);
+        }
+    }
+
+    /// Notes an answer that waits for the client. It has its turn if the client takes more of it.
+    pub(in crate::http2) fn mark_blocked(&mut self, slot: u32) {
+        let Some(stream) = self.streams.get_mut(slot).filter(|stream| stream.response.pending_bytes() > 0)
+        else {
+            return;
+        };
+        if !stream.is_blocked && stream.response.window > 0 {
+            stream.is_blocked = true;
+            self.blocked.push_back(slot);
+        }
+        self.schedule_stall_check();
+    }
+
+    /// Writes what waits for the client's windows, in turn.
+    pub(in crate::http2) fn flush_blocked(&mut self) {
+        while self.out.window > 0
+            && !self.out.is_full()
+            && let Some(slot) = self.blocked.pop_front()
+        {
+            let Some(stream) = self.streams.get_mut(slot) else { continue };
+            stream.is_blocked = false;
+            ResponseWriter::new(stream.id, &mut stream.response, &mut self.out).flush_pending();
+            if stream.response.has_ended {
+                self.finish_stream(slot);
+            } else if stream.response.is_ready() {
+                self.ready.push_back(slot);
+            } else {
+                self.mark_blocked(slot);
+            }
+        }
+    }
+}

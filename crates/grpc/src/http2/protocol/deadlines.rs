@@ -1,0 +1,108 @@
+//! Ends the calls that take too long.
+//!
+//! Always true: a call ends when its `grpc-timeout` is over. With or without one, a call that waits for its client, because the
+//! request is unfinished or the response is unread, ends after [`STALL_TIMEOUT`]. It ends after [`SHORT_STALL_TIMEOUT`] when memory is
+//! short or the server stops.
+//!
+//! No call has a timer of its own, or reads the clock: the connection looks at all its calls when the first of them is due.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{ConnectionState, ShutdownPhase};
+use crate::error::GrpcError;
+use crate::http2::frame::ErrorCode;
+
+/// How long a client may take for a request, or for one message of a response.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same while memory is short, and during a shutdown.
+pub(in crate::http2) const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the connection looks at calls that wait for their client.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two looks at all calls.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+impl ConnectionState {
+    /// Has [`Self::advance_to`] look at the calls at this time, or earlier.
+    pub(in crate::http2) fn schedule_check(&mut self, at: Instant) {
+        if self.next_check_at.is_none_or(|due| at < due) {
+            let at = at.max(self.now + CHECK_INTERVAL_MIN);
+            self.next_check_at = Some(self.next_check_at.map_or(at, |due| due.min(at)));
+        }
+    }
+
+    /// Notes that something waits for the client.
+    pub(in crate::http2) fn schedule_stall_check(&mut self) {
+        self.schedule_check(self.now + STALL_CHECK_INTERVAL);
+    }
+
+    /// Whether a client that does not read or write gets only [`SHORT_STALL_TIMEOUT`].
+    pub(in crate::http2) fn is_under_pressure(&self) -> bool {
+        self.phase != ShutdownPhase::Open || self.env.account.must_shed()
+    }
+
+    /// Sets the time, and ends the calls whose time is over.
+    pub(in crate::http2) fn advance_to(&mut self, now: Instant) {
+        self.now = now;
+        if self.next_check_at.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        match self.phase {
+            ShutdownPhase::GoingAway { until } if until <= now => self.send_final_go_away(),
+            ShutdownPhase::GoingAway { until } => self.schedule_check(until),
+            ShutdownPhase::Open | ShutdownPhase::Draining => {}
+        }
+        let mut stalled: Vec<_> =
+            self.streams.occupied_slots().into_iter().filter_map(|slot| self.check_deadline(slot)).collect();
+        stalled.sort_unstable();
+        for (_, slot) in stalled {
+            if !self.is_under_pressure() {
+                break;
+            }
+            let error =
+                if self.phase == ShutdownPhase::Open { GrpcError::OverBudget } else { GrpcError::Stopping };
+            self.abort(slot, error);
+        }
+        if self.env.account.must_shed() {
+            self.streams.shrink();
+        }
+    }
+
+    /// Ends a call whose time is over. Returns one that has been stalled for [`SHORT_STALL_TIMEOUT`], with the memory that it holds.
+    fn check_deadline(&mut self, slot: u32) -> Option<(Reverse<usize>, u32)> {
+        let (now, stream) = (self.now, self.streams.get_mut(slot)?);
+        let (deadline, bytes) = (stream.deadline, stream.stalled_bytes());
+        stream.stalled_since = bytes.map(|_| stream.stalled_since.unwrap_or(now));
+        let stalled = stream.stalled_since.map_or(Duration::ZERO, |since| now - since);
+        if deadline.is_some_and(|deadline| deadline <= now) {
+            self.abort(slot, GrpcError::DeadlineExceeded);
+            return None;
+        }
+        if stalled >= STALL_TIMEOUT {
+            self.abort(slot, GrpcError::Stalled { seconds: STALL_TIMEOUT.as_secs() });
+            return None;
+        }
+        deadline.into_iter().for_each(|deadline| self.schedule_check(deadline));
+        let bytes = bytes?;
+        self.schedule_stall_check();
+        (stalled >= SHORT_STALL_TIMEOUT).then_some((Reverse(bytes), slot))
+    }
+
+    /// Gives a call up. Its client learns why, unless it has a part of a message.
+    fn abort(&mut self, slot: u32, error: GrpcError) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        if stream.response.is_ready() {
+            return self.refuse_call(slot, error);
+        }
+        // gRPC's clients read these as RESOURCE_EXHAUSTED and CANCELLED.
+        let code = if matches!(error, GrpcError::OverBudget) {
+            ErrorCode::EnhanceYourCalm
+        } else {
+            ErrorCode::Cancel
+        };
+        let id = stream.id;
+        self.cancel(id, code);
+    }
+}

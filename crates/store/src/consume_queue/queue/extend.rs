@@ -1,0 +1,271 @@
+//! How a queue grows: which offset each message of the log gets.
+//!
+//! As a rule a message bears the offset that follows the last one. Where it does not, there are four reasons: the log is read
+//! without a topic's deletion, a Java broker assigned offsets by its own rules, messages are lost, or the offset itself is damaged,
+//! since no checksum covers it. The neighbours show which reason it is.
+
+use std::sync::atomic::Ordering;
+
+use protocol::message::RECORD_BYTES_MIN;
+
+use super::ConsumeQueue;
+use super::gap::offset_after_gap;
+use crate::consume_queue::tail::Tail;
+use crate::consume_queue::unit::ConsumeQueueUnit;
+use crate::error::{StoreError, ignore_disk_full};
+
+/// A gap of more offsets than this begins the queue again, when the log has no room for the missing messages.
+pub(crate) const HOLE_MAX: u64 = 1 << 20;
+/// At most this many units without a message are kept in memory.
+const HOLE_STEP: u64 = 4096;
+
+/// A higher offset is damaged: no queue has had so many messages.
+const OFFSET_MAX: u64 = 1 << 48;
+
+/// Whether each message must follow the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Continuity {
+    /// This store assigned the offset itself. It may have left out offsets that were given out before.
+    Appended,
+    /// It should: a leader assigned it. If it does not, the entry is wrong or this replica is. Each replica keeps the message in the
+    /// same way, and their digests show which. The gap after a power cut is the one exception.
+    Required,
+    /// It need not: the log is read without the deletions of topics between its messages, so a queue may begin again.
+    Restored,
+    /// The same, before consumers read the queue. A message whose offset does not follow waits for the next message, which shows
+    /// whether the offset is damaged: no checksum covers it. `settle` ends that.
+    Replayed,
+}
+
+impl ConsumeQueue {
+    /// Makes a message visible.
+    pub(crate) fn extend(
+        &self,
+        offset: u64,
+        unit: ConsumeQueueUnit,
+        continuity: Continuity,
+    ) -> Result<(), StoreError> {
+        {
+            let mut tail = self.tail.write();
+            if tail.end() == offset && unit.physical_offset >= tail.log_end() && tail.deferred.is_none() {
+                tail.units.push_back(unit);
+                self.max.store(offset + 1, Ordering::Release);
+                return Ok(());
+            }
+        }
+        let is_gap = continuity == Continuity::Appended && offset <= HOLE_STEP;
+        if self.max_offset() == 0 && !is_gap && self.has_no_files()? {
+            return match continuity {
+                Continuity::Replayed => self.push_first_or_defer(offset, unit),
+                _ => self.push_first(offset, unit),
+            };
+        }
+        match continuity {
+            Continuity::Appended => self.extend_after_gap(offset, unit),
+            Continuity::Required | Continuity::Restored
+                if offset == offset_after_gap(self.max_offset())
+                    && unit.physical_offset >= self.log_end() =>
+            {
+                self.extend_after_gap(offset, unit)
+            }
+            Continuity::Required => self.force_extend(offset, unit),
+            Continuity::Restored => self.extend_out_of_order(offset, unit, None),
+            Continuity::Replayed => self.extend_or_defer(offset, unit),
+        }
+    }
+
+    /// Takes the queue's first message.
+    fn push_first(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
+        let assigned = self.next_offset();
+        let offset = if offset > OFFSET_MAX { 0 } else { offset };
+        self.restart_at(offset)?;
+        // More offsets may have been assigned, whose messages are not visible yet.
+        self.set_next_offset(assigned.max(offset + 1));
+        self.push(unit);
+        Ok(())
+    }
+
+    /// The first message of a queue that does not begin at 0 waits for the second one, too.
+    fn push_first_or_defer(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
+        let first = self.tail.write().deferred.take();
+        let Some((stored_offset, first)) =
+            first.filter(|(_, first)| first.physical_offset < unit.physical_offset)
+        else {
+            self.tail.write().deferred = Some((offset, unit));
+            return Ok(());
+        };
+        let lost_max = (unit.physical_offset - first.end()) / RECORD_BYTES_MIN as u64;
+        let is_followed = offset > stored_offset && offset - stored_offset <= lost_max + 1;
+        self.push_first(if is_followed { stored_offset } else { offset.saturating_sub(1) }, first)?;
+        self.extend(offset, unit, Continuity::Replayed)
+    }
+
+    /// Goes on behind offsets that this store has left out.
+    fn extend_after_gap(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
+        if offset - self.max_offset() > HOLE_MAX {
+            let assigned = self.next_offset();
+            self.restart_at(offset)?;
+            self.set_next_offset(assigned);
+        } else {
+            self.skip_to(offset)?;
+        }
+        self.push(unit);
+        Ok(())
+    }
+
+    /// A message that does not follow the last one, and was not applied before, gets its offset if that is still free, and otherwise
+    /// the next one.
+    fn force_extend(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
+        if unit.physical_offset < self.log_end() {
+            return Ok(());
+        }
+        let (topic, queue_id, end) = (self.topic(), self.queue_id(), self.max_offset());
+        tracing::error!(%topic, queue_id, end, offset, "the offset of a message does not continue its queue; the message is kept");
+        if (end..=end + HOLE_MAX).contains(&offset) {
+            self.skip_to(offset)?;
+        }
+        self.push(unit);
+        Ok(())
+    }
+
+    /// A message whose offset does not follow waits for the next message. If that bears the next offset but one, the offset of the
+    /// waiting message is damaged.
+    fn extend_or_defer(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
+        let (deferred, end) = {
+            let mut tail = self.tail.write();
+            (tail.deferred.take(), tail.end())
+        };
+        match deferred {
+            Some((_, deferred)) if offset == end + 1 => self.push(deferred),
+            Some((stored_offset, deferred)) => {
+                self.extend_out_of_order(stored_offset, deferred, Some(offset))?
+            }
+            None => {}
+        }
+        let mut tail = self.tail.write();
+        if unit.physical_offset < tail.log_end() {
+            // The units are in the order of the log, so this message is among them.
+        } else if tail.end() == offset {
+            tail.units.push_back(unit);
+            self.max.store(tail.end(), Ordering::Release);
+        } else {
+            tail.deferred = Some((offset, unit));
+        }
+        Ok(())
+    }
+
+    /// Ends the replay: a message that still waits gets its place.
+    pub(crate) fn finish_replay(&self) -> Result<(), StoreError> {
+        let deferred = {
+            let mut tail = self.tail.write();
+            // From now on a gap in the offsets is real.
+            tail.is_end_inferred &= tail.deferred.is_some();
+            tail.deferred.take()
+        };
+        let Some((offset, unit)) = deferred else { return Ok(()) };
+        if self.max_offset() > 0 || !self.has_no_files()? {
+            return self.extend_out_of_order(offset, unit, None);
+        }
+        // The log has no room for more messages before this one.
+        let offset_max = unit.physical_offset / RECORD_BYTES_MIN as u64 + HOLE_MAX;
+        self.push_first(if offset > offset_max { 0 } else { offset }, unit)
+    }
+
+    /// Serves every message of the log, whatever offset it bears. Java brokers leave offsets out, and give some out twice after a
+    /// restart; a disk flips bits, and loses messages. `next` is the offset that the next message bears.
+    fn extend_out_of_order(
+        &self,
+        offset: u64,
+        unit: ConsumeQueueUnit,
+        next: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let (end, log_end) = {
+            let tail = self.tail.read();
+            (tail.end(), tail.log_end())
+        };
+        if unit.physical_offset < log_end {
+            // The units are in the order of the log, so this message is among them.
+            return Ok(());
+        }
+        let (topic, queue_id) = (self.topic(), self.queue_id());
+        let is_confirmed = next == Some(offset.wrapping_add(1));
+        // The log has room for this many lost messages since the last one.
+        let lost_max = (unit.physical_offset - log_end) / RECORD_BYTES_MIN as u64;
+        let skipped = offset.saturating_sub(end);
+        let is_restart = offset == 0 && (is_confirmed || next.is_none());
+        if is_restart || (is_confirmed && skipped > HOLE_MAX.max(lost_max)) {
+            tracing::warn!(%topic, queue_id, end, offset, "the queue restarts at an earlier offset: its topic was deleted and recreated");
+            self.restart_at(offset)?;
+        } else if skipped > 0 {
+            let is_flipped = (offset ^ end).count_ones() == 1 && skipped > lost_max;
+            if !is_confirmed && (is_flipped || skipped > HOLE_MAX.max(lost_max)) {
+                tracing::error!(%topic, queue_id, end, offset, "the queue offset of a message is corrupt; the message is served");
+            } else if !self.detect_missing_units(offset, unit) {
+                tracing::warn!(%topic, queue_id, end, offset, "the log has a gap in the offsets of a queue");
+                self.skip_to(offset)?;
+            }
+        } else {
+            self.close_hole(offset);
+        }
+        self.push(unit);
+        Ok(())
+    }
+
+    /// Whether the files may lack the units before the first message that is replayed: then they are built again up to there.
+    fn detect_missing_units(&self, offset: u64, unit: ConsumeQueueUnit) -> bool {
+        let mut tail = self.tail.write();
+        let is_missing = tail.is_end_inferred && tail.units.is_empty();
+        if is_missing {
+            *tail = Tail::new(offset, unit.physical_offset);
+            self.mark_corrupt();
+        }
+        is_missing
+    }
+
+    /// The log has an offset twice: the messages since the last hole move down into it, as a Java broker counts them.
+    fn close_hole(&self, offset: u64) {
+        let mut filter_bitmaps = self.filter_bitmaps();
+        let mut tail = self.tail.write();
+        if !std::mem::replace(&mut tail.is_shifted, true) {
+            let (topic, queue_id, end) = (self.topic(), self.queue_id(), tail.end());
+            tracing::warn!(%topic, queue_id, end, offset, "duplicate queue offset in the log; appending the message at the end of the queue");
+        }
+        let hole = if tail.holes > 0 { tail.units.iter().rposition(|unit| !unit.is_message()) } else { None };
+        if let Some(hole) = hole {
+            tail.units.remove(hole);
+            tail.holes -= 1;
+            filter_bitmaps.clear();
+        }
+    }
+
+    fn has_no_files(&self) -> Result<bool, StoreError> {
+        let (first, limit) = self.files()?.span();
+        Ok(first == limit)
+    }
+
+    /// Adds a message at the queue's end, whatever offset the message bears.
+    fn push(&self, unit: ConsumeQueueUnit) {
+        let mut tail = self.tail.write();
+        tail.units.push_back(unit);
+        self.trusted_from.store(tail.end(), Ordering::Relaxed);
+        self.max.store(tail.end(), Ordering::Release);
+    }
+
+    /// Goes on at `end`, and fills the queue up to there with units that stand for no message. The offset of the next appended
+    /// message does not change.
+    pub(crate) fn skip_to(&self, end: u64) -> Result<(), StoreError> {
+        loop {
+            {
+                let mut tail = self.tail.write();
+                let count = end.saturating_sub(tail.end()).min(HOLE_STEP) as usize;
+                tail.holes += count;
+                tail.units.extend(std::iter::repeat_n(ConsumeQueueUnit::PREFILL, count));
+                self.max.store(tail.end(), Ordering::Release);
+            }
+            if self.max_offset() >= end {
+                return Ok(());
+            }
+            ignore_disk_full(self.write_out(), "units of a queue")?;
+        }
+    }
+}

@@ -1,0 +1,526 @@
+//! One consume queue: the units of one queue of a topic, in the order of the log.
+//!
+//! Always true: there is a unit for every offset. The newest units are in memory until the maintenance writes them out, so that
+//! neither an append nor a read at the end costs a system call. Units that were written out never change. One thread at a time
+//! extends a queue, the one that makes messages visible; only the appender changes `next`. Any thread reads.
+
+pub(crate) mod buffered;
+pub(crate) mod extend;
+pub(crate) mod gap;
+mod restore;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+
+use disk::Disk;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use super::files::QueueFiles;
+use super::filter_bitmaps::FilterBitmaps;
+use super::open_files::OpenFiles;
+use super::tail::Tail;
+use super::unit::ConsumeQueueUnit;
+use crate::error::StoreError;
+use crate::index::KeyHash;
+use crate::read_request::PropertiesFilter;
+use buffered::WRITE_OUT_UNITS;
+use restore::ExpectedFiles;
+
+/// One consume queue.
+#[derive(Debug)]
+pub struct ConsumeQueue {
+    topic: Arc<str>,
+    queue_id: u32,
+    topic_hash: KeyHash,
+    is_schedule: bool,
+    /// Use `files()`, which checks them first.
+    pub(super) raw_files: QueueFiles,
+    /// What the files must hold, until they were checked.
+    pub(super) expected_files: Mutex<Option<ExpectedFiles>>,
+    pub(super) are_files_checked: AtomicBool,
+    /// The files may hold units behind the queue's end, from before a crash.
+    pub(super) has_stale_units: AtomicBool,
+    /// The files lack units, or contradict the log.
+    pub(super) is_corrupt: AtomicBool,
+    /// A checkpoint may say that the files end earlier than they do by now, and buffer the following units itself.
+    pub(super) was_buffered: AtomicBool,
+    pub(super) tail: RwLock<Tail>,
+    /// The offset after the last visible message: `tail.end()` for readers without a lock.
+    pub(super) max: AtomicU64,
+    /// The first offset whose message the log still has.
+    pub(super) min: AtomicU64,
+    /// The offset that the next appended message gets; ahead of `max` while messages wait for their flush.
+    pub(super) next: AtomicU64,
+    /// Offsets up to here were given out for messages that are lost: a consumer that has seen them waits for the next message.
+    pub(super) resumes_at: AtomicU64,
+    /// See [`trusted_from`](Self::trusted_from).
+    pub(super) trusted_from: AtomicU64,
+    /// Offsets below may be given to consumers before their messages are on the disk.
+    pub(crate) exposed_bound: AtomicU64,
+    /// Where the queue ended when that bound was set.
+    pub(crate) exposed_end: AtomicU64,
+    /// The read of this offset asks the disk for the next records.
+    pub(crate) read_ahead_at: AtomicU64,
+    is_deleted: AtomicBool,
+    /// Locked while offsets get other messages than they had.
+    filter_bitmaps: Mutex<FilterBitmaps>,
+    /// A consumer reads with a filter that runs on new messages, or did so not long ago.
+    has_filters: AtomicBool,
+    /// Held while units are written from memory to the files.
+    pub(super) writing: Mutex<()>,
+}
+
+impl ConsumeQueue {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        directory: PathBuf,
+        file_bytes: u64,
+        open_files: Arc<OpenFiles>,
+        topic: Arc<str>,
+        queue_id: u32,
+    ) -> Self {
+        Self {
+            topic_hash: KeyHash::for_topic(&topic),
+            is_schedule: &*topic == protocol::topic::SCHEDULE,
+            topic,
+            queue_id,
+            raw_files: QueueFiles::new(disk, directory, file_bytes, open_files),
+            // A crash may have left files of a queue that the store does not know.
+            expected_files: Mutex::new(Some(ExpectedFiles { first: 0, end: 0, log_end: 0 })),
+            are_files_checked: AtomicBool::new(false),
+            has_stale_units: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
+            was_buffered: AtomicBool::new(false),
+            tail: RwLock::default(),
+            max: AtomicU64::new(0),
+            min: AtomicU64::new(0),
+            next: AtomicU64::new(0),
+            resumes_at: AtomicU64::new(0),
+            trusted_from: AtomicU64::new(0),
+            exposed_bound: AtomicU64::new(0),
+            exposed_end: AtomicU64::new(0),
+            read_ahead_at: AtomicU64::new(u64::MAX),
+            is_deleted: AtomicBool::new(false),
+            filter_bitmaps: Mutex::default(),
+            has_filters: AtomicBool::new(false),
+            writing: Mutex::new(()),
+        }
+    }
+
+    /// The topic.
+    pub fn topic(&self) -> &Arc<str> {
+        &self.topic
+    }
+
+    /// The queue's number in its topic.
+    pub fn queue_id(&self) -> u32 {
+        self.queue_id
+    }
+
+    /// The first offset whose message is kept.
+    pub fn min_offset(&self) -> u64 {
+        self.min.load(Ordering::Acquire)
+    }
+
+    /// The offset that the next visible message will have.
+    pub fn max_offset(&self) -> u64 {
+        self.max.load(Ordering::Acquire)
+    }
+
+    /// The unit at an offset, when there is one.
+    pub fn unit(&self, offset: u64) -> Result<Option<ConsumeQueueUnit>, StoreError> {
+        let mut units = Vec::with_capacity(1);
+        self.units(offset, 1, &mut units)?;
+        Ok(units.pop())
+    }
+
+    /// Appends up to `count` units from `offset` on to `out`; fewer when the queue, or one of its files, ends.
+    pub fn units(
+        &self,
+        offset: u64,
+        count: usize,
+        out: &mut Vec<ConsumeQueueUnit>,
+    ) -> Result<(), StoreError> {
+        let in_files = {
+            let tail = self.tail.read();
+            if offset >= tail.start {
+                let skip = usize::try_from(offset - tail.start).unwrap_or(usize::MAX);
+                out.extend(tail.units.iter().skip(skip).take(count));
+                return Ok(());
+            }
+            tail.start - offset
+        };
+        // What lies below the tail was written out and does not change.
+        self.files()?.read(offset, count.min(usize::try_from(in_files).unwrap_or(usize::MAX)), out)
+    }
+
+    /// The offset of the first unit that is only in memory.
+    pub(crate) fn written_to(&self) -> u64 {
+        self.tail.read().start
+    }
+
+    /// The part of the log between the messages before and behind an offset. Fails if its own message is not there: the units are in the
+    /// order of the log.
+    pub(crate) fn neighbour_bounds(&self, offset: u64) -> Result<Range<u64>, StoreError> {
+        let message = |offset: u64| self.unit(offset).map(|unit| unit.filter(ConsumeQueueUnit::is_message));
+        let (first, limit) = self.files()?.span();
+        let first = if first < limit { first } else { self.written_to() };
+        let before = if offset > first { message(offset - 1)? } else { None };
+        let after = message(offset + 1)?;
+        let bounds = before.map_or(0, |unit| unit.end())..after.map_or(u64::MAX, |unit| unit.physical_offset);
+        match message(offset)? {
+            Some(unit) if unit.physical_offset < bounds.start || unit.end() > bounds.end => {
+                Err(self.mark_corrupt())
+            }
+            _ => Ok(bounds),
+        }
+    }
+
+    /// The first offset from `offset` on that has a message; the queue's end when there is none.
+    pub(crate) fn skip_hole(&self, offset: u64) -> Result<u64, StoreError> {
+        let mut at = offset;
+        loop {
+            let written = {
+                let tail = self.tail.read();
+                if let Some(skip) = at.checked_sub(tail.start) {
+                    let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+                    let holes = tail.units.iter().skip(skip).take_while(|unit| unit.is_hole());
+                    return Ok(at + holes.count() as u64);
+                }
+                tail.start
+            };
+            if let Some((found, _)) = self.files()?.skip_hole(at, written)? {
+                return Ok(found);
+            }
+            at = written;
+        }
+    }
+
+    /// From this offset on, this process has put whole messages into the queue, each at the offset that it bears. A read need not
+    /// check them while they are fresh. Read this after `max_offset`.
+    pub(crate) fn trusted_from(&self) -> u64 {
+        self.trusted_from.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn topic_hash(&self) -> KeyHash {
+        self.topic_hash
+    }
+
+    pub(crate) fn is_schedule(&self) -> bool {
+        self.is_schedule
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.is_deleted.load(Ordering::Acquire)
+    }
+
+    /// The offset that the next appended message gets. Only the thread that appends may rely on it.
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_next_offset(&self, next: u64) {
+        self.next.store(next, Ordering::Relaxed);
+    }
+
+    /// Gives out no offset below `bound`: these were given out for messages that are lost.
+    pub(crate) fn resume_at(&self, bound: u64) {
+        let end = self.max_offset();
+        // A recovery takes one wrong bit for damage, so the next offset differs from the queue's end in more than one.
+        let is_distinct = |next: &u64| end == 0 || (next ^ end).count_ones() > 1;
+        let next = (bound..).find(is_distinct).unwrap_or(bound);
+        self.set_next_offset(next);
+        self.resumes_at.store(next, Ordering::Release);
+    }
+
+    /// Whether an offset behind the queue's end was given out for a message that is lost.
+    pub(crate) fn is_lost(&self, offset: u64) -> bool {
+        offset > self.max_offset() && offset <= self.resumes_at.load(Ordering::Acquire)
+    }
+
+    /// Forgets everything; the next unit will be at `offset`.
+    pub(crate) fn restart_at(&self, offset: u64) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        let mut filter_bitmaps = self.filter_bitmaps.lock();
+        filter_bitmaps.clear();
+        self.remove_files()?;
+        *self.tail.write() = Tail::new(offset, 0);
+        self.max.store(offset, Ordering::Release);
+        self.min.store(offset, Ordering::Release);
+        self.next.store(offset, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Forgets everything and ends at `end`. One unit without a message keeps that end over a restart.
+    pub(crate) fn set_end(&self, end: u64) -> Result<(), StoreError> {
+        let Some(last) = end.checked_sub(1) else { return self.restart_at(0) };
+        self.restart_at(last)?;
+        self.tail.write().units.push_back(ConsumeQueueUnit::PREFILL);
+        self.max.store(end, Ordering::Release);
+        self.min.store(end, Ordering::Release);
+        self.next.store(end, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Where in the log the last message ends.
+    pub(crate) fn log_end(&self) -> u64 {
+        self.tail.read().log_end()
+    }
+
+    /// How many units are only in memory.
+    pub(crate) fn unwritten(&self) -> usize {
+        self.tail.read().units.len()
+    }
+
+    /// Writes the units in memory to the files. A kill of the process then loses none of them; a power cut may.
+    pub(crate) fn write_out(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() {
+            return Ok(());
+        }
+        let (start, units) = {
+            let tail = self.tail.read();
+            (tail.start, tail.units.iter().copied().collect::<Vec<_>>())
+        };
+        if units.is_empty() {
+            return Ok(());
+        }
+        let Some(files) = self.intact_files()? else { return Ok(()) };
+        match files.write(start, &units) {
+            // The files were removed.
+            Err(error) if error.is_not_found() => {
+                self.mark_corrupt();
+                return Ok(());
+            }
+            written => written?,
+        }
+        let mut tail = self.tail.write();
+        tail.units.drain(..units.len());
+        tail.start += units.len() as u64;
+        tail.holes = 0;
+        if let Some(last) = units.iter().rev().find(|unit| unit.is_message()) {
+            tail.log_end_before = last.end();
+        }
+        if tail.units.is_empty() {
+            tail.units = VecDeque::new();
+        }
+        Ok(())
+    }
+
+    /// Whether something was written out and not synced since.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        !self.is_deleted() && self.raw_files.is_unsynced()
+    }
+
+    /// Makes the written units durable. A disk that is too full for that has lost some of them, and cannot say which.
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() {
+            return Ok(());
+        }
+        match self.raw_files.sync() {
+            Err(error) => {
+                self.mark_corrupt();
+                if error.is_not_found() { Ok(()) } else { Err(error) }
+            }
+            synced => synced,
+        }
+    }
+
+    /// Makes durable what a recovery blanked.
+    pub(crate) fn sync_blanked(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() { Ok(()) } else { self.raw_files.sync_blanked() }
+    }
+
+    /// Whether a recovery blanked something that is not durable yet.
+    pub(crate) fn has_unsynced_blanks(&self) -> bool {
+        self.raw_files.has_unsynced_blanks()
+    }
+
+    /// Notes that the caller is about to sync everything that was written out so far.
+    pub(crate) fn mark_synced(&self) {
+        // A write that has begun would end after the sync, and count as synced.
+        let _writing = self.writing.lock();
+        self.raw_files.mark_synced();
+    }
+
+    /// Removes the queue's files for ever.
+    pub(crate) fn delete(&self) -> Result<(), StoreError> {
+        self.is_deleted.store(true, Ordering::Release);
+        let _writing = self.writing.lock();
+        self.remove_files()
+    }
+
+    /// Never writes or removes the files of this deleted queue again: its directory may soon belong to a new queue.
+    pub(crate) fn abandon_files(&self) {
+        let _writing = self.writing.lock();
+        *self.expected_files.lock() = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        self.raw_files.detach();
+    }
+
+    fn remove_files(&self) -> Result<(), StoreError> {
+        let mut expected_files = self.expected_files.lock();
+        if expected_files.is_some() {
+            self.raw_files.remove_unlisted()
+        } else {
+            self.raw_files.remove_all()
+        }?;
+        *expected_files = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        self.has_stale_units.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Refuses everything from now on; the files stay until `delete`.
+    pub(crate) fn mark_deleted(&self) {
+        self.is_deleted.store(true, Ordering::Release);
+    }
+
+    /// The results of filters for the queue's messages.
+    pub(crate) fn filter_bitmaps(&self) -> MutexGuard<'_, FilterBitmaps> {
+        self.filter_bitmaps.lock()
+    }
+
+    /// Notes that a consumer reads with this filter.
+    pub(crate) fn register_filter(&self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
+        let mut filter_bitmaps = self.filter_bitmaps();
+        filter_bitmaps.register(filter, now);
+        self.has_filters.store(!filter_bitmaps.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether a filter may have to run on new messages.
+    pub(crate) fn has_filters(&self) -> bool {
+        self.has_filters.load(Ordering::Relaxed)
+    }
+
+    /// Closes the queue's open file, unless it was used since the last call, and forgets filters that no consumer uses.
+    pub(crate) fn close_unused(&self, now: Instant) {
+        self.raw_files.close_unused();
+        if self.has_filters() {
+            let mut filter_bitmaps = self.filter_bitmaps();
+            filter_bitmaps.drop_unused(now);
+            self.has_filters.store(!filter_bitmaps.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    /// Moves `min` to the first message at or after `log_start`, and removes files that only hold older units. `is_there` says
+    /// whether the log has a message of this queue where a unit says so.
+    pub(crate) fn trim(
+        &self,
+        log_start: u64,
+        matches_log: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+    ) -> Result<usize, StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() {
+            return Ok(0);
+        }
+        if self.intact_files()?.is_none() {
+            return Ok(0);
+        }
+        let min = match self
+            .first_offset_at(log_start)
+            .and_then(|min| self.check_expired(min, log_start, matches_log))
+        {
+            // The queue has to be built again before anything is removed.
+            Err(StoreError::QueueCorrupt { .. }) => return Ok(0),
+            min => min?,
+        };
+        self.min.fetch_max(min, Ordering::AcqRel);
+        // A start needs the file that the buffered units follow.
+        let needed = if self.was_buffered.load(Ordering::Acquire) { WRITE_OUT_UNITS as u64 } else { 0 };
+        self.files()?.drop_before(min.saturating_sub(needed))
+    }
+
+    /// Returns `min`, unless one lost bit of its position makes the unit before it look expired. That unit is still between its
+    /// neighbours, and no read would meet it again.
+    fn check_expired(
+        &self,
+        min: u64,
+        log_start: u64,
+        matches_log: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+    ) -> Result<u64, StoreError> {
+        let last =
+            if min > self.min_offset().max(self.files()?.span().0) { self.unit(min - 1)? } else { None };
+        let Some(last) = last.filter(ConsumeQueueUnit::is_message) else { return Ok(min) };
+        let retained = log_start..self.neighbour_bounds(min - 1)?.end.min(self.log_end());
+        for physical_offset in (0..u64::BITS).map(|bit| last.physical_offset | 1 << bit) {
+            if retained.contains(&physical_offset)
+                && matches_log(&ConsumeQueueUnit { physical_offset, ..last })?
+            {
+                return Err(self.mark_corrupt());
+            }
+        }
+        Ok(min)
+    }
+
+    /// The first offset whose message lies at or after `log_start`; the queue's end when there is none.
+    pub(crate) fn first_offset_at(&self, log_start: u64) -> Result<u64, StoreError> {
+        let files = self.files()?;
+        let first = files.span().0.max(self.min_offset());
+        let (tail_start, in_tail) = {
+            let tail = self.tail.read();
+            let at =
+                tail.units.iter().position(|unit| unit.is_message() && unit.physical_offset >= log_start);
+            (tail.start, tail.start + at.unwrap_or(tail.units.len()) as u64)
+        };
+        if first >= tail_start {
+            return Ok(in_tail.max(first));
+        }
+        let is_at_or_after = |unit: &ConsumeQueueUnit| match unit {
+            unit if unit.is_blank() => Err(self.mark_corrupt()),
+            unit => Ok(unit.is_message() && unit.physical_offset >= log_start),
+        };
+        if is_at_or_after(&files.unit(first)?)? {
+            return Ok(first);
+        }
+        let found = self.search(first, tail_start, &is_at_or_after)?;
+        // A damaged position leads the search to itself, past any number of messages.
+        self.neighbour_bounds(found.saturating_sub(1).max(first))?;
+        self.neighbour_bounds(found)?;
+        let message = files.skip_hole(found, tail_start)?;
+        Ok(message.map_or(in_tail, |(at, _)| at))
+    }
+
+    /// The first unit in `from..to` of the files for which `holds` is true; it is false before some place and true after. Offsets
+    /// without a message count as the message behind them.
+    pub(super) fn search(
+        &self,
+        from: u64,
+        to: u64,
+        predicate: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
+    ) -> Result<u64, StoreError> {
+        let files = self.files()?;
+        let mut reader = files.reader();
+        let (mut low, mut high) = (from, to);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let unit = reader.unit(middle)?;
+            let found = if unit.is_hole() { files.skip_hole(middle, high)? } else { Some((middle, unit)) };
+            match found {
+                Some((at, unit)) if !predicate(&unit)? => low = at + 1,
+                _ => high = middle,
+            }
+        }
+        Ok(low)
+    }
+
+    /// How far ahead the next bound is set: four times as far as the queue grew since the last one.
+    pub(crate) fn next_bound_distance(&self) -> u64 {
+        let has_bound = self.exposed_bound.load(Ordering::Relaxed) > 0;
+        let grown = self.max_offset().saturating_sub(self.exposed_end.load(Ordering::Relaxed));
+        if has_bound { grown.saturating_mul(4) } else { 0 }
+    }
+
+    /// Whether the queue has gone more than half of the way to its bound.
+    pub(crate) fn is_near_bound(&self) -> bool {
+        let bound = self.exposed_bound.load(Ordering::Relaxed);
+        let half = (bound - self.exposed_end.load(Ordering::Relaxed).min(bound)) / 2;
+        bound > 0 && self.max_offset() + half > bound
+    }
+}

@@ -1,0 +1,239 @@
+//! How a queue is restored when the store opens: from a checkpoint, with its files checked only when they are needed or when there
+//! is time; or from the files themselves, which are searched for their end.
+
+use std::sync::atomic::Ordering;
+
+use super::ConsumeQueue;
+use crate::consume_queue::ends::QueueEnd;
+use crate::consume_queue::files::QueueFiles;
+use crate::consume_queue::tail::Tail;
+use crate::consume_queue::unit::ConsumeQueueUnit;
+use crate::error::StoreError;
+
+/// What a queue's files must hold. After a start the files are checked when they are needed, or when there is time.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::consume_queue) struct ExpectedFiles {
+    /// The first unit that must be there.
+    pub(in crate::consume_queue) first: u64,
+    /// The unit after the last.
+    pub(in crate::consume_queue) end: u64,
+    /// Where in the log the last of their messages ends; 0 if that is unknown.
+    pub(in crate::consume_queue) log_end: u64,
+}
+
+/// Asks the log whether it has the message that a unit stands for.
+pub(crate) type UnitCheck<'a> = dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError> + 'a;
+
+impl ConsumeQueue {
+    /// The queue as it was at a checkpoint, which may have `buffered` its newest units. Its first files may be gone since if it
+    /// `is_trimmed`.
+    pub(in crate::consume_queue) fn restore(
+        &self,
+        checkpoint_end: &QueueEnd,
+        buffered: Option<Tail>,
+        may_be_torn: bool,
+        is_trimmed: bool,
+    ) {
+        let QueueEnd { min, end, log_end, .. } = *checkpoint_end;
+        self.was_buffered.store(buffered.is_some(), Ordering::Release);
+        let tail = buffered.unwrap_or_else(|| Tail::new(end, log_end));
+        let first = if is_trimmed { tail.start } else { min };
+        *self.expected_files.lock() =
+            Some(ExpectedFiles { first, end: tail.start, log_end: tail.log_end_before });
+        self.has_stale_units.store(may_be_torn, Ordering::Release);
+        *self.tail.write() = tail;
+        self.trusted_from.store(end, Ordering::Relaxed);
+        self.max.store(end, Ordering::Release);
+        self.next.store(end, Ordering::Relaxed);
+        self.min.store(min, Ordering::Release);
+    }
+
+    /// The queue as it is now.
+    pub(crate) fn current_end(&self) -> QueueEnd {
+        let (topic, queue_id) = (self.topic().clone(), self.queue_id());
+        let tail = self.tail.read();
+        QueueEnd { topic, queue_id, min: self.min_offset(), end: tail.end(), log_end: tail.log_end() }
+    }
+
+    /// The queue up to the first unit that is only in memory.
+    pub(crate) fn written_end(&self) -> QueueEnd {
+        let (topic, queue_id) = (self.topic().clone(), self.queue_id());
+        let tail = self.tail.read();
+        QueueEnd { topic, queue_id, min: self.min_offset(), end: tail.start, log_end: tail.log_end_before }
+    }
+
+    /// Forgets the units in the files from `end` on.
+    pub(crate) fn truncate(&self, end: u64) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        self.files()?.truncate(end)
+    }
+
+    /// The files, after a check that they hold what they must.
+    pub(in crate::consume_queue) fn files(&self) -> Result<&QueueFiles, StoreError> {
+        if !self.are_files_checked.load(Ordering::Acquire) {
+            if self.is_corrupt() {
+                return Err(self.mark_corrupt());
+            }
+            let mut expected_files = self.expected_files.lock();
+            if let Some(expected) = *expected_files {
+                self.verify_files(expected)?;
+                *expected_files = None;
+                self.are_files_checked.store(true, Ordering::Release);
+            }
+        }
+        Ok(&self.raw_files)
+    }
+
+    fn verify_files(&self, ExpectedFiles { first, end, log_end }: ExpectedFiles) -> Result<(), StoreError> {
+        let files = &self.raw_files;
+        if end == 0 {
+            return files.remove_unlisted();
+        }
+        match files.load() {
+            Err(StoreError::QueueCorrupt { .. }) => return Err(self.mark_corrupt()),
+            loaded => loaded?,
+        }
+        let (start, limit) = files.span();
+        // The topic was deleted and created again after the checkpoint, and the new queue has written these files.
+        let is_newer = |last: ConsumeQueueUnit| last.is_message() && last.physical_offset >= log_end;
+        let is_replaced = || log_end > 0 && start < end && files.unit(end - 1).is_ok_and(is_newer);
+        if first < start || limit < end || is_replaced() { Err(self.mark_corrupt()) } else { Ok(()) }
+    }
+
+    /// Notes that the files lack units or contradict the log. The queue still takes messages and serves those that are only in
+    /// memory; it serves the others after its files were built again.
+    pub(crate) fn mark_corrupt(&self) -> StoreError {
+        let error = StoreError::QueueCorrupt { path: self.raw_files.directory().to_path_buf() };
+        if !self.is_corrupt.swap(true, Ordering::AcqRel) {
+            tracing::error!(%error);
+        }
+        error
+    }
+
+    /// Whether the files have to be built again.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Acquire) || self.raw_files.is_unreadable.load(Ordering::Acquire)
+    }
+
+    /// The files, unless they are damaged: then nothing is written to them any more.
+    pub(in crate::consume_queue) fn intact_files(&self) -> Result<Option<&QueueFiles>, StoreError> {
+        match self.files() {
+            Err(StoreError::QueueCorrupt { .. }) => Ok(None),
+            files => files.map(|files| (!self.is_corrupt()).then_some(files)),
+        }
+    }
+
+    /// Replaces this queue's files with those of `built`, which was rebuilt from the commit log. `built` ends at the first unit that
+    /// this queue has only in memory.
+    pub(crate) fn replace_files(&self, rebuilt: &Self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() {
+            return Ok(());
+        }
+        let mut expected_files = self.expected_files.lock();
+        self.trusted_from.store(self.max_offset(), Ordering::Relaxed);
+        self.raw_files.replace_with(rebuilt.files()?)?;
+        *expected_files = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        self.has_stale_units.store(false, Ordering::Release);
+        self.raw_files.is_unreadable.store(false, Ordering::Release);
+        self.is_corrupt.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Makes the names beside the queue's directory durable.
+    pub(crate) fn sync_topic_directory(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() { Ok(()) } else { self.raw_files.sync_parent() }
+    }
+
+    /// Whether the files were checked since the store opened, and hold nothing that they should not.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.are_files_checked.load(Ordering::Acquire) && !self.has_stale_units()
+    }
+
+    /// Whether the files may hold units behind the queue's end, from before a crash.
+    pub(crate) fn has_stale_units(&self) -> bool {
+        self.has_stale_units.load(Ordering::Acquire)
+    }
+
+    /// Blanks what was written to the files before a crash, behind the end that the queue had after it.
+    pub(crate) fn blank_stale_units(&self) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        if self.is_deleted() || !self.has_stale_units() {
+            return Ok(());
+        }
+        let end = self.tail.read().start;
+        self.files()?.truncate_torn(end)?;
+        self.has_stale_units.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Checks the files, and compares their first and last unit with the log, which begins at `log_start`. An error says that they
+    /// are damaged.
+    pub(crate) fn check_files(&self, log_start: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
+        let start = self.tail.read().start;
+        let files = self.files()?;
+        let (first, limit) = files.span();
+        if self.min_offset() < first && first < start {
+            // Retention leaves the file that has the first kept message, and as a rule some before it.
+            let unit = files.unit(first)?;
+            if unit.is_message() && unit.physical_offset >= log_start {
+                return Err(self.mark_corrupt());
+            }
+        }
+        if first < start && start <= limit {
+            let last = files.unit(start - 1)?;
+            if last.is_blank() || (last.is_message() && !matches_log(&last)?) {
+                return Err(self.mark_corrupt());
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the queue's files.
+    pub(crate) fn load(&self) -> Result<(), StoreError> {
+        let mut expected_files = self.expected_files.lock();
+        self.raw_files.load()?;
+        *expected_files = None;
+        self.are_files_checked.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Keeps the units of messages before `log_end` and forgets the rest. `matches_log` asks the log about a unit.
+    ///
+    /// Everything before `log_end` is on the disk, so the units up to there are dense. After a power cut, the units behind them may
+    /// be anything. The search for the end can stop among those, and then the log decides.
+    pub(crate) fn retain_before(&self, log_end: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
+        let files = self.files()?;
+        let (first, limit) = files.span();
+        let is_retained = |unit: &ConsumeQueueUnit| !unit.is_blank() && unit.physical_offset < log_end;
+        let mut end = self.search(first, limit, &|unit| Ok(!is_retained(unit)))?;
+        // The last offsets may have lost their messages. They are not given out again.
+        let next = files.skip_hole(end, limit)?;
+        if next.is_none_or(|(_, unit)| unit.is_blank()) {
+            end = next.map_or(limit, |(at, _)| at);
+        }
+        if end > first {
+            let last = files.unit(end - 1)?;
+            if last.is_message() && !matches_log(&last)? {
+                end = self.search(first, limit, &|unit| {
+                    Ok(!is_retained(unit) || (unit.is_message() && !matches_log(unit)?))
+                })?;
+            }
+        }
+        if end == first && first > 0 {
+            // Everything before was deleted with its messages, everything after is not known to be on the disk.
+            return self.restart_at(first);
+        }
+        files.truncate_torn(end)?;
+        let last = if end > first { files.unit(end - 1)? } else { ConsumeQueueUnit::BLANK };
+        let log_end = if last.is_message() { last.end() } else { 0 };
+        *self.tail.write() = Tail { is_end_inferred: true, ..Tail::new(end, log_end) };
+        self.trusted_from.store(end, Ordering::Relaxed);
+        self.max.store(end, Ordering::Release);
+        self.next.store(end, Ordering::Relaxed);
+        self.min.store(first, Ordering::Release);
+        Ok(())
+    }
+}

@@ -1,0 +1,511 @@
+//! How full a store's disk is, and what may still be written to it. [`DiskUsage::from_measurement`] is the one place that decides that.
+//!
+//! The log grows by whole segments, so a small disk runs out long before its percentages say so. Always true: as the room shrinks,
+//! retention deletes first, then sends stop, and then deliveries. The rest takes the waiting messages of one segment. Moving them and
+//! deleting that segment gives back at least as much, so a full disk can free itself.
+//!
+//! A *crowded* disk deletes the segments that it keeps only while it has space. The copies of uploaded segments go before the disk is
+//! short of space. Expired unread messages go only just before sends would be refused, and only if that prevents the refusal.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use disk::DiskSpace;
+use protocol::topic;
+
+use super::Maintenance;
+use crate::consume_queue::ConsumeQueue;
+use crate::error::StoreError;
+use crate::maintenance::retention::RetentionConfig;
+use crate::pending::{AdmissionClass, QueuePositions};
+
+/// A disk with space for so many segments has room for everything.
+const AMPLE_SEGMENTS: u64 = 3;
+/// With fewer free segments, `diskSpaceWarningLevelRatio` holds between two checks too.
+const LAST_SEGMENTS: u64 = 4;
+/// A disk counts as crowded so many percentage points early, because other files grow between two checks.
+const MARGIN_PERCENT: u8 = 1;
+/// The least margin for unread messages.
+const UNREAD_MARGIN_PERCENT: f64 = 0.5;
+/// A disk is nearly crowded while less than this part (1/5) of it is left until then.
+const NEAR_DIVISOR: u64 = 5;
+/// The size of a queue is estimated from so many of its messages.
+const SAMPLES: u64 = 61;
+
+/// What was measured.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DiskMeasurement {
+    /// The file systems of the log and of the queues, which may differ.
+    log: DiskSpace,
+    queues: DiskSpace,
+    segment_bytes: u64,
+    /// The bytes that are left in the segment files.
+    unwritten: u64,
+    /// The most bytes that wait in one segment. They are estimated only if the room is scarce.
+    pending_bytes: u64,
+    /// The bytes of the segments that retention deletes as soon as the disk is crowded.
+    reclaimable: u64,
+    /// Whether the oldest segment is uploaded and has not expired, so that its deletion loses no message.
+    is_oldest_uploaded: bool,
+    /// Whether waiting messages keep retention from deleting the dispensable segments.
+    is_pinned: bool,
+    /// Whether the log ends in its first segment, which no move can clear.
+    is_in_first_segment: bool,
+}
+
+impl DiskMeasurement {
+    /// Whether few segments fit. That says nothing about a file system without a size.
+    fn is_scarce(&self) -> bool {
+        self.log.total > 0 && self.log.available < AMPLE_SEGMENTS * self.segment_bytes
+    }
+
+    /// How much room the log needs beside that of a send, so that retention has time. A move takes further checks.
+    fn retention_lead_bytes(&self) -> u64 {
+        self.segment_bytes / if self.pending_bytes == 0 { 10 } else { 4 }
+    }
+
+    /// The free bytes that the log's disk must have, so that it is within a limit when the log has entered another segment.
+    fn required_free(&self, limit_percent: f64) -> u64 {
+        let capacity = (self.log.used + self.log.available) as f64;
+        let above_limit = (capacity * (100.0 - limit_percent) / 100.0) as u64;
+        let reserve = self.pending_bytes
+            + AdmissionClass::Send.reserved_bytes(self.segment_bytes)
+            + self.retention_lead_bytes();
+        (above_limit + self.segment_bytes)
+            .max(reserve.next_multiple_of(self.segment_bytes) + self.pending_bytes / 2)
+    }
+
+    /// How far below the limit for sends unread messages are deleted. Another store on the disk cannot count on this one's
+    /// deletions, and grows by whole segments too.
+    fn unread_margin_percent(&self) -> f64 {
+        let capacity = (self.log.used + self.log.available) as f64;
+        UNREAD_MARGIN_PERCENT.max(100.0 * self.segment_bytes as f64 / capacity)
+    }
+
+    /// The bytes that have to be deleted until the disk has [`Self::required_free`].
+    fn bytes_above(&self, limit_percent: f64) -> u64 {
+        let log_bytes = self.required_free(limit_percent).saturating_sub(self.log.available);
+        log_bytes.max(self.queues.bytes_above_percent(limit_percent.ceil() as u8))
+    }
+
+    /// How far the log can grow when other files have taken so many bytes more.
+    fn log_free_bytes(&self, taken: u64) -> u64 {
+        let available = self.log.available.saturating_sub(taken);
+        self.unwritten + available - available % self.segment_bytes
+    }
+}
+
+/// The highest limit for deletions that a disk has passed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskLevel {
+    /// Expired segments are deleted in the hours of `deleteWhen`.
+    #[default]
+    Normal,
+    /// Above `diskMaxUsedSpaceRatio`: expired segments are deleted at any hour.
+    Filling,
+    /// Above `diskSpaceCleanForciblyRatio`: the oldest segments are deleted early, if `cleanFileForciblyEnable` allows it.
+    OverLimit,
+}
+
+/// How full a disk is, and what may still be written.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct DiskUsage {
+    /// The usage of the fuller one of the file systems of log and queues.
+    pub used_percent: f64,
+    /// The usage without the segments that retention is about to delete for it. They make no disk short of space.
+    net_used_percent: f64,
+    /// The usages at which the levels begin. A disk that leaves the log too little room is just above both.
+    filling_percent: u8,
+    limit_percent: u8,
+    /// The bytes that have to be deleted until the disk is no longer over its limit.
+    pub excess_bytes: u64,
+    /// The bytes that have to be deleted until the disk is no longer crowded.
+    pub bytes_to_reclaim: u64,
+    /// The bytes that would have to be deleted if no unread message were at stake. Waiting messages leave them early.
+    pub(in crate::maintenance) early_bytes_to_reclaim: u64,
+    /// The bytes that can be written before the disk needs the space of unread messages.
+    pub headroom_bytes: u64,
+    /// The bytes that retention can be counted on to delete as soon as the disk is crowded.
+    pub(in crate::maintenance) reclaimable_bytes: u64,
+    /// The disk is nearly crowded with fewer of those bytes than this.
+    pub(in crate::maintenance) headroom_warn_bytes: u64,
+    /// The bytes that can be written before the disk is short of space.
+    pub spare_bytes: u64,
+    /// The bytes by which the log can grow until no further segment fits.
+    pub log_free_bytes: u64,
+    /// Whether the usage is at most `diskSpaceWarningLevelRatio`.
+    pub accepts_sends: bool,
+    /// Whether a send leaves the space that waiting messages need to get out of the oldest segment.
+    pub has_reserve_for_pending: bool,
+    /// Whether there is room for an [`AdmissionClass::Delivery`].
+    pub accepts_deliveries: bool,
+}
+
+impl DiskUsage {
+    pub(crate) fn from_measurement(disk: &DiskMeasurement, config: &RetentionConfig) -> Self {
+        let DiskMeasurement {
+            log,
+            queues,
+            segment_bytes,
+            unwritten,
+            pending_bytes,
+            reclaimable,
+            is_in_first_segment,
+            ..
+        } = *disk;
+        let fuller = if queues.used_ratio() > log.used_ratio() { queues } else { log };
+        let used_percent = fuller.used_ratio() * 100.0;
+        let reject_percent = f64::from(config.used_percent_refused);
+
+        let free_after = |taken| {
+            if disk.is_scarce() { disk.log_free_bytes(taken).saturating_sub(pending_bytes) } else { u64::MAX }
+        };
+        // The timers' files grow after a send, and must not take the space of a segment that was counted.
+        let free_for_sends = free_after(pending_bytes / 2);
+        let send_reserve = AdmissionClass::Send.reserved_bytes(segment_bytes);
+        // Retention begins as late as still leaves it time before sends stop.
+        let is_running_out = free_for_sends < send_reserve + disk.retention_lead_bytes();
+        let percent_max =
+            if is_running_out { (used_percent.ceil() as u8).saturating_sub(1) } else { u8::MAX };
+        let limit_percent = config.used_percent_forced.min(percent_max);
+
+        let low_space_percent = limit_percent.min(config.used_percent_refused);
+        // The segment that a move has begun may alone exceed the limit of a small disk.
+        let written = fuller.used.saturating_sub(unwritten) as f64;
+        let written_max = (fuller.used + fuller.available) as f64 * reject_percent.midpoint(100.0) / 100.0;
+        let accepts_deliveries = written <= written_max
+            && (is_in_first_segment
+                || free_after(0) >= AdmissionClass::Delivery.reserved_bytes(segment_bytes));
+
+        let early_percent = f64::from(
+            config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT),
+        );
+        let early_bytes_to_reclaim = disk.bytes_above(early_percent);
+        // A ring buffer deletes any segment at its limit, so unread messages gain nothing beyond it.
+        let retains_unread = config.retains_unread && !config.forced_enabled;
+        let late_percent = early_percent.max(reject_percent - disk.unread_margin_percent());
+        let unread_percent = if retains_unread { late_percent } else { early_percent };
+        let unread_bytes_to_reclaim = disk.bytes_above(unread_percent);
+        let may_lose_unread = retains_unread && !disk.is_oldest_uploaded;
+        // A deletion is also worthwhile if it only lets deliveries continue.
+        let needed_percent = if accepts_deliveries { reject_percent } else { reject_percent.midpoint(100.0) };
+        let is_futile = may_lose_unread && percent_without(fuller, reclaimable) > needed_percent;
+        let bytes_to_reclaim = if is_futile {
+            0
+        } else if may_lose_unread {
+            unread_bytes_to_reclaim
+        } else {
+            early_bytes_to_reclaim
+        };
+
+        // A disk that has become too full for deliveries does not count on retention any more.
+        let reclaimable_bytes =
+            if accepts_deliveries && !disk.is_pinned && !is_futile { reclaimable } else { 0 };
+        let net_used_percent = |space| percent_without(space, reclaimable_bytes);
+        let is_in_last_segments =
+            net_used_percent(log) > reject_percent && log.available < LAST_SEGMENTS * segment_bytes;
+        Self {
+            used_percent,
+            net_used_percent: net_used_percent(fuller),
+            filling_percent: config.used_percent_max.min(percent_max),
+            limit_percent,
+            excess_bytes: fuller.bytes_above_percent(limit_percent),
+            bytes_to_reclaim,
+            early_bytes_to_reclaim,
+            headroom_bytes: if unread_bytes_to_reclaim == 0 {
+                log.available - disk.required_free(unread_percent)
+            } else {
+                0
+            },
+            reclaimable_bytes,
+            headroom_warn_bytes: (log.used + log.available) / NEAR_DIVISOR + segment_bytes,
+            spare_bytes: ((log.used + log.available) / 100 * u64::from(low_space_percent))
+                .saturating_sub(log.used),
+            log_free_bytes: disk.log_free_bytes(0),
+            accepts_sends: net_used_percent(fuller) <= reject_percent,
+            has_reserve_for_pending: free_for_sends >= send_reserve && !is_in_last_segments,
+            accepts_deliveries,
+        }
+    }
+
+    /// The level of this disk.
+    pub fn level(&self) -> DiskLevel {
+        self.level_with(0.0)
+    }
+
+    /// The level to report after `reported`. It falls only two points below its limit: usage that stays near a limit would
+    /// otherwise cross it all day.
+    pub fn level_after(&self, reported: DiskLevel) -> DiskLevel {
+        self.level().max(self.level_with(2.0).min(reported))
+    }
+
+    /// Whether the disk is so full that messages are deleted early or refused.
+    pub fn is_low_on_space(&self) -> bool {
+        self.level() == DiskLevel::OverLimit || !self.accepts_sends
+    }
+
+    /// Whether the disk has passed any of its limits.
+    pub fn is_filling(&self) -> bool {
+        self.level() > DiskLevel::Normal || self.is_low_on_space()
+    }
+
+    /// The level at a usage that is so many percentage points higher.
+    fn level_with(&self, points: f64) -> DiskLevel {
+        if self.net_used_percent + points > f64::from(self.limit_percent) {
+            DiskLevel::OverLimit
+        } else if self.used_percent + points > f64::from(self.filling_percent) {
+            DiskLevel::Filling
+        } else {
+            DiskLevel::Normal
+        }
+    }
+}
+
+impl Maintenance {
+    /// Measures the disk.
+    pub(crate) fn disk_usage(&self) -> Result<DiskUsage, StoreError> {
+        Ok(DiskUsage::from_measurement(&self.measure()?, &self.state.retention.read()))
+    }
+
+    /// The same for a check of retention, when deleted segments have given back the space that it needs.
+    pub(in crate::maintenance) fn usage_for_retention(&self) -> Result<DiskUsage, StoreError> {
+        if self.measure()?.is_scarce() {
+            self.state.last_pin.store(self.state.applied().min(self.state.first_pending_position()), Relaxed);
+        }
+        self.release_if_low_on_space()?;
+        self.disk_usage()
+    }
+
+    /// The position before which the log has to go for the disk to be crowded no longer; 0 if it is not.
+    pub(in crate::maintenance) fn reclaim_before(&self, usage: &DiskUsage) -> Result<u64, StoreError> {
+        if usage.bytes_to_reclaim == 0 {
+            return Ok(0);
+        }
+        // In this order, a deletion that runs meanwhile makes the need too small, and never too large.
+        let (start, unreleased) = self.state.segments.start_and_unreleased();
+        Ok(match self.disk_usage()?.bytes_to_reclaim.saturating_sub(unreleased) {
+            0 => 0,
+            bytes => start + bytes.next_multiple_of(self.state.segments.segment_bytes()),
+        })
+    }
+
+    /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their space back now.
+    pub(in crate::maintenance) fn release_if_low_on_space(&self) -> Result<(), StoreError> {
+        let disk = DiskMeasurement { reclaimable: 0, ..self.measure()? };
+        let is_low_on_space =
+            DiskUsage::from_measurement(&disk, &self.state.retention.read()).is_low_on_space();
+        if is_low_on_space {
+            self.state.segments.release_now();
+        }
+        Ok(())
+    }
+
+    fn measure(&self) -> Result<DiskMeasurement, StoreError> {
+        let state = &self.state;
+        let segment_bytes = state.segments.segment_bytes();
+        let mut disk = DiskMeasurement {
+            log: self.log_space()?,
+            queues: self.queue_space()?,
+            segment_bytes,
+            unwritten: state.segments.end().saturating_sub(state.written()),
+            pending_bytes: 0,
+            reclaimable: state.reclaimable_bytes(),
+            is_oldest_uploaded: state.is_tiered()
+                && state.retained_expired_end.load(Relaxed) <= state.segments.start(),
+            is_pinned: state.pinned_before().is_some(),
+            is_in_first_segment: state.written() <= state.segments.start() + segment_bytes,
+        };
+        if disk.is_scarce() {
+            let topics = [
+                topic::SCHEDULE,
+                topic::TIMER,
+                topic::TRANSACTION_HALF,
+                topic::TRANSACTION_CHECK_MAX_TIME,
+                topic::POP_COPIES,
+            ];
+            let queues = topics.iter().flat_map(|name| state.queues.topic_queues(name));
+            let stored: u64 = queues.map(|queue| estimated_bytes(&queue)).sum();
+            let after_pin = state.written().saturating_sub(state.last_pin.load(Relaxed));
+            disk.pending_bytes = stored.min(after_pin).min(segment_bytes);
+        }
+        Ok(disk)
+    }
+}
+
+/// The usage of a file system when so many bytes are deleted.
+fn percent_without(space: DiskSpace, bytes: u64) -> f64 {
+    let freed = bytes.min(space.used);
+    DiskSpace { used: space.used - freed, available: space.available + freed, ..space }.used_ratio() * 100.0
+}
+
+/// The bytes of a queue's messages in the log.
+fn estimated_bytes(queue: &ConsumeQueue) -> u64 {
+    let min = queue.min_offset();
+    let count = queue.max_offset().saturating_sub(min);
+    let samples = count.min(SAMPLES);
+    let units = (0..samples).filter_map(|sample| queue.unit(min + sample * count / samples).ok()?);
+    units.map(|unit| u64::from(unit.bytes)).sum::<u64>().saturating_mul(count) / samples.max(1)
+}
+
+#[cfg(test)]
+pub(in crate::maintenance) mod tests {
+    use super::DiskLevel::{Filling, Normal, OverLimit};
+    use super::*;
+
+    fn measured(used: u64, total: u64) -> DiskMeasurement {
+        let log = DiskSpace { total, available: total - used, used };
+        DiskMeasurement {
+            log,
+            queues: log,
+            segment_bytes: 100,
+            unwritten: 0,
+            pending_bytes: 0,
+            reclaimable: 0,
+            is_oldest_uploaded: false,
+            is_pinned: false,
+            is_in_first_segment: false,
+        }
+    }
+
+    /// A large disk with the default limits.
+    pub(crate) fn usage(used_ratio: f64) -> DiskUsage {
+        DiskUsage::from_measurement(
+            &measured((used_ratio * 1e6).round() as u64, 1_000_000),
+            &RetentionConfig::default(),
+        )
+    }
+
+    #[test]
+    fn a_large_disk_deletes_first_and_then_refuses_sends_and_then_deliveries() {
+        for (used_ratio, expected) in [
+            (0.75, (Normal, true, true)),
+            (0.85, (Filling, true, true)),
+            (0.90, (OverLimit, true, true)),
+            (0.95, (OverLimit, false, true)),
+            (0.96, (OverLimit, false, false)),
+        ] {
+            let usage = usage(used_ratio);
+            assert_eq!(
+                (usage.level(), usage.accepts_sends, usage.accepts_deliveries),
+                expected,
+                "{used_ratio}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_disk_without_space_for_another_segment_does_the_same_below_its_percentages() {
+        for (unwritten, expected) in [
+            (60, (Normal, true, true)),
+            (50, (OverLimit, true, true)),
+            (25, (OverLimit, false, true)),
+            (24, (OverLimit, false, false)),
+        ] {
+            let usage = DiskUsage::from_measurement(
+                &DiskMeasurement { unwritten, ..measured(200, 290) },
+                &RetentionConfig::default(),
+            );
+            assert_eq!((usage.level(), usage.has_reserve_for_pending, usage.accepts_deliveries), expected);
+            assert_eq!(usage.log_free_bytes, unwritten);
+        }
+    }
+
+    #[test]
+    fn a_disk_reclaims_space_when_its_next_segment_would_come_within_a_point_of_its_limit() {
+        for (disk, bytes_to_reclaim) in [
+            (measured(770_000, 1_000_000), 0),
+            (measured(839_900, 1_000_000), 0),
+            (measured(840_000, 1_000_000), 100),
+            (measured(300, 500), 0),
+            (measured(400, 500), 80),
+            (DiskMeasurement { pending_bytes: 20, ..measured(300, 500) }, 0),
+        ] {
+            let usage = DiskUsage::from_measurement(&disk, &RetentionConfig::default());
+            assert_eq!(
+                (usage.bytes_to_reclaim, usage.is_low_on_space()),
+                (bytes_to_reclaim, false),
+                "{disk:?}"
+            );
+        }
+        // A disk that has no room to move its waiting messages is short of space too.
+        let disk = DiskMeasurement { pending_bytes: 60, ..measured(300, 500) };
+        let usage = DiskUsage::from_measurement(&disk, &RetentionConfig::default());
+        assert_eq!((usage.bytes_to_reclaim, usage.is_low_on_space()), (30, true));
+    }
+
+    #[test]
+    fn unread_messages_are_deleted_only_if_that_keeps_sends_accepted() {
+        let config = RetentionConfig { forced_enabled: false, ..RetentionConfig::default() };
+        for (used, reclaimable, is_oldest_uploaded, bytes_to_reclaim) in [
+            (870_000, 20_000, false, 0),
+            (894_900, 20_000, false, 0),
+            (895_000, 20_000, false, 100),
+            (915_000, 20_000, false, 20_100),
+            (925_000, 20_000, false, 0),
+            (970_000, 10_000, false, 0),
+            (970_000, 40_000, false, 75_100),
+            (990_000, 500_000, false, 95_100),
+            (870_000, 20_000, true, 30_100),
+            (925_000, 20_000, true, 85_100),
+        ] {
+            for is_pinned in [false, true] {
+                let disk = DiskMeasurement {
+                    reclaimable,
+                    is_oldest_uploaded,
+                    is_pinned,
+                    ..measured(used, 1_000_000)
+                };
+                assert_eq!(
+                    DiskUsage::from_measurement(&disk, &config).bytes_to_reclaim,
+                    bytes_to_reclaim,
+                    "{disk:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn unread_messages_leave_a_segment_to_another_store_on_a_small_disk() {
+        let config = RetentionConfig { forced_enabled: false, ..RetentionConfig::default() };
+        for (used, bytes_to_reclaim) in [(4_300, 0), (4_400, 100)] {
+            let disk = DiskMeasurement { reclaimable: 1_000, ..measured(used, 5_000) };
+            assert_eq!(
+                DiskUsage::from_measurement(&disk, &config).bytes_to_reclaim,
+                bytes_to_reclaim,
+                "{disk:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn reclaimable_segments_count_as_free_while_the_disk_accepts_deliveries() {
+        for (used, reclaimable, expected) in [
+            (920_000, 100_000, (Filling, true)),
+            (920_000, 30_000, (OverLimit, true)),
+            (920_000, 10_000, (OverLimit, false)),
+            (960_000, 500_000, (OverLimit, false)),
+        ] {
+            let disk = DiskMeasurement { reclaimable, ..measured(used, 1_000_000) };
+            let usage = DiskUsage::from_measurement(&disk, &RetentionConfig::default());
+            assert_eq!((usage.level(), usage.accepts_sends), expected, "{disk:?}");
+        }
+    }
+
+    #[test]
+    fn a_reported_level_starts_at_its_limit_and_ends_a_little_below() {
+        let mut level = Normal;
+        for (used_ratio, expected) in [
+            (0.75, Normal),
+            (0.755, Filling),
+            (0.74, Filling),
+            (0.86, OverLimit),
+            (0.84, OverLimit),
+            (0.829, Filling),
+            (0.73, Normal),
+            (0.99, OverLimit),
+            (0.10, Normal),
+        ] {
+            level = usage(used_ratio).level_after(level);
+            assert_eq!(level, expected, "{used_ratio}");
+        }
+    }
+}

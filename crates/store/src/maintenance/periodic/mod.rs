@@ -1,0 +1,385 @@
+//! The store's periodic work: it writes queues to their files, stores checkpoints, deletes what has expired, and answers puts
+//! that have waited too long.
+//!
+//! Always true: a checkpoint is stored only after everything that it covers is on the disk, log first. A close, an operator's
+//! request or a test that needs one of these steps at once calls it directly; locks keep it and the background work apart.
+
+mod clean;
+mod close;
+pub(crate) mod disk_usage;
+pub(crate) mod pressure;
+mod unread_risk;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use disk::{DiskSpace, GroupFlush};
+use parking_lot::Mutex;
+
+use self::unread_risk::UnreadRisk;
+use super::ends_snapshot::EndsSnapshot;
+use super::retention::SpaceShortage;
+use crate::commit_log::store_times::ClockRollbacks;
+use crate::consume_queue::{BufferPlan, ConsumeQueue, EncodedEnds, QueueEndsFile};
+use crate::error::{StoreError, ignore_disk_full};
+use crate::index::IndexCheckpoint;
+use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
+use crate::recovery::queue_rebuild::QueueRebuild;
+use crate::recovery::startup::{check_queue, first_store_time, trim_queue};
+use crate::state::{LogEnd, StoreState};
+
+/// More queues than this are not synced one by one: one sync of the whole file system takes less time.
+const INDIVIDUAL_SYNCS_MAX: usize = 64;
+/// How many queues have their files checked together after a start.
+pub(crate) const CHECK_BATCH_QUEUES: usize = 250;
+
+/// The files that say how far everything is on the disk.
+#[derive(Debug)]
+pub(crate) struct CheckpointFiles {
+    pub(crate) checkpoint: CheckpointFile,
+    pub(crate) queue_ends: QueueEndsFile,
+}
+
+/// Why a checkpoint is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CheckpointKind {
+    Running,
+    CompleteClose,
+    /// `is_blanked` says that no queue has files with leftovers of a crash.
+    FastClose {
+        is_blanked: bool,
+    },
+}
+
+impl CheckpointKind {
+    fn is_closed(self) -> bool {
+        matches!(self, Self::CompleteClose | Self::FastClose { is_blanked: true })
+    }
+}
+
+/// The steps of the maintenance.
+#[derive(Debug)]
+pub(crate) struct Maintenance {
+    pub(super) state: Arc<StoreState>,
+    /// Absent when the caller writes and syncs the log.
+    flush: Option<Arc<GroupFlush>>,
+    files: CheckpointFiles,
+    /// The last checkpoint that was stored.
+    stored: Mutex<Checkpoint>,
+    /// Counts checkpoints, so that each queue has its turn to be written out.
+    turn: AtomicUsize,
+    /// Damaged queues that are being built again.
+    rebuild: Mutex<Option<QueueRebuild>>,
+    is_fast_close: AtomicBool,
+    shortage: Mutex<SpaceShortage>,
+    unread_risk: Mutex<UnreadRisk>,
+}
+
+impl Maintenance {
+    pub(crate) fn new(
+        state: Arc<StoreState>,
+        flush: Option<Arc<GroupFlush>>,
+        files: CheckpointFiles,
+        stored: Checkpoint,
+    ) -> Self {
+        Self {
+            shortage: Mutex::new(SpaceShortage::new(state.now(), state.config.clean_interval)),
+            state,
+            flush,
+            files,
+            stored: Mutex::new(stored),
+            turn: AtomicUsize::new(0),
+            rebuild: Mutex::default(),
+            unread_risk: Mutex::default(),
+            is_fast_close: AtomicBool::new(false),
+        }
+    }
+
+    /// Writes the queues' newest units to their files.
+    pub(crate) fn write_out(&self) -> Result<(), StoreError> {
+        self.write_out_from(1)
+    }
+
+    /// The same for queues that have so many units in memory.
+    pub(crate) fn write_out_from(&self, units: usize) -> Result<(), StoreError> {
+        self.state
+            .queues
+            .filter(|queue| queue.unwritten() >= units)
+            .iter()
+            .try_for_each(|queue| queue.write_out())
+    }
+
+    /// Makes everything that is visible durable, and notes how far that is.
+    pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
+        if self.is_fast_close() {
+            return Ok(());
+        }
+        self.store_checkpoint(&HashSet::new(), CheckpointKind::Running)
+    }
+
+    /// Notes that the store is open, until the last checkpoint of a close.
+    pub(crate) fn mark_open(&self) -> Result<(), StoreError> {
+        let mut stored = self.stored.lock();
+        if stored.is_closed {
+            let next = Checkpoint { is_closed: false, ..stored.clone() };
+            self.files.checkpoint.store(&next)?;
+            *stored = next;
+        }
+        Ok(())
+    }
+
+    /// A checkpoint without the queues of these topics: their files are about to be removed, and the next start must not miss them.
+    pub(crate) fn checkpoint_without(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
+        self.store_checkpoint(topics, CheckpointKind::Running)
+    }
+
+    /// A checkpoint of an earlier moment, up to which the log's owner has synced the log since.
+    pub(crate) fn checkpoint_at(&self, snapshot: EndsSnapshot) -> Result<(), StoreError> {
+        if self.is_fast_close() {
+            return Ok(());
+        }
+        self.store_snapshot(&mut self.stored.lock(), snapshot, &HashSet::new(), CheckpointKind::Running)
+    }
+
+    /// Stores a checkpoint after `change`, unless the disk is full, and none while it runs.
+    pub(crate) fn checkpoint_after(
+        &self,
+        change: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut stored = self.stored.lock();
+        change()?;
+        let (snapshot, ()) = EndsSnapshot::capture(&self.state, || ());
+        let done = self.store_snapshot(&mut stored, snapshot, &HashSet::new(), CheckpointKind::Running);
+        ignore_disk_full(done, "a checkpoint")
+    }
+
+    fn store_checkpoint(&self, without: &HashSet<&str>, kind: CheckpointKind) -> Result<(), StoreError> {
+        if self.flush.is_none() && self.state.flushed() < self.state.applied() {
+            // The log's owner stores a checkpoint when it has synced the log.
+            return Ok(());
+        }
+        let mut stored = self.stored.lock();
+        let (snapshot, ()) = EndsSnapshot::capture(&self.state, || ());
+        self.store_snapshot(&mut stored, snapshot, without, kind)
+    }
+
+    fn store_snapshot(
+        &self,
+        stored: &mut Checkpoint,
+        snapshot: EndsSnapshot,
+        without: &HashSet<&str>,
+        kind: CheckpointKind,
+    ) -> Result<(), StoreError> {
+        let EndsSnapshot { log: LogEnd { position, last_record, timestamp }, log_start, .. } = snapshot;
+        if !self.flush_log(position)? {
+            return Ok(());
+        }
+        let (queues, ends) = snapshot.queues_without(without);
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let plan = match kind {
+            CheckpointKind::Running => {
+                BufferPlan::new(&queues, &ends, self.state.config.checkpoint_queues, turn)
+            }
+            // A Java broker reads the files of a store that was closed, and nothing else.
+            CheckpointKind::CompleteClose => BufferPlan::new(&queues, &ends, usize::MAX, turn),
+            CheckpointKind::FastClose { .. } => BufferPlan::for_fast_close(&queues, &ends),
+        };
+        let ends = EncodedEnds::new(position, &ends, &plan.units);
+        let mut next = Checkpoint {
+            timestamp,
+            position: Some(position),
+            last_record,
+            queues: ends.queues,
+            queue_ends: ends.crc,
+            buffered_since: plan.oldest.map(|oldest| self.store_time(oldest).min(timestamp)),
+            log_start,
+            index: stored.index,
+            is_raft_log: self.state.is_raft_log.load(Ordering::Acquire),
+            is_corrupt: false,
+            is_closed: kind.is_closed(),
+            has_light: self
+                .state
+                .light
+                .before_checkpoint(position, stored.position.unwrap_or(0).max(log_start))?,
+            is_light_indexed: self.state.light.is_indexed,
+            clock_rollbacks: ClockRollbacks::new(self.state.clock_rollbacks.read().before(position)),
+        };
+        for queue in &plan.to_write {
+            if kind == CheckpointKind::Running && self.is_fast_close() {
+                // The close waits for this checkpoint, and stores one itself.
+                return Ok(());
+            }
+            queue.write_out()?;
+        }
+        // A queue can need a sync without a new message: a recovery may have removed files that the log contradicted.
+        let unsynced = self.state.queues.filter(|queue| queue.is_unsynced());
+        if next == *stored && unsynced.is_empty() && !self.is_index_unrecorded(stored) {
+            return self.state.light.after_checkpoint(position);
+        }
+        self.sync(&unsynced)?;
+        if let Some(index) = &self.state.index {
+            let index_checkpoint = index.persist()?;
+            // If the index is incomplete, the next start builds it again from the beginning.
+            let is_complete = self.state.is_index_complete.load(Ordering::Acquire);
+            next.index = if is_complete { index_checkpoint } else { IndexCheckpoint::default() };
+        }
+        if next.queue_ends != stored.queue_ends {
+            self.files.queue_ends.store(&ends)?;
+        }
+        self.files.checkpoint.store(&next)?;
+        *stored = next;
+        self.state.queues.remove_retired(position);
+        self.state.light.after_checkpoint(position)
+    }
+
+    /// Whether the index was completed since the last checkpoint, which knows of none.
+    fn is_index_unrecorded(&self, stored: &Checkpoint) -> bool {
+        stored.index == IndexCheckpoint::default()
+            && self.state.is_index_complete.load(Ordering::Acquire)
+            && self.state.index.as_ref().is_some_and(|index| !index.is_empty())
+    }
+
+    /// The store time of the message at this position; 0 where the log cannot tell.
+    fn store_time(&self, position: u64) -> i64 {
+        let segments = &self.state.segments;
+        first_store_time(segments, position.max(segments.start())).ok().flatten().unwrap_or_default().max(0)
+    }
+
+    /// Syncs the files of queues.
+    fn sync(&self, queues: &[Arc<ConsumeQueue>]) -> Result<(), StoreError> {
+        if queues.len() <= INDIVIDUAL_SYNCS_MAX {
+            return queues.iter().try_for_each(|queue| queue.sync());
+        }
+        self.sync_file_system(queues)
+    }
+
+    fn sync_file_system(&self, queues: &[Arc<ConsumeQueue>]) -> Result<(), StoreError> {
+        queues.iter().for_each(|queue| queue.mark_synced());
+        let directory = self.state.queues.directory();
+        let synced = self.state.disk.sync_all(directory);
+        if synced.is_err() {
+            queues.iter().for_each(|queue| drop(queue.mark_corrupt()));
+        }
+        Ok(synced.map_err(|error| disk::DiskError::io("sync", directory, error))?)
+    }
+
+    /// Builds damaged queues again from the log, until `deadline` at most.
+    pub(crate) fn rebuild_queues(&self, deadline: Option<Instant>) -> Result<(), StoreError> {
+        while deadline.is_none_or(|deadline| self.state.now() <= deadline) && self.rebuild_step()? {}
+        Ok(())
+    }
+
+    /// Goes on to build damaged queues again from the log; false when none is damaged, or the log has to be repaired first.
+    pub(crate) fn rebuild_step(&self) -> Result<bool, StoreError> {
+        let mut rebuild = self.rebuild.lock();
+        // An attempt that failed, for instance because the disk is full, leaves nothing, and the next one begins anew.
+        let Some(mut work) = rebuild.take().or_else(|| QueueRebuild::start(&self.state)) else {
+            return Ok(false);
+        };
+        let advanced = work.advance();
+        if matches!(advanced, Ok(true) | Err(StoreError::RepairPending { .. })) {
+            *rebuild = Some(work);
+        }
+        match advanced {
+            Err(StoreError::RepairPending { .. }) => Ok(false),
+            advanced => advanced.map(|_| true),
+        }
+    }
+
+    /// Checks the files of some queues that were not checked since the start; false when there are none left.
+    pub(crate) fn check_queue_batch(&self, count: usize) -> bool {
+        let batch: Vec<_> = {
+            let mut unchecked = self.state.unchecked_queues.lock();
+            let left = unchecked.len().saturating_sub(count);
+            unchecked.drain(left..).collect()
+        };
+        for queue in batch.iter().filter(|queue| !queue.is_deleted()) {
+            let result = check_queue(&self.state.segments, queue).and_then(|()| queue.blank_stale_units());
+            if let Err(error) = result
+                && !queue.is_corrupt()
+            {
+                tracing::error!(%error, topic = %queue.topic(), queue_id = queue.queue_id(), "a queue's files cannot be read");
+            }
+        }
+        !batch.is_empty()
+    }
+
+    /// Bytes that became visible since the last checkpoint.
+    pub(crate) fn uncheckpointed_bytes(&self) -> u64 {
+        self.state.applied().saturating_sub(self.checkpoint_position())
+    }
+
+    /// Everything before this position is covered by the last checkpoint.
+    fn checkpoint_position(&self) -> u64 {
+        self.stored.lock().position.unwrap_or_default()
+    }
+
+    /// Makes the log durable up to `position`. False when the log has another writer, which has not reported that position as
+    /// durable.
+    fn flush_log(&self, position: u64) -> Result<bool, StoreError> {
+        match &self.flush {
+            Some(flush) => Ok(flush.flush()? >= position),
+            None => Ok(self.state.flushed() >= position),
+        }
+    }
+
+    /// Deletes the segments before `position`, and what queues and index know of them.
+    pub(crate) fn drop_before(&self, position: u64) -> Result<usize, StoreError> {
+        let state = &self.state;
+        let dropped = state.segments.drop_before(position)?;
+        if dropped.is_empty() {
+            return Ok(0);
+        }
+        self.trim(state.segments.start())?;
+        // A start with an older checkpoint would take the deleted messages for lost ones.
+        ignore_disk_full(self.checkpoint(), "a checkpoint")?;
+        Ok(dropped.len())
+    }
+
+    /// Removes from queues and index everything before `start`.
+    pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
+        self.release_if_low_on_space()?;
+        for queue in self.state.queues.list().iter() {
+            if self.is_fast_close() {
+                // The next start trims each queue when it checks its files.
+                return Ok(());
+            }
+            trim_queue(&self.state.segments, queue)?;
+        }
+        self.state.light.trim(start);
+        self.state.page_checksums.trim(start);
+        self.state.trimmed_to.store(start, Ordering::Release);
+        self.trim_index(start)
+    }
+
+    /// Removes from the index everything before `start`.
+    pub(crate) fn trim_index(&self, start: u64) -> Result<(), StoreError> {
+        self.state.clock_rollbacks.write().trim(start);
+        if let Some(index) = &self.state.index {
+            index.trim(start)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the next segment once the present one is half full, so that no put waits for it.
+    pub(crate) fn prepare_segment(&self) -> Result<(), StoreError> {
+        let position = self.state.written();
+        let segments = &self.state.segments;
+        if self.flush.is_some() && position % segments.segment_bytes() > segments.segment_bytes() / 2 {
+            segments.prepare_next(position)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn log_space(&self) -> Result<DiskSpace, StoreError> {
+        let path = self.state.segments.directory();
+        Ok(self.state.disk.space(path).map_err(|error| disk::DiskError::io("measure", path, error))?)
+    }
+
+    pub(crate) fn queue_space(&self) -> Result<DiskSpace, StoreError> {
+        let path = self.state.queues.directory();
+        Ok(self.state.disk.space(path).map_err(|error| disk::DiskError::io("measure", path, error))?)
+    }
+}

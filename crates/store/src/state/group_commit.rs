@@ -1,0 +1,466 @@
+//! Group commit: written batches wait here until the flush mode confirms them. Then their messages become visible and their
+//! puts are answered.
+//!
+//! Always true: batches become visible in the order of the log, one thread at a time. A put is answered after its messages are
+//! visible, unless its producer did not want to wait or the timeout is over. Two positions decide: a batch becomes visible
+//! when the flush has passed it, and a put that waits for a slave is answered when the slave has passed it.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::commit_log::AppendWindow;
+use crate::commit_log::CommitLogAppender;
+use crate::commit_log::StoredRecord;
+use crate::commit_log::{AppendQueue, AppendRequest, AppendedBy, RawCallback};
+use crate::commit_log::{PutCallback, PutResult, PutSource, PutStatus};
+use crate::config::FlushDiskType;
+use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity};
+use crate::error::StoreError;
+use crate::hooks::Arrival;
+use crate::index::{IndexEntry, TimeSpan};
+use crate::light::LightBatch;
+use crate::state::{LogEnd, StoreState};
+
+/// A queue with this many units in memory is written out at once; as a rule the maintenance writes it out much earlier.
+pub(crate) const UNWRITTEN_MAX: usize = 65_536;
+
+/// Any put but a producer's send waits for the slave until this long after it began. Its request succeeds without the slave too, and a
+/// client that gives up, after 3 s, stores a second copy.
+const OTHER_PUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A slave that has acknowledged nothing for this long hangs. It limits no send then, so that it soon is too far behind to be awaited.
+const SLAVE_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether puts wait for a slave (SYNC_MASTER).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicationMode {
+    /// They do not.
+    Off,
+    /// They wait until `replicated` passes them or `slaveTimeout` is over.
+    Awaited,
+    /// They should, but no slave follows closely enough: they are answered SLAVE_NOT_AVAILABLE.
+    Unavailable,
+}
+
+/// Messages that were written with one call.
+pub(crate) struct AppendedBatch {
+    pub(crate) end: LogEnd,
+    pub(crate) puts: Vec<AppendedPut>,
+    /// The units of all puts, in order.
+    pub(crate) units: Vec<QueuedUnit>,
+    /// The index entries of all puts.
+    pub(crate) keys: Vec<IndexEntry>,
+    /// What the puts mean for light queues.
+    pub(crate) light: LightBatch,
+    /// The batch is a master's bytes: its messages are found by walking the log.
+    pub(crate) is_raw: bool,
+    /// The callbacks that wait for a master's bytes to be confirmed.
+    pub(crate) raw: Vec<RawCallback>,
+    /// When the batch's puts are answered FLUSH_DISK_TIMEOUT.
+    pub(crate) deadline: Instant,
+}
+
+/// One put of a batch.
+pub(crate) struct AppendedPut {
+    pub(crate) queue: Arc<ConsumeQueue>,
+    /// How many of the batch's units are its own.
+    pub(crate) units: usize,
+    /// The log's end after it.
+    pub(crate) end: u64,
+    /// Whether it waits for the slave.
+    pub(crate) wait: bool,
+    pub(crate) completion: Option<Completion>,
+}
+
+/// A unit and its place in the queue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct QueuedUnit {
+    pub(crate) offset: u64,
+    pub(crate) unit: ConsumeQueueUnit,
+    /// Where the half message lies that this message commits.
+    pub(crate) committed_half_offset: Option<u64>,
+}
+
+/// A put that is not answered yet.
+pub(crate) struct Completion {
+    pub(crate) done: PutCallback,
+    pub(crate) result: PutResult,
+    pub(crate) source: PutSource,
+    pub(crate) started_at: Instant,
+}
+
+/// A visible put that waits for the slave.
+struct UnreplicatedPut {
+    end: u64,
+    deadline: Instant,
+    completion: Completion,
+}
+
+/// The batches and puts that wait.
+pub(crate) struct GroupCommit {
+    pending: Mutex<VecDeque<AppendedBatch>>,
+    /// Where the visible log ends. Locked by the thread that makes messages visible.
+    pub(crate) applying: Mutex<LogEnd>,
+    replication: Mutex<ReplicationState>,
+    /// Locked after `applying`, and before `replication`.
+    pub(crate) window: Mutex<AppendWindow>,
+    /// The queue of the appender, which has the sends that wait for room in the window.
+    pub(crate) queue: OnceLock<Weak<AppendQueue<CommitLogAppender>>>,
+}
+
+struct ReplicationState {
+    mode: ReplicationMode,
+    replicated: u64,
+    puts: VecDeque<UnreplicatedPut>,
+    /// Since when the slave owes an acknowledgement.
+    unacked_since: Option<Instant>,
+}
+
+impl ReplicationState {
+    /// The position of the oldest put that waits for a slave which does not hang.
+    fn oldest_unreplicated(&self, now: Instant) -> Option<u64> {
+        let is_stalled = self.unacked_since.is_some_and(|since| now >= since + SLAVE_STALL_TIMEOUT);
+        self.puts.front().filter(|_| !is_stalled)?.completion.result.physical_offsets.first().copied()
+    }
+}
+
+impl std::fmt::Debug for GroupCommit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("GroupCommit")
+    }
+}
+
+impl GroupCommit {
+    pub(crate) fn new(end: LogEnd) -> Self {
+        let replication = ReplicationState {
+            mode: ReplicationMode::Off,
+            replicated: 0,
+            puts: VecDeque::new(),
+            unacked_since: None,
+        };
+        Self {
+            pending: Mutex::default(),
+            applying: Mutex::new(end),
+            replication: Mutex::new(replication),
+            window: Mutex::new(AppendWindow::new(end.position)),
+            queue: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn push(&self, batch: AppendedBatch) {
+        self.pending.lock().push_back(batch);
+    }
+
+    /// Where the visible log ends, whole batches only.
+    pub(crate) fn end(&self) -> LogEnd {
+        *self.applying.lock()
+    }
+
+    /// The status of a visible put that ends at this position and waits for the slave.
+    pub(crate) fn status_at(&self, end: u64) -> PutStatus {
+        let replication = self.replication.lock();
+        match replication.mode {
+            ReplicationMode::Awaited if replication.replicated < end => PutStatus::FlushSlaveTimeout,
+            ReplicationMode::Unavailable => PutStatus::SlaveNotAvailable,
+            ReplicationMode::Awaited | ReplicationMode::Off => PutStatus::Ok,
+        }
+    }
+
+    pub(crate) fn restart_at(&self, end: LogEnd) {
+        *self.applying.lock() = end;
+        *self.window.lock() = AppendWindow::new(end.position);
+    }
+
+    /// How many sends wait for room in the window.
+    pub(crate) fn pending_sends(&self) -> usize {
+        self.window.lock().pending()
+    }
+
+    /// Has the appender look at the sends that wait. A queue that is full or closed refuses this, but then an append follows anyway.
+    fn resume_appends(&self) {
+        if let Some(queue) = self.queue.get().and_then(Weak::upgrade) {
+            let _ = queue.push(AppendRequest::Resume, AppendedBy::AppendThread);
+        }
+    }
+
+    /// Answers everything that waits with an error: the disk failed, and what it kept is unknown.
+    pub(crate) fn fail(&self) {
+        let batches: Vec<_> = self.pending.lock().drain(..).collect();
+        for batch in batches {
+            for done in batch.raw {
+                done(Err(StoreError::Failed));
+            }
+            for completion in batch.puts.into_iter().filter_map(|put| put.completion) {
+                completion.done.on_complete(Err(StoreError::Failed));
+            }
+        }
+        let puts: Vec<_> = self.replication.lock().puts.drain(..).collect();
+        for put in puts {
+            put.completion.done.on_complete(Err(StoreError::Failed));
+        }
+    }
+}
+
+impl StoreState {
+    /// Runs `action` with the end of the visible log. No message becomes visible meanwhile.
+    pub(crate) fn with_log_end<T>(&self, action: impl FnOnce(LogEnd) -> T) -> T {
+        let end = self.group_commit.applying.lock();
+        action(*end)
+    }
+
+    /// Makes visible what the flush mode confirms, in order, and answers the puts.
+    pub(crate) fn advance(&self) {
+        let mut end = self.group_commit.applying.lock();
+        let mut is_unchanged = true;
+        loop {
+            let confirmed = self.confirmed();
+            let batch = {
+                let mut pending = self.group_commit.pending.lock();
+                if pending.front().is_none_or(|batch| batch.end.position > confirmed) {
+                    break;
+                }
+                pending.pop_front()
+            };
+            let Some(mut batch) = batch else { break };
+            for done in batch.raw.drain(..) {
+                // The master gets its answer before the messages are visible here: it needs the bytes to be kept, no more.
+                done(Ok(batch.end.position));
+            }
+            let result = self.make_visible(&mut end, &mut batch);
+            if let Err(error) = result {
+                drop(end);
+                // Put back into the queue, which `fail` answers.
+                self.group_commit.pending.lock().push_front(batch);
+                return self.fail(&error);
+            }
+            self.complete_batch(batch);
+            is_unchanged = false;
+        }
+        if !is_unchanged {
+            self.update_window(|window| window.record_flush(end.position));
+            self.hooks.listener.on_batch_end();
+        }
+    }
+
+    /// Notes that the log is about to be synced up to this position.
+    pub(crate) fn on_sync_start(&self, position: u64) {
+        self.update_window(|window| window.record_sync_start(position));
+    }
+
+    /// Changes the window, notes which puts still wait for the slave, and lets waiting sends in if that has made room.
+    pub(crate) fn update_window(&self, change: impl FnOnce(&mut AppendWindow)) {
+        let now = self.now();
+        let mut window = self.group_commit.window.lock();
+        change(&mut window);
+        window.confirm(self.group_commit.replication.lock().oldest_unreplicated(now), now);
+        let can_admit = window.can_admit(now);
+        drop(window);
+        if can_admit {
+            self.group_commit.resume_appends();
+        }
+    }
+
+    /// Answers puts that no longer wait for the slave.
+    fn release(&self, released: Vec<UnreplicatedPut>, status: PutStatus, now: Instant) {
+        if !released.is_empty() {
+            released.into_iter().for_each(|put| self.complete(put.completion, status, now));
+            self.update_window(|_| {});
+        }
+    }
+
+    /// Makes the messages of a batch visible.
+    fn make_visible(&self, end: &mut LogEnd, batch: &mut AppendedBatch) -> Result<(), StoreError> {
+        if batch.is_raw {
+            return self.apply_raw(end, batch.end.position);
+        }
+        let mut units = batch.units.as_slice();
+        for put in &batch.puts {
+            let (own, rest) = units.split_at(put.units);
+            units = rest;
+            // A queue that was deleted meanwhile has no readers.
+            if !put.queue.is_deleted() {
+                self.extend_queue(&put.queue, own)?;
+            }
+        }
+        if let Some(index) = &self.index {
+            index.extend(&batch.keys, TimeSpan::at(batch.end.timestamp), batch.end.last_record);
+        }
+        self.light.extend(&mut batch.light)?;
+        *end = self.end_after(end, &batch.end);
+        self.set_applied(end.position);
+        let mut units = batch.units.as_slice();
+        for put in &batch.puts {
+            let (own, rest) = units.split_at(put.units);
+            units = rest;
+            self.notify_arrivals(&put.queue, own, batch.end.timestamp);
+        }
+        self.notify_light_arrivals(&batch.light);
+        Ok(())
+    }
+
+    /// Answers the puts of a visible batch.
+    fn complete_batch(&self, batch: AppendedBatch) {
+        let now = self.now();
+        for put in batch.puts {
+            match put.completion {
+                Some(completion) if put.wait => self.complete_or_hold(completion, put.end, now),
+                Some(completion) => self.complete(completion, PutStatus::Ok, now),
+                None => {}
+            }
+        }
+    }
+
+    fn extend_queue(&self, queue: &ConsumeQueue, units: &[QueuedUnit]) -> Result<(), StoreError> {
+        for queued in units {
+            queue.extend(queued.offset, queued.unit, Continuity::Appended)?;
+        }
+        self.write_out_if_large(queue)
+    }
+
+    /// Writes a queue out whose units in memory have become too many.
+    pub(crate) fn write_out_if_large(&self, queue: &ConsumeQueue) -> Result<(), StoreError> {
+        if queue.unwritten() < UNWRITTEN_MAX || queue.is_corrupt() {
+            return Ok(());
+        }
+        match queue.write_out() {
+            // The units stay in memory until the disk has room. Messages are refused long before that is too much.
+            Err(error) if error.is_full() => Ok(()),
+            other => other,
+        }
+    }
+
+    pub(crate) fn notify_arrivals(
+        &self,
+        queue: &Arc<ConsumeQueue>,
+        units: &[QueuedUnit],
+        store_timestamp: i64,
+    ) {
+        self.evaluate_live_filters(queue, units);
+        for QueuedUnit { offset, unit, committed_half_offset } in units {
+            self.hooks.listener.on_arrival(&Arrival {
+                queue,
+                queue_offset: *offset,
+                tags_code: unit.tags_code,
+                store_timestamp,
+                physical_offset: unit.physical_offset,
+                bytes: unit.bytes,
+                committed_half_offset: *committed_half_offset,
+            });
+        }
+    }
+
+    fn complete_or_hold(&self, completion: Completion, end: u64, now: Instant) {
+        let mut replication = self.group_commit.replication.lock();
+        let status = match replication.mode {
+            ReplicationMode::Unavailable => PutStatus::SlaveNotAvailable,
+            ReplicationMode::Awaited if replication.replicated < end => {
+                let deadline = now + self.config.slave_timeout;
+                let deadline = match completion.source {
+                    PutSource::Producer => deadline,
+                    PutSource::Other => deadline.min(completion.started_at + OTHER_PUT_TIMEOUT),
+                };
+                replication.puts.push_back(UnreplicatedPut { end, deadline, completion });
+                replication.unacked_since.get_or_insert(now);
+                return;
+            }
+            ReplicationMode::Awaited | ReplicationMode::Off => PutStatus::Ok,
+        };
+        drop(replication);
+        self.complete(completion, status, now);
+    }
+
+    /// Answers one put.
+    pub(crate) fn complete(&self, mut completion: Completion, status: PutStatus, now: Instant) {
+        completion.result.status = status;
+        self.counters.record_completed(now.saturating_duration_since(completion.started_at));
+        completion.done.on_complete(Ok(completion.result));
+    }
+
+    /// A slave has everything before `position`.
+    pub(crate) fn on_replicated(&self, position: u64) {
+        let now = self.now();
+        let released: Vec<UnreplicatedPut> = {
+            let mut replication = self.group_commit.replication.lock();
+            let count = replication.puts.partition_point(|put| put.end <= position);
+            if position > replication.replicated {
+                replication.replicated = position;
+                replication.unacked_since = (count < replication.puts.len()).then_some(now);
+            }
+            replication.puts.drain(..count).collect()
+        };
+        self.release(released, PutStatus::Ok, now);
+    }
+
+    /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
+    pub(crate) fn set_replication(&self, mode: ReplicationMode) {
+        let released: Vec<UnreplicatedPut> = {
+            let mut replication = self.group_commit.replication.lock();
+            replication.mode = mode;
+            replication.unacked_since = None;
+            if mode != ReplicationMode::Awaited {
+                replication.puts.drain(..).collect()
+            } else {
+                // The next slave need not have what the last one had.
+                replication.replicated = 0;
+                Vec::new()
+            }
+        };
+        let status = if mode == ReplicationMode::Off { PutStatus::Ok } else { PutStatus::SlaveNotAvailable };
+        self.release(released, status, self.now());
+    }
+
+    /// Whether a put may have to wait for more than its own append.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.config.flush == FlushDiskType::Sync
+            || self.group_commit.replication.lock().mode == ReplicationMode::Awaited
+    }
+
+    /// Answers puts that have waited too long. Returns whether others still wait.
+    pub(crate) fn expire(&self, now: Instant) -> bool {
+        let mut timed_out = Vec::new();
+        let mut has_pending = false;
+        for batch in self.group_commit.pending.lock().iter_mut() {
+            if batch.deadline > now {
+                has_pending = true;
+                break;
+            }
+            timed_out.extend(batch.puts.iter_mut().filter_map(|put| put.completion.take()));
+        }
+        for completion in timed_out {
+            self.complete(completion, PutStatus::FlushDiskTimeout, now);
+        }
+        let puts: Vec<UnreplicatedPut> = {
+            let mut replication = self.group_commit.replication.lock();
+            let mut all = Vec::from(std::mem::take(&mut replication.puts));
+            let expired = all.extract_if(.., |put| put.deadline <= now).collect();
+            has_pending |= !all.is_empty();
+            replication.puts = all.into();
+            expired
+        };
+        self.release(puts, PutStatus::FlushSlaveTimeout, now);
+        if self.group_commit.pending_sends() > 0 {
+            has_pending = true;
+            self.update_window(|_| {});
+            self.group_commit.resume_appends();
+        }
+        has_pending
+    }
+
+    /// Answers the puts that wait for a slave, because the store closes.
+    pub(crate) fn release_unreplicated(&self) {
+        let puts: Vec<UnreplicatedPut> = self.group_commit.replication.lock().puts.drain(..).collect();
+        self.release(puts, PutStatus::FlushSlaveTimeout, self.now());
+    }
+}
+
+/// The log's end behind a record.
+pub(crate) fn end_of(record: &StoredRecord<'_>) -> LogEnd {
+    LogEnd {
+        position: record.physical_offset + record.bytes.len() as u64,
+        last_record: record.physical_offset,
+        timestamp: record.store_timestamp,
+    }
+}

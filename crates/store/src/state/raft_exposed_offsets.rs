@@ -1,0 +1,79 @@
+//! What `exposed_offsets` does for a classic broker, for a replica of a Raft group with ASYNC_FLUSH (docs/adr/0069).
+//!
+//! Always true: a replica hands out no offset beyond the reach of a message that is on its own disk. A committed message on one disk
+//! survives a power cut of all machines, so the gap that the next leader leaves covers every offset that a consumer has seen.
+
+use std::sync::atomic::Ordering;
+
+use crate::consume_queue::{ConsumeQueue, GAP_MIN, exposure_limit};
+use crate::error::StoreError;
+use crate::state::StoreState;
+
+impl StoreState {
+    /// Called before offsets below `next` are handed out, which is beyond the queue's bound.
+    pub(crate) fn before_expose_raft(&self, queue: &ConsumeQueue, next: u64) -> Result<(), StoreError> {
+        if !queue.has_consumers() {
+            queue.exposed_bound.store(u64::MAX, Ordering::SeqCst);
+            return Ok(());
+        }
+        let ends = [next, next.saturating_sub(GAP_MIN / 2).max(queue.min_offset() + 1)];
+        if ends.into_iter().any(|end| self.raise_bound_if_durable(queue, end)) {
+            return Ok(());
+        }
+        self.sync_and_raise_bounds(&[queue])
+    }
+
+    /// Raises the bounds of queues that come near theirs. Only busy queues need a sync for that, and they share one.
+    pub(crate) fn raise_bounds_raft(&self) -> Result<(), StoreError> {
+        let near = self.queues.filter(ConsumeQueue::is_near_bound);
+        let is_busy = |queue: &&ConsumeQueue| {
+            let end = queue.max_offset();
+            !self.raise_bound_if_durable(queue, end - (exposure_limit(end) - end).min(end) / 8)
+        };
+        self.sync_and_raise_bounds(&near.iter().map(|queue| &**queue).filter(is_busy).collect::<Vec<_>>())
+    }
+
+    /// Whether an offset beyond the queue's end lies in the gap before its next message.
+    pub(crate) fn is_in_pending_gap(&self, queue: &ConsumeQueue, offset: u64) -> bool {
+        let cut_at = self.queues.power_cut_at.load(Ordering::Relaxed);
+        queue.offset_after_power_cut(cut_at).is_some_and(|next| offset <= next)
+    }
+
+    fn raise_bound_if_durable(&self, queue: &ConsumeQueue, end: u64) -> bool {
+        // A unit that cannot be read costs a sync; reads of its message report the error.
+        let last = end.checked_sub(1).and_then(|last| queue.unit(last).ok().flatten());
+        let is_durable = last.is_some_and(|last| last.is_message() && last.end() <= self.durable());
+        if is_durable {
+            raise_bound(queue, end);
+        }
+        is_durable
+    }
+
+    fn sync_and_raise_bounds(&self, queues: &[&ConsumeQueue]) -> Result<(), StoreError> {
+        let ends: Vec<_> = queues.iter().map(|queue| queue.current_end()).collect();
+        self.sync_log(ends.iter().map(|end| end.log_end).max().unwrap_or(0))?;
+        queues.iter().zip(ends).for_each(|(queue, end)| raise_bound(queue, end.end));
+        Ok(())
+    }
+
+    fn durable(&self) -> u64 {
+        self.flushed().max(self.synced.load(Ordering::Acquire))
+    }
+
+    /// Makes the log durable up to this position at least. After a failure the log's own next sync fails too, and ends the process.
+    pub(crate) fn sync_log(&self, position: u64) -> Result<(), StoreError> {
+        let from = self.durable();
+        if from < position {
+            let to = position.max(self.applied());
+            self.segments.sync(from, to)?;
+            self.synced.fetch_max(to, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+}
+
+/// Notes that a queue is durable up to `end`.
+fn raise_bound(queue: &ConsumeQueue, end: u64) {
+    queue.exposed_end.fetch_max(end, Ordering::Relaxed);
+    queue.exposed_bound.fetch_max(exposure_limit(end), Ordering::SeqCst);
+}

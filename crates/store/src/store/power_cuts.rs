@@ -1,0 +1,51 @@
+//! Prepares for a power cut, and continues the queues after one (docs/adr/0069).
+
+use std::sync::atomic::Ordering;
+
+use crate::config::FlushDiskType;
+use crate::error::StoreError;
+use crate::store::MessageStore;
+
+impl MessageStore {
+    /// Makes sure that no power cut takes a message that is visible now. State that is derived from messages may be written then.
+    pub fn sync_visible(&self) -> Result<(), StoreError> {
+        match (self.state.config.flush, &self.writer) {
+            (FlushDiskType::Sync, _) => Ok(()),
+            (FlushDiskType::Async, Some(_)) => self.flush(),
+            (FlushDiskType::Async, None) => self.state.sync_log(self.applied()),
+        }
+    }
+
+    /// Notes where the log ended after a power cut that may have taken entries (Raft mode, on the leader). Each queue that has had no
+    /// message since then leaves a gap before its next one.
+    pub fn resume_after_power_cut(&self, position: u64) {
+        // A queue that a snapshot brought does not know where its expired messages were.
+        let position = if position < self.commit_log_min() { 0 } else { position };
+        self.state.queues.power_cut_at.store(position, Ordering::Relaxed);
+    }
+
+    /// The offset that a queue's next message gets: beyond its end if it continues after lost messages. Call it before any append.
+    pub fn next_offset(&self, topic: &str, queue_id: u32) -> u64 {
+        self.find_queue(topic, queue_id)
+            .map_or_else(|| self.max_offset(topic, queue_id), |queue| queue.next_offset())
+    }
+
+    /// Prepares a classic store for a group, which does not know such offsets: a queue without messages ends at its next offset
+    /// from now on, as if they had expired. Returns whether a queue with messages has yet to leave a gap.
+    pub fn resolve_gaps(&self) -> Result<bool, StoreError> {
+        let pending = self.state.queues.filter(|queue| queue.is_lost(queue.max_offset() + 1));
+        let (empty, filled): (Vec<_>, Vec<_>) =
+            pending.iter().partition(|queue| queue.min_offset() == queue.max_offset());
+        empty.iter().try_for_each(|queue| queue.set_end(queue.next_offset()))?;
+        Ok(!filled.is_empty())
+    }
+
+    /// The end that a queue had when the log ended at `position`.
+    pub fn queue_end_at(&self, topic: &str, queue_id: u32, position: u64) -> Result<u64, StoreError> {
+        match self.find_light(topic, queue_id) {
+            Some(queue) if queue.last_position < position => Ok(queue.end),
+            Some(_) => self.state.light_search(topic, |own| Ok(own < position)),
+            None => self.find_queue(topic, queue_id).map_or(Ok(0), |queue| queue.first_offset_at(position)),
+        }
+    }
+}

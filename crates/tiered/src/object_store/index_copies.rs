@@ -1,0 +1,106 @@
+//! Copies the indexes of the newest objects to the local disk.
+//!
+//! Always true: the copies stay within their limits, except that the newest object has one: a start takes an empty directory for a
+//! sign that nothing was uploaded.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+
+use disk::{Disk, OpenMode};
+
+use crate::catalog::SegmentObject;
+use crate::error::TieredError;
+use crate::object_list::ObjectList;
+use crate::object_store::{ObjectStore, RANGE_BYTES};
+
+/// The copies take at most this share of their disk.
+const PERCENT_MAX: u64 = 5;
+/// The most copies, besides those that were added since the pages last changed.
+const FILES_MAX: usize = 100_000;
+const FILE_BLOCK: u64 = 4 << 10;
+
+/// The list for which the copies were last made.
+#[derive(Debug)]
+pub struct IndexCopyState {
+    list: ObjectList,
+    /// The space that is left for further ones.
+    spare_bytes: u64,
+}
+
+impl ObjectStore {
+    /// Keeps the indexes of the newest objects on the local disk, and removes all others there. Copies those that it lacks if the disk
+    /// `has_room`. An object that the bucket has lost does not stop that. A list that has only grown since `last` costs only its new
+    /// objects.
+    pub async fn copy_indexes(
+        &self,
+        list: ObjectList,
+        revision: u64,
+        last: Option<IndexCopyState>,
+        has_space: bool,
+    ) -> Result<IndexCopyState, TieredError> {
+        let Some((disk, directory)) = &self.local else { return Ok(IndexCopyState { list, spare_bytes: 0 }) };
+        let added = last.and_then(|last| {
+            let added = list.added_since(&last.list)?;
+            Some((added.to_vec(), last.spare_bytes.checked_sub(added.iter().map(index_bytes).sum())?))
+        });
+        let (missing, spare_bytes) = match added {
+            Some(added) => added,
+            None => self.evict_old_indexes(&**disk, directory, &list).await?,
+        };
+        let unfinished = directory.join("unfinished");
+        for object in missing.iter().take(if has_space { usize::MAX } else { 0 }) {
+            let copy = async {
+                let file = disk.open(&unfinished, OpenMode::CreateNew)?;
+                for from in (object.index_at..object.bytes).step_by(RANGE_BYTES as usize) {
+                    let bytes = self.get(object, from..object.bytes.min(from + RANGE_BYTES)).await?;
+                    file.write_at(from - object.index_at, &bytes)?;
+                }
+                Ok::<_, TieredError>(disk.rename(&unfinished, &directory.join(object.name()))?)
+            };
+            match copy.await {
+                Err(error) if error.is_missing() => disk.remove(&unfinished)?,
+                copied => copied?,
+            }
+        }
+        self.local_before.store(revision, Relaxed);
+        Ok(IndexCopyState { list, spare_bytes })
+    }
+
+    /// Removes all files but those of the newest objects. Returns those of them that have none, and the space that is left with these.
+    async fn evict_old_indexes(
+        &self,
+        disk: &dyn Disk,
+        directory: &Path,
+        list: &ObjectList,
+    ) -> Result<(Vec<SegmentObject>, u64), TieredError> {
+        disk.create_dir_all_unsynced(directory)?;
+        let bytes_max = disk.space(directory)?.total / 100 * PERCENT_MAX;
+        let (mut newest, mut bytes) = (Vec::new(), 0);
+        'parts: for part in list.parts(0..u64::MAX).iter().rev() {
+            for object in self.load_part(part).await?.iter().rev() {
+                // A tenth is left for the next uploads.
+                if !newest.is_empty()
+                    && (bytes + index_bytes(object) > bytes_max / 10 * 9 || newest.len() == FILES_MAX)
+                {
+                    break 'parts;
+                }
+                bytes += index_bytes(object);
+                newest.push(*object);
+            }
+        }
+        self.local_from.store(newest.last().map_or(0, |object| object.segment), Relaxed);
+        let mut missing: HashSet<String> = newest.iter().map(SegmentObject::name).collect();
+        for entry in disk.list(directory)? {
+            if !missing.remove(&entry.name) {
+                disk.remove(&directory.join(entry.name))?;
+            }
+        }
+        newest.retain(|object| missing.contains(&object.name()));
+        Ok((newest, bytes_max.saturating_sub(bytes)))
+    }
+}
+
+fn index_bytes(object: &SegmentObject) -> u64 {
+    (object.bytes - object.index_at).next_multiple_of(FILE_BLOCK)
+}

@@ -1,0 +1,258 @@
+//! Reads and writes the pages of a list of objects.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+
+use crate::catalog::SegmentObject;
+use crate::error::TieredError;
+use crate::grace;
+use crate::object_list::{ListPage, ListPart, ObjectList, PAGE_OBJECTS, TAIL_MAX, TAIL_RETAINED, apply_edit};
+use crate::object_store::{ObjectStore, READ_CONCURRENCY};
+
+/// A change of a list of objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListEdit {
+    /// Each replaces the object of its segment, if there is one.
+    pub chosen: Vec<SegmentObject>,
+    /// The segments whose objects are removed, in rising order.
+    pub removed: Vec<u64>,
+    /// The pages from now on, if they change.
+    pub pages: Option<Vec<ListPage>>,
+}
+
+/// What two lists do not share.
+#[derive(Debug, Default)]
+pub struct ListDiff {
+    /// The objects of the first list, by segment.
+    pub own: BTreeMap<u64, SegmentObject>,
+    /// Those of the second one.
+    pub other: BTreeMap<u64, SegmentObject>,
+    /// The pages of the first list that the bucket no longer has.
+    lost: Vec<ListPage>,
+}
+
+impl ListDiff {
+    /// Whether the objects of each segment that both lists have were made of the same messages.
+    pub fn is_same_log(&self) -> bool {
+        self.missing(u64::MAX).is_empty()
+    }
+
+    /// The objects of the second list whose messages the first one, which ends at a position, never had.
+    pub fn missing(&self, end: u64) -> Vec<SegmentObject> {
+        let is_missing = |object: &SegmentObject| {
+            self.own.get(&object.segment).map_or(object.segment >= end, |own| !own.is_version_of(object))
+        };
+        self.other.values().copied().filter(is_missing).collect()
+    }
+}
+
+impl ObjectStore {
+    /// The objects of a list that have some of these positions.
+    pub async fn objects_in_range(
+        &self,
+        list: &ObjectList,
+        positions: Range<u64>,
+    ) -> Result<Vec<SegmentObject>, TieredError> {
+        let mut found = Vec::new();
+        for part in list.parts(positions.clone()) {
+            let overlaps =
+                |object: &&SegmentObject| positions.start < object.end && object.segment < positions.end;
+            found.extend(self.load_part(&part).await?.iter().filter(overlaps));
+        }
+        Ok(found)
+    }
+
+    /// The object of a segment.
+    pub async fn object_for_segment(
+        &self,
+        list: &ObjectList,
+        segment: u64,
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        Ok(self.objects_in_range(list, segment..segment.saturating_add(1)).await?.pop())
+    }
+
+    /// An object in the bucket that was made at one of these revisions, and that a list does not name.
+    pub async fn find_unreferenced(
+        &self,
+        list: &ObjectList,
+        revisions: Range<u64>,
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        let found = self.keys().await?.into_iter().filter_map(|key| SegmentObject::parse_key(&key));
+        for object in found.filter(|object| revisions.contains(&object.revision)) {
+            if self.object_for_segment(list, object.segment).await?.is_none_or(|own| own.id != object.id) {
+                return Ok(Some(object));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) async fn load_part(&self, part: &ListPart) -> Result<Arc<Vec<SegmentObject>>, TieredError> {
+        match part {
+            ListPart::Tail(tail) => Ok(Arc::clone(tail)),
+            ListPart::ListPage(page) => self.load_page(page).await.map(Arc::new),
+        }
+    }
+
+    async fn load_page(&self, page: &ListPage) -> Result<Vec<SegmentObject>, TieredError> {
+        let block = self.download(&page.object(), &[page.block]).await?.remove(0);
+        Ok(page.objects(&block, 0).collect())
+    }
+
+    /// Writes the pages that an edit changes, and those for a tail that is too long. Returns the edit that is left for the log. `ids`
+    /// gives random numbers.
+    pub async fn write_pages(
+        &self,
+        list: &ObjectList,
+        revision: u64,
+        ListEdit { chosen, mut removed, pages }: ListEdit,
+        ids: &(dyn Fn() -> u64 + Sync),
+    ) -> Result<ListEdit, TieredError> {
+        let old = pages.unwrap_or_else(|| list.pages.to_vec());
+        let old_end = old.last().map_or(0, |page| page.end);
+        let (mut paged, mut chosen): (Vec<SegmentObject>, Vec<SegmentObject>) =
+            chosen.into_iter().partition(|object| object.segment < old_end);
+        let mut tail = list.tail.to_vec();
+        apply_edit(&mut tail, &chosen, &removed);
+        if tail.len() > TAIL_MAX {
+            paged.extend(&tail[..tail.len() - TAIL_RETAINED]);
+        }
+        paged.sort_unstable_by_key(|object| object.segment);
+        let (mut pages, mut rest) = (Vec::new(), &paged[..]);
+        for nth in 0..old.len().max(1) {
+            // A page takes the objects up to the next one.
+            let (page, next) = (old.get(nth), old.get(nth + 1).map_or(u64::MAX, |next| next.segment));
+            let (new, later) = rest.split_at(rest.partition_point(|object| object.segment < next));
+            rest = later;
+            let mut objects = Vec::new();
+            if let Some(page) = page {
+                let first_removed = removed.get(removed.partition_point(|segment| *segment < page.segment));
+                if new.is_empty() && first_removed.is_none_or(|segment| *segment >= page.end) {
+                    pages.push(*page);
+                    continue;
+                }
+                objects = self.load_page(page).await?;
+            }
+            apply_edit(&mut objects, new, &removed);
+            for chunk in objects.chunks(PAGE_OBJECTS) {
+                let (page, stored) = ListPage::encode(chunk, revision, ids());
+                self.put_checked(&page.object().key(), stored.into()).await?;
+                pages.push(page);
+            }
+        }
+        let end = pages.last().map_or(0, |page| page.end).max(old_end);
+        chosen.retain(|object| object.segment >= end);
+        removed.retain(|segment| *segment >= end);
+        Ok(ListEdit { chosen, removed, pages: (pages != *list.pages).then_some(pages) })
+    }
+
+    /// Compares two lists. Reads only the pages that they do not share.
+    pub async fn diff(&self, own: &ObjectList, other: &ObjectList) -> Result<ListDiff, TieredError> {
+        let by_segment = |object: &SegmentObject| (object.segment, *object);
+        let mut diff = ListDiff {
+            own: own.tail.iter().map(by_segment).collect(),
+            other: other.tail.iter().map(by_segment).collect(),
+            lost: Vec::new(),
+        };
+        for page in own.pages.iter().filter(|page| !other.pages.contains(page)) {
+            match self.load_page(page).await {
+                Err(error) if error.is_missing() => diff.lost.push(*page),
+                objects => diff.own.extend(objects?.iter().map(by_segment)),
+            }
+        }
+        for page in other.pages.iter().filter(|page| !own.pages.contains(page)) {
+            diff.other.extend(self.load_page(page).await?.iter().map(by_segment));
+        }
+        let ListDiff { own, other, .. } = &mut diff;
+        own.retain(|segment, object| other.get(segment) != Some(&*object) || other.remove(segment).is_none());
+        Ok(diff)
+    }
+
+    /// The first segment from `local_from` on that a lost page had, and whose object of that time no list names any more.
+    pub async fn first_unlisted(
+        &self,
+        ListDiff { other, lost, .. }: &ListDiff,
+        local_from: u64,
+        segment_bytes: u64,
+    ) -> Result<Option<u64>, TieredError> {
+        let Some(last) = lost.last().filter(|page| page.end > local_from) else { return Ok(None) };
+        let retained = grace::retained_objects(self, last.end).await?;
+        let first_in = |page: &ListPage| {
+            (page.segment.max(local_from)..page.end).step_by(segment_bytes as usize).find(|segment| {
+                let mut versions = retained.get(segment).into_iter().flatten().chain(other.get(segment));
+                versions.all(|version| version.revision > page.revision)
+            })
+        };
+        Ok(lost.iter().find_map(first_in))
+    }
+
+    /// What a list needs after the other one's broker has deleted objects and pages from the bucket: their fullest successors, also
+    /// those in their grace period, or else their removal. What the bucket still has stays in the list. So do the objects from
+    /// `local_from` on, which can be rebuilt from the log.
+    pub async fn reconcile(
+        &self,
+        list: &ObjectList,
+        local_from: u64,
+        diff: &ListDiff,
+        other_end: u64,
+    ) -> Result<ListEdit, TieredError> {
+        let ListDiff { own, other, lost } = diff;
+        let own: Vec<SegmentObject> =
+            own.range(..other_end.min(local_from)).map(|(_, object)| *object).collect();
+        let checks =
+            stream::iter(own).map(|object| async move { (object, self.check_exists(&object).await) });
+        let (mut checks, mut missing) = (checks.buffered(READ_CONCURRENCY), Vec::new());
+        while let Some((object, found)) = checks.next().await {
+            match found {
+                Err(error) if error.is_missing() => missing.push(object),
+                found => found?,
+            }
+        }
+        if missing.is_empty() && lost.is_empty() {
+            return Ok(ListEdit::default());
+        }
+        let mut versions = grace::retained_objects(self, u64::MAX).await?;
+        for object in other.values() {
+            versions.entry(object.segment).or_default().insert(0, *object);
+        }
+        let pages = list.pages.iter().copied().filter(|page| !lost.contains(page)).collect();
+        let mut edit = ListEdit { pages: (!lost.is_empty()).then_some(pages), ..ListEdit::default() };
+        for object in missing {
+            let successors = versions.remove(&object.segment).unwrap_or_default();
+            match self.largest_version(&object, &successors, other).await? {
+                Some(successor) => edit.chosen.push(successor),
+                None => edit.removed.push(object.segment),
+            }
+        }
+        for page in lost {
+            for (_, versions) in versions.range(page.segment..page.end) {
+                edit.chosen.extend(self.largest_version(&versions[0], versions, other).await?);
+            }
+        }
+        Ok(edit)
+    }
+
+    /// The largest version of an object among some, of those that a list has as `chosen` or that the bucket still has.
+    async fn largest_version(
+        &self,
+        object: &SegmentObject,
+        candidates: &[SegmentObject],
+        chosen: &BTreeMap<u64, SegmentObject>,
+    ) -> Result<Option<SegmentObject>, TieredError> {
+        let mut versions: Vec<SegmentObject> =
+            candidates.iter().copied().filter(|one| one.is_version_of(object)).collect();
+        versions.sort_by_key(|version| std::cmp::Reverse(version.bytes));
+        for version in versions {
+            if chosen.get(&version.segment) == Some(&version) {
+                return Ok(Some(version));
+            }
+            match self.check_exists(&version).await {
+                Err(error) if error.is_missing() => {}
+                found => return found.map(|()| Some(version)),
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,84 @@
+//! Keeps the record of ordered topics on disk, so that keys stay when a name server restarts while a broker name is down.
+//!
+//! Always true: no route waits for this file or fails with it. A name server whose ordered topics have one broker name each writes none.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use daemon::FileSaver;
+use disk::{Disk, DiskError};
+use parking_lot::Mutex;
+
+use crate::route_table::ordered_topics::OrderedTopics;
+use crate::state::{NamesrvState, persist_file};
+
+/// The shortest time between two updates of the record, each of which looks at every topic.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(crate) struct OrderFile {
+    /// Learns of every request that may have changed the route table.
+    pub(crate) saver: FileSaver,
+    /// Locked while the file is written. Without a path the record is kept in memory.
+    path: Mutex<Option<PathBuf>>,
+    /// The revision of the record that the file has.
+    saved: AtomicU64,
+}
+
+impl OrderFile {
+    pub(crate) fn new(path: Option<PathBuf>) -> Self {
+        Self { saver: FileSaver::default(), path: Mutex::new(path), saved: AtomicU64::new(0) }
+    }
+
+    /// The record in the file. Without it the name server learns the queues again from the brokers that are up.
+    pub(crate) fn read(&self, disk: &dyn Disk) -> OrderedTopics {
+        let Some(path) = &*self.path.lock() else { return OrderedTopics::default() };
+        let record = disk::read_or_bak(disk, path, |text| serde_json::from_slice::<OrderedTopics>(text).ok());
+        let record = record
+            .inspect_err(|error| tracing::error!(%error, "starting without the queues of ordered topics"));
+        record.ok().flatten().unwrap_or_default()
+    }
+}
+
+impl NamesrvState {
+    /// Writes the file if it is outdated; blocks.
+    pub(crate) fn save_order(&self) -> Result<(), DiskError> {
+        let path = self.order_file.path.lock();
+        if !self.has_unsaved_order() {
+            return Ok(());
+        }
+        let table = self.table.read();
+        let revision = table.ordered_revision;
+        let text = serde_json::to_vec_pretty(&table.ordered).expect("the keys are texts");
+        drop(table);
+        if let Some(path) = &*path {
+            persist_file(&*self.disk, path, &text)?;
+        }
+        self.order_file.saved.store(revision, Relaxed);
+        Ok(())
+    }
+
+    /// The same on a thread that may block.
+    pub(crate) async fn flush_order(self: &Arc<Self>) -> Result<(), DiskError> {
+        if !self.has_unsaved_order() {
+            return Ok(());
+        }
+        let state = Arc::clone(self);
+        self.runtime.run_blocking(move || state.save_order()).await
+    }
+
+    /// Writes the file after each change. Runs until it is dropped.
+    pub(crate) async fn run_order_saver(self: Arc<Self>) {
+        let state = Arc::clone(&self);
+        let save = move || state.save_order();
+        self.order_file.saver.run("the queues of ordered topics", UPDATE_INTERVAL, &self.runtime, save).await;
+    }
+
+    fn has_unsaved_order(&self) -> bool {
+        let mut table = self.table.write();
+        table.record_ordered();
+        table.ordered_revision != self.order_file.saved.load(Relaxed)
+    }
+}

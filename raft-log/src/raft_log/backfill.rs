@@ -1,0 +1,71 @@
+//! Copies whole segments that lie before this log's first one from other members.
+//!
+//! The bytes are copied as they are. An entry that the member's disk has damaged keeps its checksum, so a reader finds the damage
+//! and has it repaired.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use disk::StagedSegment;
+use futures_util::future::BoxFuture;
+
+use crate::error::{GroupError, LogError};
+use crate::membership::replica::ReplicaState;
+use crate::net::connection::PeerConnection;
+use crate::net::handshake::{CallError, Channel, Dialer};
+use crate::raft_log::RaftLog;
+use crate::repair::peer_log::{RESPONSE_TIMEOUT, fetch};
+use crate::storage::members::Member;
+
+impl RaftLog {
+    /// Fills a segment with the bytes of the other members. Where one of them fails, the next one continues.
+    pub fn fetch_segment(&self, staged: StagedSegment) -> BoxFuture<'_, Result<(), GroupError>> {
+        let (replica, dialer) = (Arc::clone(&self.replica), self.dialer.clone());
+        Box::pin(
+            async move { self.executor.run(async move { fill(&replica, &dialer, staged).await }).await? },
+        )
+    }
+}
+
+async fn connect(
+    replica: &ReplicaState,
+    dialer: &Dialer,
+    node: u64,
+    member: &Member,
+) -> Result<PeerConnection, CallError> {
+    let acked = replica.acked.get(member.store);
+    Ok(dialer.connect(node, member, Channel::Control, acked, RESPONSE_TIMEOUT).await?.0)
+}
+
+async fn fill(replica: &ReplicaState, dialer: &Dialer, staged: StagedSegment) -> Result<(), GroupError> {
+    let (mut position, end) = (staged.start(), staged.start() + replica.log.segments().segment_bytes());
+    loop {
+        let round_start = position;
+        for (node, member) in replica.other_members() {
+            let Ok(mut connection) = connect(replica, dialer, node, &member).await else { continue };
+            while let Ok(bytes) = fetch(&mut connection, position, end - position).await {
+                position += write(replica, &staged, position, bytes).await?;
+                if position >= end {
+                    return Ok(());
+                }
+            }
+        }
+        if position == round_start {
+            return Err(GroupError::Refused(format!(
+                "no member that answers has position {position} of the log"
+            )));
+        }
+    }
+}
+
+/// Returns the number of bytes.
+async fn write(
+    replica: &ReplicaState,
+    staged: &StagedSegment,
+    position: u64,
+    bytes: Bytes,
+) -> Result<u64, LogError> {
+    let (staged, count) = (staged.clone(), bytes.len() as u64);
+    replica.runtime.run_blocking(move || staged.write_at(position, &bytes)).await?;
+    Ok(count)
+}

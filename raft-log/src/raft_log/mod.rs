@@ -1,0 +1,430 @@
+//! The facade: a replicated log of bytes. It reports to its owner through the `Stamper`, the `ApplySink`, the tickets of proposals,
+//! and the status.
+//!
+//! Functions that other crates await return boxed futures: the compiler builds an async function anew in each crate that awaits it,
+//! and these would bring all of openraft along.
+
+mod backfill;
+pub(crate) mod configured_members;
+pub(crate) mod identity;
+mod leader_health;
+mod member_changes;
+pub(crate) mod peer_queries;
+mod proposals;
+mod replica_facts;
+mod retention;
+mod stalls;
+pub(crate) mod store_replacement;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ::net::Listener;
+use bytes::Bytes;
+use disk::{Disk, Segments};
+use futures_util::future::BoxFuture;
+use raft_rules::{BootstrapQuorum, NameServerReport};
+use runtime::watch;
+use tokio::time::Instant;
+
+use crate::config::RaftLogConfig;
+use crate::consensus::batcher::Batcher;
+use crate::consensus::group_changes::GroupChanges;
+use crate::consensus::leader_lease::LeaderLease;
+use crate::consensus::sink::{AppliedEntry, ApplySink};
+use crate::error::{GroupError, LogError};
+use crate::executor::LogExecutor;
+use crate::membership::bootstrap::{self, ProbedMember};
+use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::replica::ReplicaState;
+use crate::net::connection_pool::ConnectionPool;
+use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal, Welcome, read_version};
+use crate::repair::online::OnlineRepair;
+use crate::start::{self, RecoveredLog, RunningLog, StartArgs};
+use crate::status::{Exclusion, Status};
+use crate::storage::members::Member;
+use crate::storage::stamper::Stamper;
+
+/// How long a member may take to answer a greeting.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first member of a new group may take until it leads.
+const FIRST_TERM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A replicated log. Dropping it ends it at once, as a crash would; see [`RaftLog::stop`].
+#[derive(Debug)]
+pub struct RaftLog {
+    pub(crate) replica: Arc<ReplicaState>,
+    batcher: Arc<Batcher>,
+    changes: GroupChanges,
+    dialer: Dialer,
+    connection_pool: Arc<ConnectionPool>,
+    repair: Arc<OnlineRepair>,
+    address: String,
+    status: watch::Receiver<Status>,
+    executor: LogExecutor,
+    lease: LeaderLease,
+}
+
+impl RaftLog {
+    /// Recovers and starts a log, which other members reach through `listener`. Returns when it runs.
+    pub fn start(
+        config: RaftLogConfig,
+        listener: Listener,
+        disk: Arc<dyn Disk>,
+        segments: Arc<Segments>,
+        stamper: Box<dyn Stamper>,
+        sink: Box<dyn ApplySink>,
+    ) -> BoxFuture<'static, Result<Self, LogError>> {
+        Box::pin(async move {
+            Self::start_recovered(RecoveredLog::open(config, disk, segments)?, listener, stamper, sink).await
+        })
+    }
+
+    /// Starts a log that was recovered before.
+    pub fn start_recovered(
+        recovered: RecoveredLog,
+        listener: Listener,
+        stamper: Box<dyn Stamper>,
+        sink: Box<dyn ApplySink>,
+    ) -> BoxFuture<'static, Result<Self, LogError>> {
+        Box::pin(async move {
+            let config = &recovered.config;
+            let (runtime, address) = (config.runtime.clone(), config.address.clone());
+            let has_priority = config.has_priority;
+            let lease = LeaderLease::new(config.election_max, runtime.now());
+            let args = StartArgs { recovered, listener, stamper, sink };
+            let (executor, started) =
+                LogExecutor::start(&runtime, has_priority, Box::pin(start::start(args))).await?;
+            let RunningLog { replica, raft, batcher, dialer, repair, status } = started;
+            Ok(Self {
+                replica,
+                batcher,
+                changes: GroupChanges(raft),
+                dialer,
+                connection_pool: Arc::default(),
+                repair,
+                address,
+                status,
+                executor,
+                lease,
+            })
+        })
+    }
+
+    /// Follows the state of the log.
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// Whether a majority has acknowledged this node as its leader within `election_max`. Otherwise another node may lead by now.
+    pub fn has_lease(&self) -> bool {
+        self.lease.is_valid(&self.changes.0, self.replica.runtime.now())
+    }
+
+    /// The last applied index and where its entry ends: consumers may see everything below.
+    pub fn applied(&self) -> (Option<u64>, u64) {
+        (self.replica.applied.index(), self.replica.applied.position())
+    }
+
+    /// Whether a leader has called since the start, and this node lacks no more of its entries than may be in flight at any time.
+    pub fn is_near_leader(&self) -> bool {
+        self.replica.is_near_leader()
+    }
+
+    /// The index of the leader's last entry, as its last request named it; `None` before the first request.
+    pub fn leader_last(&self) -> Option<u64> {
+        self.replica.leader_last()
+    }
+
+    /// About how many bytes the log holds behind the entry `index`.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let is_last = self.replica.log.last().is_none_or(|last| last.index <= index);
+        if is_last { 0 } else { self.replica.log.distance_to_end(index + 1).0 }
+    }
+
+    /// The first byte that is kept.
+    pub fn first_position(&self) -> u64 {
+        self.replica.log.segments().start()
+    }
+
+    /// Notes the start of the group's log. This node tells other members that a part is deleted only if it lies before that.
+    pub fn set_expired_before(&self, position: u64) {
+        self.replica.expired_before.fetch_max(position, Ordering::Relaxed);
+    }
+
+    /// Makes everything appended so far durable, whatever the flush mode; blocks.
+    pub fn flush(&self) -> Result<(), LogError> {
+        self.replica.log.flush().map(|_| ())
+    }
+
+    /// Why the group may have lost committed entries, until `clear_loss`. A leader knows it before it is `ready`.
+    pub fn loss(&self) -> Option<crate::DataLoss> {
+        self.replica.eligibility.loss()
+    }
+
+    /// Called when the log has the owner's response to the loss. Makes that durable first; blocks.
+    pub fn clear_loss(&self) -> Result<(), LogError> {
+        self.flush()?;
+        Ok(self.replica.eligibility.set_loss(None)?)
+    }
+
+    /// Raw bytes of the log, shared and not copied.
+    pub fn read(&self, position: u64, len: usize) -> Result<Bytes, LogError> {
+        self.replica.log.read_raw(position, len)
+    }
+
+    /// Reads committed entries again, without the purged ones: as many as `bytes_max` allows, and at least one. Blocks.
+    pub fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<AppliedEntry>, LogError> {
+        self.replica.log.read(range, bytes_max, |entry| Ok(AppliedEntry::new(&entry.header, &entry.bytes)))
+    }
+
+    /// The identity of this store.
+    pub fn store_identity(&self) -> u128 {
+        self.replica.log.manifest().store
+    }
+
+    /// The identity by which the group knows a member's store; `None` while it knows none.
+    pub fn store_of(&self, node: u64) -> Option<u128> {
+        self.replica.members.read().get(&node).map(|member| member.store).filter(|store| *store != 0)
+    }
+
+    /// Forms the group, once in its life, on any node. A member that answers must not belong to a group yet: this way a node whose
+    /// disk was emptied cannot form a second group beside the old one, as long as one of the old members answers or has met it. Any other
+    /// member that does not answer joins later.
+    ///
+    /// A node with a classic store's records begins alone, when all members answer, and serves. The others copy its log, and get
+    /// their votes when they have it. Call this again while [`RaftLog::has_initial_members_to_add`] says that a member was not added.
+    pub fn initialize(
+        &self,
+        members: BTreeMap<u64, String>,
+        bootstrap: BootstrapQuorum,
+    ) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            let is_formed = self.replica.is_formed();
+            if is_formed && !self.has_initial_members_to_add(members.keys().copied()) {
+                return Err(GroupError::AlreadyFormed);
+            }
+            let starts_alone = is_formed || self.replica.log.starts_with_classic_store();
+            let probed = self.probe_all(&members).await?;
+            let own_member = Member::new(self.address.clone(), self.store_identity());
+            let bootstrap = if starts_alone { BootstrapQuorum::Everybody } else { bootstrap };
+            let witness =
+                if is_formed { NameServerReport::Unknown } else { self.replica.eligibility.witness() };
+            let had_data = |node| self.replica.members_with_data.contains(node);
+            let initial_members =
+                bootstrap::initial_members(&probed, &own_member, bootstrap, witness, had_data);
+            if matches!(initial_members, Err(GroupError::AlreadyFormed))
+                && self.replica.log.has_unadopted_records()
+            {
+                self.replica.exclude(Exclusion::HoldsRecords);
+            }
+            let mut others = initial_members?;
+            if !starts_alone {
+                return self.executor.run(self.changes.clone().initialize(others)).await?;
+            }
+            others.remove(&self.replica.node);
+            if !is_formed {
+                let alone = BTreeMap::from([(self.replica.node, own_member)]);
+                self.executor.run(self.changes.clone().initialize(alone)).await??;
+            }
+            self.wait_until(FIRST_TERM_TIMEOUT, |status| status.ready).await?;
+            if others.is_empty() {
+                return Ok(());
+            }
+            // No other node may learn of a group that a power cut takes back.
+            let replica = self.replica.clone();
+            self.run_blocking(move || replica.log.flush()).await??;
+            self.executor.run(self.changes.clone().wait_until_replicable(self.replica.clone())).await??;
+            self.executor.run(self.changes.clone().add_members(others)).await?
+        })
+    }
+
+    /// Whether this node holds a classic store's records that no group has taken over yet: it must be the one that forms the group.
+    pub fn holds_classic_store(&self) -> bool {
+        self.replica.log.has_unadopted_records()
+    }
+
+    /// Whether this node formed its group alone, and has not added any of these members since.
+    pub fn has_initial_members_to_add(&self, members: impl IntoIterator<Item = u64>) -> bool {
+        let is_alone = self.replica.members.read().keys().eq([&self.replica.node]);
+        let is_first = || {
+            let newest = self.replica.log.members_at(u64::MAX).ok().flatten();
+            newest.is_some_and(|entry| entry.header.id.index == 0)
+        };
+        is_alone && members.into_iter().any(|node| node != self.replica.node) && is_first()
+    }
+
+    /// Returns when the log's thread has run a task, or has ended.
+    pub fn ping(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { _ = self.executor.run(async {}).await })
+    }
+
+    /// Asks a node for the latest group version that its owner reads. The log does not know what a version means.
+    pub fn version_max_of<'a>(
+        &'a self,
+        node: u64,
+        address: &'a str,
+    ) -> BoxFuture<'a, Result<u32, GroupError>> {
+        let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
+        let has_data = self.replica.has_data().then_some(HAS_DATA);
+        let request = async move {
+            let (mut connection, _) =
+                dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await?;
+            let announced = tokio::time::timeout(HANDSHAKE_TIMEOUT, read_version(&mut connection));
+            announced.await.unwrap_or(Err(CallError::TimedOut))
+        };
+        Box::pin(async move {
+            let address = self.dialer.addresses.get(&node).map_or(address, String::as_str);
+            self.executor.run(request).await?.map_err(|error| match error {
+                CallError::Refused(HandshakeRefusal::AuthFailed { .. }) => {
+                    GroupError::PeerAuthFailed { node, address: address.to_owned() }
+                }
+                error => bootstrap::unreachable(node, address, &error),
+            })
+        })
+    }
+
+    /// Hands leadership to a voter and waits until it leads.
+    pub fn transfer_leader(&self, to: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            if to != self.replica.node {
+                self.replica.leader_liveness.record_transfer(self.status.borrow().term);
+                self.replica.defer_for_transfer();
+                self.executor.run(self.changes.clone().transfer_leader(to)).await??;
+            }
+            self.wait_until(timeout, |status| status.leader == Some(to)).await
+        })
+    }
+
+    /// The last term whose leader began to hand over, as far as this node has heard since its start.
+    pub fn last_transfer_term(&self) -> Option<u64> {
+        self.replica.leader_liveness.last_transfer_term()
+    }
+
+    /// Lets this node vote although it lacks entries and there is no leader to catch up with. An operator decides so, when losing
+    /// what the other members may lack is better than waiting for them.
+    pub async fn force_vote_eligibility(&self) -> Result<(), GroupError> {
+        self.replica.eligibility.force(self.replica.log.last()).map_err(LogError::from)?;
+        self.replica.status_changed.notify_one();
+        Ok(())
+    }
+
+    /// Stops in order: accepts nothing new, finishes what is in flight, flushes, notes a clean end. The owner of a leader transfers the
+    /// leadership before it calls this.
+    pub fn stop(&self, grace: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
+        self.stop_with(grace, || {})
+    }
+
+    /// The same. `make_room` runs just before the log writes its last files.
+    pub fn stop_with<'a>(
+        &'a self,
+        grace: Duration,
+        free_space: impl FnOnce() + Send + 'a,
+    ) -> BoxFuture<'a, Result<(), GroupError>> {
+        Box::pin(async move {
+            self.batcher.stop();
+            let deadline = Instant::now() + grace;
+            while !self.batcher.is_drained() && Instant::now() < deadline {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let _ =
+                tokio::time::timeout_at(deadline + grace, self.executor.run(self.changes.clone().shutdown()))
+                    .await;
+            free_space();
+            let log = self.replica.log.clone();
+            let closed = self.run_blocking(move || log.close()).await?;
+            self.executor.stop();
+            Ok(closed?)
+        })
+    }
+
+    /// Greets a node to get its address and store.
+    async fn resolve_member(&self, node: u64, address: &str) -> Result<Member, GroupError> {
+        if node == self.replica.node {
+            return Ok(Member::new(self.address.clone(), self.store_identity()));
+        }
+        match self.handshake(node, address).await? {
+            // It belongs to a group that does not know this node, and does not reveal its store.
+            Ok(welcome) if welcome.store == 0 => Err(GroupError::Refused(format!(
+                "node {node} belongs to another group: move its store away, and keep it, because it holds the messages of that group"
+            ))),
+            // It would refuse the copy of the log.
+            Ok(welcome) if welcome.has_records => Err(GroupError::Invalid(format!(
+                "n{node} holds messages of its own, and cannot join: stop it, move its store away and keep it, and start it again"
+            ))),
+            Ok(welcome) => Ok(Member::new(address.to_owned(), welcome.store)),
+            Err(error) => {
+                // The error names the address that was called: this node's own configuration has precedence over the given address.
+                let address = self.dialer.addresses.get(&node).map_or(address, String::as_str);
+                Err(bootstrap::unreachable(node, address, &error))
+            }
+        }
+    }
+
+    /// Greets all members at once, except this node.
+    async fn probe_all(&self, members: &BTreeMap<u64, String>) -> Result<Vec<ProbedMember>, GroupError> {
+        let probes = members.iter().map(|(node, address)| async {
+            let is_self = *node == self.replica.node;
+            let own_refusal =
+                || self.replica.awaits_import().then(|| Err(HandshakeRefusal::AwaitsImport.into()));
+            let response = if is_self { own_refusal() } else { Some(self.handshake(*node, address).await?) };
+            Ok::<ProbedMember, GroupError>((*node, address.clone(), response))
+        });
+        futures_util::future::join_all(probes).await.into_iter().collect()
+    }
+
+    async fn handshake(&self, node: u64, address: &str) -> Result<Result<Welcome, CallError>, GroupError> {
+        let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
+        let replica = self.replica.clone();
+        let handshake = async move {
+            let has_data = replica.has_data().then_some(HAS_DATA);
+            let handshake_result =
+                dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await;
+            if let Err(CallError::Refused(HandshakeRefusal::AuthFailed { has_data: true })) = handshake_result
+            {
+                replica.record_member_data(node, true);
+            }
+            let (_, welcome) = handshake_result?;
+            // A member of a group shows its last entry only to other members.
+            let has_entries = welcome.is_formed && welcome.last.is_none_or(|last| last.index > 0);
+            replica.record_member_data(node, welcome.has_records || has_entries);
+            Ok(welcome)
+        };
+        self.executor.run(handshake).await
+    }
+
+    async fn wait_until(
+        &self,
+        timeout: Duration,
+        predicate: impl FnMut(&Status) -> bool,
+    ) -> Result<(), GroupError> {
+        let mut status = self.status.clone();
+        match tokio::time::timeout(timeout, status.wait_for(predicate)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(GroupError::Stopped),
+            Err(_) => Err(GroupError::TimedOut),
+        }
+    }
+
+    /// Does disk work without holding up the log's own thread.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let runtime = self.replica.runtime.clone();
+        self.executor.run(async move { runtime.run_blocking(work).await }).await
+    }
+}
+
+impl Drop for RaftLog {
+    fn drop(&mut self) {
+        self.executor.stop();
+    }
+}
+
+#[cfg(test)]
+#[path = "raft_log_tests.rs"]
+mod tests;
