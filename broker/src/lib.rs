@@ -37,7 +37,7 @@ pub use cli::proxy_command::run_proxy_command;
 pub use cli::restore_command::{RestoreError, restore_store};
 pub use config::Config;
 pub use error::{BrokerError, RecallRejection, RedeliveryRejection, TimerRejection};
-pub use parts::BrokerParts;
+pub use parts::{BrokerParts, MetadataParts, ScheduledParts, TransactionParts};
 pub use server::broker::{Broker, StartParams, run};
 pub use server::proxy::Proxy;
 pub use server::test_broker::TestBroker;

@@ -27,7 +27,7 @@ pub(super) fn ha_status(parts: &Arc<BrokerParts>, _request: &Request) -> Handler
 
 /// RECORD_BACKUP: `mqadmin backup` has completed a backup of this broker, or of another replica of its group.
 pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    last_backup::record(&*parts.disk, &parts.startup_config.root_dir(), parts.runtime.unix_ms())
+    last_backup::record(&*parts.env.disk, &parts.startup_config.root_dir(), parts.runtime.unix_ms())
         .map_err(|error| BrokerError::Disk(Arc::new(error)))?;
     Ok(success())
 }
@@ -35,7 +35,7 @@ pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> Han
 /// CLEAN_EXPIRED_CONSUMEQUEUE: deletes the light queues without messages. Consume queues follow the log's deletions by themselves.
 pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     if parts.log.is_leader() {
-        let deleted = parts.writer.delete_empty_light_queues().await?;
+        let deleted = parts.produce.writer.delete_empty_light_queues().await?;
         tracing::info!(deleted, "deleted light queues without messages on request");
     }
     Ok(success())
@@ -43,7 +43,7 @@ pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Requ
 
 /// DELETE_EXPIRED_COMMITLOG: deletes the expired files of this broker now, whatever the hour.
 pub(super) async fn delete_expired(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
-    parts.retention_pin.unread.invalidate_cache();
+    parts.retention.pin.unread.invalidate_cache();
     let deleted = parts.log.delete_expired().await?;
     tracing::info!(deleted, "deleted expired files on request");
     Ok(success())

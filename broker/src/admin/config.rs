@@ -44,7 +44,7 @@ const REGISTRATION_KEYS: [&str; 8] = [
 
 /// GET_BROKER_CONFIG: all values as properties text.
 pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    let version = parts.topics.read().version().encode();
+    let version = parts.metadata.topics.read().version().encode();
     let version = String::from_utf8_lossy(&version).into_owned();
     let header = GetBrokerConfigResponseHeader { version: version.into() };
     let mut values = parts.config.get().effective(&parts.identity, false);
@@ -73,18 +73,22 @@ pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> Handler
         changes.insert(key, value);
     }
     let requested: Properties = changes.iter().filter(|(key, _)| !key.starts_with(UNSET)).collect();
-    remote_host_check::check_change(&parts.config.get(), &requested, &parts.network).await?;
+    remote_host_check::check_change(&parts.config.get(), &requested, &parts.env.network).await?;
     let task_parts = Arc::clone(&parts);
     // This writes the file.
     let work = move || {
         check_allowed(&task_parts.config.get(), &requested)?;
         apply(&task_parts, &requested)
     };
-    let mut effect =
-        parts.workers.run(request.caller.connection_id(), 0, work).await.map_err(|_| LogError::Busy)??;
+    let mut effect = parts
+        .pools
+        .workers
+        .run(request.caller.connection_id(), 0, work)
+        .await
+        .map_err(|_| LogError::Busy)??;
     let scope = shared_config::replicate(&parts, &request, &changes).await;
     if effect.needs_registration {
-        parts.registration.register().await;
+        parts.metadata.registration.register().await;
     }
     effect.mark_durable(|key| {
         shared_config::is_replicated(&parts, key) || unset.iter().any(|unset| unset == key)
@@ -100,11 +104,11 @@ pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<ConfigU
         effect = new_effect;
         parts.store.reconfigure(store_config::read_limits(&next), store_config::retention(&next));
         if changes.get("raftBulkReadBytesPerSecond").is_some() {
-            parts.backlog_reads.set_limit(&next);
+            parts.consume.backlog_reads.set_limit(&next);
         }
         // Otherwise the registrar does this, when it has looked them up.
         if !next.broker.name_servers_by_dns {
-            parts.registration.set_servers(&next.name_servers());
+            parts.metadata.registration.set_servers(&next.name_servers());
         }
         Ok::<_, BrokerError>(next)
     })?;
@@ -236,7 +240,7 @@ fn write_file(parts: &BrokerParts, changes: &Properties) -> Result<bool, BrokerE
         std::fs::read(path).map_err(|source| DaemonError::ConfigUnreadable { path: path.clone(), source })?;
     let after = Properties::edit_bytes(&before, changes).map_err(DaemonError::from)?;
     if after != before {
-        replace_file(&*parts.disk, path, &after).map_err(|error| BrokerError::Disk(Arc::new(error)))?;
+        replace_file(&*parts.env.disk, path, &after).map_err(|error| BrokerError::Disk(Arc::new(error)))?;
     }
     Ok(true)
 }

@@ -46,13 +46,13 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
 
 /// UPDATE_AND_CREATE_SUBSCRIPTIONGROUP.
 async fn update(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
-    parts.group_writer.put(vec![SubscriptionGroupConfig::decode(request.body())?]).await?;
+    parts.metadata.group_writer.put(vec![SubscriptionGroupConfig::decode(request.body())?]).await?;
     Ok(success())
 }
 
 /// UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST.
 async fn update_list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
-    parts.group_writer.put(SubscriptionGroupList::decode(request.body())?.group_config_list).await?;
+    parts.metadata.group_writer.put(SubscriptionGroupList::decode(request.body())?.group_config_list).await?;
     Ok(success())
 }
 
@@ -61,21 +61,21 @@ async fn update_forbidden(parts: Arc<BrokerParts>, request: Request) -> HandlerR
     let header: UpdateGroupForbiddenRequestHeader = request.header()?;
     let (group, topic) = (header.group.as_str().to_owned(), header.topic.as_str().to_owned());
     if let Some(is_readable) = header.readable {
-        parts.group_writer.set_readable(&group, &topic, is_readable).await?;
+        parts.metadata.group_writer.set_readable(&group, &topic, is_readable).await?;
     }
-    let readable = Some(!parts.groups.read().is_forbidden(&group, &topic));
+    let readable = Some(!parts.metadata.groups.read().is_forbidden(&group, &topic));
     Ok(success().with_body(GroupForbidden { group, readable, topic }.encode()))
 }
 
 /// GET_ALL_SUBSCRIPTIONGROUP_CONFIG, for tools and slaves.
 fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    Ok(success().with_body(parts.groups.read().body().encode()))
+    Ok(success().with_body(parts.metadata.groups.read().body().encode()))
 }
 
 /// GET_SUBSCRIPTIONGROUP_CONFIG. As in RocketMQ this creates a new group: its proxy sends this request before any other.
 async fn get(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = request.header()?;
-    let group = parts.group_writer.get_or_create(&header.group).await?;
+    let group = parts.metadata.group_writer.get_or_create(&header.group).await?;
     Ok(success().with_body(group.config.encode()))
 }
 
@@ -88,13 +88,13 @@ async fn groups_of_topic(service: UsageRequests, request: Request) -> HandlerRes
     let parts = service.parts;
     let task_parts = Arc::clone(&parts);
     let list = move || {
-        let mut group_list = task_parts.clients.read().groups_consuming(&header.topic);
-        group_list.append(&mut task_parts.offsets.groups_of(&header.topic));
+        let mut group_list = task_parts.clients.connected.read().groups_consuming(&header.topic);
+        group_list.append(&mut task_parts.metadata.offsets.groups_of(&header.topic));
         let lite_groups = groups_by_parent(&task_parts).remove(header.topic.as_str()).unwrap_or_default();
         group_list.extend(lite_groups.iter().map(|group| group.config.group_name.clone()));
         success().with_body(GroupList { group_list }.encode())
     };
-    Ok(parts.workers.run(request.caller.connection_id(), 0, list).await.map_err(|_| LogError::Busy)?)
+    Ok(parts.pools.workers.run(request.caller.connection_id(), 0, list).await.map_err(|_| LogError::Busy)?)
 }
 
 /// QUERY_TOPICS_BY_CONSUMER.
@@ -103,7 +103,7 @@ async fn topics_of_group(service: UsageRequests, request: Request) -> HandlerRes
     if request.command.ext_fields.contains(USAGE) {
         return usage::respond(service, &request, UsageSubject::Group(header.group.into())).await;
     }
-    let topics = service.parts.offsets.consumed_by(&header.group);
+    let topics = service.parts.metadata.offsets.consumed_by(&header.group);
     Ok(success().with_body(TopicList { topic_list: topics, broker_addr: None }.encode()))
 }
 
@@ -111,8 +111,12 @@ async fn topics_of_group(service: UsageRequests, request: Request) -> HandlerRes
 fn query_subscription(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QuerySubscriptionByConsumerRequestHeader = request.header()?;
     let topic = header.topic.as_deref().unwrap_or_default().to_owned();
-    let found =
-        parts.clients.read().subscription(&header.group, &topic).and_then(|(_, subscription)| subscription);
+    let found = parts
+        .clients
+        .connected
+        .read()
+        .subscription(&header.group, &topic)
+        .and_then(|(_, subscription)| subscription);
     let body = QuerySubscriptionResponseBody {
         group: header.group.as_str().to_owned(),
         subscription_data: found.map(|subscription| subscription.data.clone()),

@@ -77,7 +77,7 @@ fn group_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerRe
     let mut budget = QueueBudget::default();
     let times = StoreTimes::new(&parts.store);
     for topic in topics {
-        let Some(topic) = parts.topic_writer.find(&topic) else { continue };
+        let Some(topic) = parts.metadata.topic_writer.find(&topic) else { continue };
         budget.charge(&topic)?;
         add_topic(parts, request, &header.consumer_group, &topic, &times, &mut stats)?;
     }
@@ -88,19 +88,19 @@ fn group_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerRe
         return Ok(response);
     };
     let subscriber = Subscriber::new(parts, &header.consumer_group, topic);
-    let queues = parts.offsets.queue_offsets(&header.consumer_group, topic).into_keys();
+    let queues = parts.metadata.offsets.queue_offsets(&header.consumer_group, topic).into_keys();
     let positions = queues.filter_map(|queue| Some((queue, subscriber.pop_position(queue)?)));
     let positions = serde_json::json!(positions.collect::<BTreeMap<_, _>>());
     Ok(response.with_ext(POP_POSITIONS, &positions.to_string()))
 }
 
 fn lite_parent(parts: &BrokerParts, group: &str) -> Option<String> {
-    parts.groups.get(group)?.lite().map(|lite| lite.parent.clone())
+    parts.metadata.groups.get(group)?.lite().map(|lite| lite.parent.clone())
 }
 
 /// The topics in which a group has offsets, and the parent of a lite group.
 fn topics_of(parts: &BrokerParts, group: &str) -> BTreeSet<String> {
-    let mut topics = parts.offsets.consumed_by(group);
+    let mut topics = parts.metadata.offsets.consumed_by(group);
     topics.extend(lite_parent(parts, group));
     topics
 }
@@ -184,8 +184,10 @@ fn broker_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerR
     let times = StoreTimes::new(&parts.store);
     let is_summed = request.command.ext_fields.contains(QUEUE_SUMS);
     // The sums replace GET_CONSUME_STATS, so they include light queues.
-    let find = |name: &str| if is_summed { parts.topic_writer.find(name) } else { parts.topics.get(name) };
-    let groups = parts.groups.read().names();
+    let find = |name: &str| {
+        if is_summed { parts.metadata.topic_writer.find(name) } else { parts.metadata.topics.get(name) }
+    };
+    let groups = parts.metadata.groups.read().names();
     for group in groups.into_iter().filter(|group| group != DEAD_LETTERS_GROUP) {
         let mut list = Vec::new();
         for topic in topics_of(parts, &group) {
@@ -226,7 +228,7 @@ fn sum_queues(stats: ConsumeStats) -> ConsumeStats {
 /// QUERY_CONSUME_TIME_SPAN: the times of the first and last message of each queue, and of the group's position.
 fn time_span(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QueryConsumeTimeSpanRequestHeader = request.header()?;
-    let topic = parts.topic_writer.find(&header.topic);
+    let topic = parts.metadata.topic_writer.find(&header.topic);
     let topic =
         topic.ok_or_else(|| BrokerError::AdminTopicUnknown { topic: header.topic.as_str().to_owned() })?;
     let subscriber = Subscriber::new(parts, &header.group, topic.name());
@@ -239,7 +241,7 @@ fn time_span(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
         };
         let is_empty = max <= min;
         let position = subscriber.pop_position(queue).filter(|position| !position.is_ordered);
-        let committed = parts.offsets.get(&header.group, topic.name(), queue).unwrap_or(0).max(0);
+        let committed = parts.metadata.offsets.get(&header.group, topic.name(), queue).unwrap_or(0).max(0);
         let consumed = position.map_or(committed, |position| position.next);
         let (min_time, max_time) = if is_empty { (-1, -1) } else { (time_at(min)?, time_at(max - 1)?) };
         let consume_time = if consumed > 0 { time_at(unsigned(consumed) - 1)?.max(0) } else { min_time };

@@ -33,7 +33,7 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
 
 /// GET_ALL_CONSUMER_OFFSET.
 fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    Ok(success().with_body(parts.offsets.body().encode()))
+    Ok(success().with_body(parts.metadata.offsets.body().encode()))
 }
 
 /// GET_ALL_DELAY_OFFSET, for slaves. One whose log is pinned by waiting messages says so: it cannot move them itself.
@@ -41,7 +41,7 @@ fn get_all_delay_offsets(parts: &Arc<BrokerParts>, request: &Request) -> Handler
     if let Ok(before) = request.field(trireme_fields::PINNED_BEFORE) {
         parts.store.move_pending_before(before);
     }
-    Ok(success().with_body(parts.delays.body().encode()))
+    Ok(success().with_body(parts.scheduled.delay_progress.body().encode()))
 }
 
 /// CLONE_GROUP_OFFSET: copies the offsets of one group to another.
@@ -55,7 +55,7 @@ async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> HandlerResult
     let clone =
         OffsetChange::Clone { source: source.to_owned(), target: target.to_owned(), topic: topic.clone() };
     commit_changes(&*parts.log, &[clone.into()]).await?;
-    for topic in topic.map_or_else(|| parts.offsets.topics_of(source), |topic| [topic].into()) {
+    for topic in topic.map_or_else(|| parts.metadata.offsets.topics_of(source), |topic| [topic].into()) {
         clone_positions(&parts, source, target, &topic).await?;
     }
     Ok(success())
@@ -72,15 +72,20 @@ async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> Handler
     if group.starts_with(topic::SYSTEM_GROUP_PREFIX) {
         return invalid("group", group, "a consumer group of an application");
     }
-    if parts.groups.get(group).is_some_and(|config| config.lite().is_some_and(|lite| lite.parent == name)) {
+    if parts
+        .metadata
+        .groups
+        .get(group)
+        .is_some_and(|config| config.lite().is_some_and(|lite| lite.parent == name))
+    {
         return invalid("group", group, "no lite group, which is bound to its topic until it is deleted");
     }
     let mut had_offsets = false;
     // The fence brings the offsets that consumers have reported into the log. The second round removes those of the first one's time.
     for _ in 0..2 {
-        let mut changes = parts.pop.table.removal_changes(group, name);
+        let mut changes = parts.consume.pop.table.removal_changes(group, name);
         fence(&*parts.log).await?;
-        changes.extend(parts.offsets.removal_changes(group, name));
+        changes.extend(parts.metadata.offsets.removal_changes(group, name));
         if !changes.is_empty() {
             commit_changes(&*parts.log, &changes).await?;
             had_offsets = true;
@@ -101,17 +106,17 @@ async fn clone_positions(
     if source == target {
         return Ok(());
     }
-    let table = &parts.pop.table;
+    let table = &parts.consume.pop.table;
     let source_subscriber = Subscriber::new(parts, source, topic);
     let is_copied =
         |queue: u32| source_subscriber.pop_position(queue).is_some_and(|position| !position.is_ordered);
-    let mut offsets = parts.offsets.queue_offsets(source, topic);
+    let mut offsets = parts.metadata.offsets.queue_offsets(source, topic);
     let copied: Vec<u32> = offsets.keys().copied().filter(|queue| is_copied(*queue)).collect();
     offsets.retain(|queue, _| {
         copied.contains(queue)
             || table.is_popped(target, topic)
             || table.progress(target, topic, *queue).is_some()
-            || parts.offsets.pending_reset(target, topic, *queue).is_some()
+            || parts.metadata.offsets.pending_reset(target, topic, *queue).is_some()
     });
     if !offsets.is_empty() {
         reset_at_broker(parts, target, topic, offsets).await?;
@@ -127,13 +132,13 @@ async fn clone_positions(
     let changes: Vec<_> = names.iter().flat_map(|name| table.copy_position(source, name, now_ms)).collect();
     let saved = save_deliveries(parts, &changes).await;
     table.reload(&names);
-    parts.pop.pending_pops.wake_topic(topic);
+    parts.consume.pop.pending_pops.wake_topic(topic);
     saved
 }
 
 /// INIT_CONSUMER_OFFSETS: each group begins the queues in which it has no offset at their first messages.
 async fn init_offsets(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
-    parts.topic_writer.init_offsets(&groups_by_topic(&request)?).await?;
+    parts.metadata.topic_writer.init_offsets(&groups_by_topic(&request)?).await?;
     Ok(success())
 }
 
@@ -151,7 +156,7 @@ pub(super) fn groups_by_topic(request: &Request) -> Result<GroupsByTopic, Broker
 fn query_correction(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: QueryCorrectionOffsetHeader = request.header()?;
     let excluded: Vec<&str> = header.filter_groups.as_deref().unwrap_or_default().split(',').collect();
-    let offsets = &parts.offsets;
+    let offsets = &parts.metadata.offsets;
     let mut smallest = QueueOffsets::new();
     for group in offsets.groups_of(&header.topic).iter().filter(|group| !excluded.contains(&group.as_str())) {
         for (queue, offset) in offsets.queue_offsets(group, &header.topic) {

@@ -57,11 +57,11 @@ async fn list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let count = request.field::<usize>("count")?.min(LISTED_MAX);
     let topic = request.command.ext_fields.get("topic").map(str::to_owned);
     let topic_part = request.command.ext_fields.get("topicPart").unwrap_or_default().to_lowercase();
-    let timers = parts.timers.snapshot().await?;
+    let timers = parts.scheduled.timer_progress.snapshot().await?;
     let task_parts = Arc::clone(&parts);
     let search = move || {
         let mut search = DelayedSearch {
-            purges: &task_parts.writer.purges,
+            purges: &task_parts.produce.writer.purges,
             topic,
             topic_part,
             count,
@@ -74,7 +74,7 @@ async fn list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
         }
         Ok::<_, BrokerError>(search.listing)
     };
-    let listing = parts.scans.run(request.caller.connection_id(), 0, search).await;
+    let listing = parts.pools.scans.run(request.caller.connection_id(), 0, search).await;
     Ok(success().with_body(crate::state::encode(&listing.map_err(|_| LogError::Busy)??)))
 }
 
@@ -85,7 +85,7 @@ pub(super) fn pending_in_levels(
 ) -> impl Iterator<Item = (u32, Arc<ConsumeQueue>, Range<u64>)> {
     parts.store.queues_of(topic::SCHEDULE).into_iter().map(|queue| {
         let level = queue.queue_id().saturating_add(1);
-        let first = parts.delays.get(level).map_or(0, unsigned).max(queue.min_offset());
+        let first = parts.scheduled.delay_progress.get(level).map_or(0, unsigned).max(queue.min_offset());
         let end = queue.max_offset();
         (level, queue, first.min(end)..end)
     })

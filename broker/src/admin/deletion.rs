@@ -91,7 +91,7 @@ fn distinct(field: &'static str, mut names: Vec<String>) -> Result<Vec<String>, 
 
 async fn delete_topics(parts: &BrokerParts, request: &Request, names: &[String]) -> HandlerResult {
     for name in names.iter().filter(|name| !is_light_queue(parts, name)) {
-        parts.topic_writer.check_deletion(name)?;
+        parts.metadata.topic_writer.check_deletion(name)?;
     }
     let purges = request.command.ext_fields.get(PURGE) == Some("true");
     delete_all(parts, DeletionTarget::Topic { purges }, names).await
@@ -114,7 +114,9 @@ async fn delete_all(parts: &BrokerParts, kind: DeletionTarget, names: &[String])
 async fn delete(parts: &BrokerParts, kind: DeletionTarget, name: &str) -> Result<(), BrokerError> {
     match kind {
         DeletionTarget::Topic { purges } => delete_topic(parts, name, purges).await?,
-        DeletionTarget::Group { with_offsets } => parts.group_writer.delete(name, with_offsets).await?,
+        DeletionTarget::Group { with_offsets } => {
+            parts.metadata.group_writer.delete(name, with_offsets).await?
+        }
     }
     parts.stats.remove(name);
     Ok(())
@@ -125,16 +127,20 @@ async fn delete_topic(parts: &BrokerParts, name: &str, purges: bool) -> Result<(
     if is_light_queue(parts, name) {
         let queue = parts.store.light().get(name);
         if let Some(queue) = queue {
-            parts.writer.delete_light_queue(name, queue).await?;
+            parts.produce.writer.delete_light_queue(name, queue).await?;
         }
         commit_changes(&*parts.log, &[OffsetChange::RemoveTopic { topic: name.to_owned() }.into()]).await?;
     } else {
         let start_position = parts.store.applied();
         let purge = async {
-            if purges { parts.writer.purge(&parts.topics, name, start_position).await } else { Ok(()) }
+            if purges {
+                parts.produce.writer.purge(&parts.metadata.topics, name, start_position).await
+            } else {
+                Ok(())
+            }
         };
-        parts.topic_writer.delete(name, purge).await?;
-        delete_lite_topics(&parts.writer, name).await?;
+        parts.metadata.topic_writer.delete(name, purge).await?;
+        delete_lite_topics(&parts.produce.writer, name).await?;
     }
     parts.features.iter().for_each(|feature| feature.wake_topic(name));
     Ok(())
@@ -142,6 +148,7 @@ async fn delete_topic(parts: &BrokerParts, name: &str, purges: bool) -> Result<(
 
 /// Tools ask every broker name, and most lack the light queue. Its name need not be valid for a topic.
 fn is_light_queue(parts: &BrokerParts, name: &str) -> bool {
-    (parts.store.light().get(name).is_some() || parts.topics.check_light_name(name, &parts.store).is_ok())
+    (parts.store.light().get(name).is_some()
+        || parts.metadata.topics.check_light_name(name, &parts.store).is_ok())
         && light_queue::lite_topic_of(name).is_none()
 }

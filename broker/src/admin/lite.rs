@@ -34,8 +34,8 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     let routes =
-        TopicRouteCache::new(Arc::clone(&parts.config), parts.network.clone(), parts.runtime.clone());
-    let with_routes = (Arc::clone(parts), Arc::new(routes));
+        TopicRouteCache::new(Arc::clone(&parts.config), parts.env.network.clone(), parts.runtime.clone());
+    let with_routes = PartsWithRoutes { parts: Arc::clone(parts), routes: Arc::new(routes) };
     vec![
         HandlerSpec::new(Code::GetBrokerLiteInfo, Read, Runner::worker(parts, broker_info)),
         HandlerSpec::new(Code::GetParentTopicInfo, Read, Runner::worker(parts, parent_info)),
@@ -48,8 +48,8 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
 
 /// GET_BROKER_LITE_INFO.
 fn broker_info(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    let (totals, queues) = (parts.lite.table.totals(), signed_count(parts.store.light().len()));
-    let topics = parts.topics.read();
+    let (totals, queues) = (parts.consume.lite.table.totals(), signed_count(parts.store.light().len()));
+    let topics = parts.metadata.topics.read();
     let parents = topics.iter().filter(|topic| topic.is_lite());
     let topic_meta =
         parents.map(|topic| (topic.name().to_owned(), topic.lite_expiration_minutes())).collect();
@@ -90,11 +90,16 @@ fn parent_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     Ok(response)
 }
 
+/// The context of a handler that also looks up routes.
+#[derive(Clone)]
+struct PartsWithRoutes {
+    parts: Arc<BrokerParts>,
+    routes: Arc<TopicRouteCache>,
+}
+
 /// GET_LITE_TOPIC_INFO.
-async fn lite_topic_info(
-    (parts, routes): (Arc<BrokerParts>, Arc<TopicRouteCache>),
-    request: Request,
-) -> HandlerResult {
+async fn lite_topic_info(context: PartsWithRoutes, request: Request) -> HandlerResult {
+    let PartsWithRoutes { parts, routes } = context;
     let header: GetLiteTopicInfoRequestHeader = request.header()?;
     find_parent(&parts, &header.parent_topic)?;
     light_queue::validate_lite_topic(&header.lite_topic)?;
@@ -103,6 +108,7 @@ async fn lite_topic_info(
     // The first offset may have to be read from the disk.
     let task_parts = Arc::clone(&parts);
     let found = parts
+        .pools
         .workers
         .run(request.caller.connection_id(), 0, move || describe_lite_topic(&task_parts, &header))
         .await;
@@ -136,7 +142,7 @@ fn describe_lite_topic(
     let queue = parts.store.light().get(&name);
     let mut subscriber = Vec::new();
     for group in groups_by_parent(parts).remove(parent).unwrap_or_default() {
-        let (table, group_name) = (&parts.lite.table, &group.config.group_name);
+        let (table, group_name) = (&parts.consume.lite.table, &group.config.group_name);
         let clients = if group.lite().is_some_and(|lite| lite.is_wildcard) {
             Vec::from_iter((table.clients_of(group_name) > 0).then(|| "*".to_owned()))
         } else {
@@ -175,7 +181,7 @@ fn client_info(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
         lite_topic_count: -1,
         ..GetLiteClientInfoResponseBody::default()
     };
-    if let Some(client) = parts.lite.table.client(&header.group, &header.client_id, names_max) {
+    if let Some(client) = parts.consume.lite.table.client(&header.group, &header.client_id, names_max) {
         body.lite_topic_count = signed_count(client.count);
         body.lite_topic_set =
             Some(client.names.iter().map(|name| light_queue::queue_of(topic.name(), name)).collect());
@@ -210,7 +216,7 @@ fn add_topic_lag(
     (body.lite_topic, body.total_lag_count) = (Some(lite_topic.to_owned()), -1);
     let name = light_queue::queue_of(&body.parent_topic, lite_topic);
     let Some(queue) = parts.store.light().get(&name) else { return Ok(()) };
-    let session = parts.lite.table.session(&body.group, lite_topic, Some(&queue));
+    let session = parts.consume.lite.table.session(&body.group, lite_topic, Some(&queue));
     let offset = session.offset.unwrap_or(0).max(parts.store.min_offset(&name, 0)).min(queue.end);
     let time_at = |offset: Option<u64>| offset.map_or(Ok(None), |at| parts.store.store_time(&name, 0, at));
     body.total_lag_count = signed(queue.end - offset);
@@ -260,12 +266,12 @@ fn add_total_lag(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoR
 fn trigger_dispatch(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: TriggerLiteDispatchRequestHeader = request.header()?;
     parent_of(parts, &header.group)?;
-    parts.lite.table.rescan(&header.group);
+    parts.consume.lite.table.rescan(&header.group);
     Ok(success())
 }
 
 fn find_parent(parts: &BrokerParts, name: &str) -> Result<Arc<Topic>, BrokerError> {
-    match parts.topics.get(name) {
+    match parts.metadata.topics.get(name) {
         Some(topic) if topic.is_lite() => Ok(topic),
         Some(_) => Err(invalid("parent topic", name, "a topic with message.type=LITE")),
         None => Err(BrokerError::AdminTopicUnknown { topic: name.to_owned() }),
@@ -273,8 +279,11 @@ fn find_parent(parts: &BrokerParts, name: &str) -> Result<Arc<Topic>, BrokerErro
 }
 
 fn parent_of(parts: &BrokerParts, group: &str) -> Result<String, BrokerError> {
-    let config =
-        parts.groups.get(group).ok_or_else(|| BrokerError::GroupUnknown { group: group.to_owned() })?;
+    let config = parts
+        .metadata
+        .groups
+        .get(group)
+        .ok_or_else(|| BrokerError::GroupUnknown { group: group.to_owned() })?;
     let parent = config.lite().map(|lite| lite.parent.clone());
     parent.ok_or_else(|| invalid("group", group, "a lite group, which has the attribute lite.bind.topic"))
 }

@@ -30,7 +30,7 @@ const TIMESTAMP_READS_MAX: usize = 10;
 /// The lite groups of each parent, sorted.
 pub(crate) fn groups_by_parent(parts: &BrokerParts) -> BTreeMap<String, Vec<Arc<Group>>> {
     let mut all = BTreeMap::<String, Vec<Arc<Group>>>::new();
-    for group in parts.groups.read().iter() {
+    for group in parts.metadata.groups.read().iter() {
         if let Some(lite) = group.lite() {
             all.entry(lite.parent.clone()).or_default().push(Arc::clone(group));
         }
@@ -47,7 +47,7 @@ pub(crate) fn cached_lags(parts: &BrokerParts) -> Arc<LiteLags> {
     let cached = |grace: Duration| {
         let result = cache.result.lock().clone();
         result
-            .filter(|(expires_at, _)| parts.machine_runtime.now() < *expires_at + grace)
+            .filter(|(expires_at, _)| parts.env.machine_runtime.now() < *expires_at + grace)
             .map(|(_, lags)| lags)
     };
     if let Some(lags) = cached(if cache.scan_lock.is_locked() { STALENESS_MAX } else { Duration::ZERO }) {
@@ -61,9 +61,9 @@ pub(crate) fn cached_lags(parts: &BrokerParts) -> Arc<LiteLags> {
     if groups.is_empty() {
         return Arc::default();
     }
-    let started = parts.machine_runtime.now();
+    let started = parts.env.machine_runtime.now();
     let lags = Arc::new(compute_lags(parts, &groups));
-    let ended = parts.machine_runtime.now();
+    let ended = parts.env.machine_runtime.now();
     let expires_at = ended + CACHE_TTL_MIN.max(ended.saturating_duration_since(started) * CACHE_TTL_FACTOR);
     *cache.result.lock() = Some((expires_at, Arc::clone(&lags)));
     lags
@@ -98,7 +98,7 @@ fn compute_lags(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>)
             0
         }
     };
-    let (table, queues) = (&parts.lite.table, parts.store.light().snapshot());
+    let (table, queues) = (&parts.consume.lite.table, parts.store.light().snapshot());
     for (name, queue) in queues.iter() {
         let Some((parent, lite_topic)) = light_queue::lite_topic_of(name) else { continue };
         let (mut first, mut is_claimed) = (None, false);
@@ -113,7 +113,7 @@ fn compute_lags(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>)
             if session.is_read() || group.lite().is_some_and(|lite| lite.is_wildcard) {
                 let first = *first.get_or_insert_with(|| first_offset(name, queue));
                 let open = session.owner.map_or(0, |owner| owner.unacked as u64);
-                let unconsumed = (session.offset.unwrap_or(0).max(first), queue.end);
+                let unconsumed = session.offset.unwrap_or(0).max(first)..queue.end;
                 lag.add(lite_topic, unconsumed, open, queue.last_time_ms);
                 is_claimed = true;
             }

@@ -31,32 +31,28 @@ fn states(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
         json!(parked_transactions::list(parts, offset)?)
     } else {
         let group: String = request.field("consumerGroup")?;
-        consumption_state(
-            parts,
-            (&group, &topic, queue),
-            offset,
-            request.command.ext_fields.get(ORIGIN_TOPIC),
-        )?
+        consumption_state(parts, &group, &topic, queue, offset, request.command.ext_fields.get(ORIGIN_TOPIC))?
     };
     Ok(success().with_body(body.to_string()))
 }
 
 fn transaction_state(parts: &BrokerParts, offset: u64) -> Value {
-    let table = &parts.transaction_table;
+    let table = &parts.transaction.table;
     json!({ "is_open": table.is_open(offset), "is_undecided": table.is_undecided(offset) })
 }
 
 /// With `origin`, the message is a dead letter, and the group is described as a consumer of that topic.
 fn consumption_state(
     parts: &BrokerParts,
-    queue: (&str, &str, u32),
+    group: &str,
+    topic: &str,
+    id: u32,
     offset: u64,
     origin: Option<&str>,
 ) -> Result<Value, BrokerError> {
-    let (group, topic, id) = queue;
     let now_ms = parts.runtime.unix_ms();
     let (last, last_retry_subscription) = {
-        let registry = parts.clients.read();
+        let registry = parts.clients.connected.read();
         (
             registry.last_subscription(group, origin.unwrap_or(topic)),
             registry.last_subscription(group, &topic::retry_topic(group)),
@@ -66,16 +62,20 @@ fn consumption_state(
     let subscription = subscription
         .map(|entry| json!({ "is_sql": !entry.data.is_tag(), "expression": entry.data.sub_string }));
 
-    let committed = parts.offsets.get(group, topic, id).map(unsigned);
-    let is_reset = parts.offsets.pending_reset(group, topic, id).is_some();
+    let committed = parts.metadata.offsets.get(group, topic, id).map(unsigned);
+    let is_reset = parts.metadata.offsets.pending_reset(group, topic, id).is_some();
     let popped = match origin {
-        Some(origin) => (0..parts.topics.get(origin).map_or(0, |entry| entry.read_queues()))
-            .find_map(|id| parts.pop.state_of((group, origin, id), 0, None, &parts.clients)),
-        None => parts.pop.state_of(queue, offset, committed, &parts.clients).filter(|_| !is_reset),
+        Some(origin) => (0..parts.metadata.topics.get(origin).map_or(0, |entry| entry.read_queues()))
+            .find_map(|id| parts.consume.pop.state_of(group, origin, id, 0, None, &parts.clients.connected)),
+        None => parts
+            .consume
+            .pop
+            .state_of(group, topic, id, offset, committed, &parts.clients.connected)
+            .filter(|_| !is_reset),
     };
     let record = parts.store.message_in_queue(topic, id, offset)?;
     let message = record.as_deref().map(MessageView::parse).transpose()?;
-    let retries_max = parts.groups.get(group).map(|group| i64::from(group.retries_max()));
+    let retries_max = parts.metadata.groups.get(group).map(|group| i64::from(group.retries_max()));
     let pop = popped.map(|popped| {
         let filter_matches = popped.filter.zip(message).map(|(filter, message)| {
             filter.matches_tags(message.tags_code()) && filter.matches_message(message.bytes)
@@ -89,13 +89,13 @@ fn consumption_state(
             "filter_matches": filter_matches,
         })
     });
-    let redelivered = parts.pop.redeliveries.last(queue, offset);
+    let redelivered = parts.consume.pop.redeliveries.last(group, topic, id, offset);
     Ok(json!({
         "now_ms": now_ms,
         "subscription": subscription,
         "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
         "reads_retry_topic": last_retry_subscription.map(|(_, subscription)| subscription.is_some()),
-        "is_orderly": parts.locks.is_group_live(group, parts.lock_runtime.unix_ms()),
+        "is_orderly": parts.consume.locks.is_group_live(group, parts.env.lock_runtime.unix_ms()),
         "redelivered_ms": redelivered.map(|last| last.at_ms),
         "redelivered_log_end": redelivered.map(|last| last.log_end),
         "pop": pop,

@@ -23,7 +23,8 @@ use crate::metadata::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::metadata::topic::Topic;
 use crate::parts::BrokerParts;
 use crate::request::{
-    Access, HandlerResult, HandlerSpec, Request, Runner, read_in_pool, signed, signed_id, success, unsigned,
+    Access, HandlerResult, HandlerSpec, Request, Runner, pending_download, read_in_pool, signed, signed_id,
+    success, unsigned,
 };
 use crate::state::{Change, TableId};
 
@@ -53,17 +54,17 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
 
 async fn reset(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: ResetOffsetRequestHeader = request.header()?;
-    let topic = parts.topic_writer.find(&header.topic);
+    let topic = parts.metadata.topic_writer.find(&header.topic);
     let topic =
         topic.ok_or_else(|| BrokerError::AdminTopicUnknown { topic: header.topic.as_str().to_owned() })?;
-    let group = parts.group_writer.find(&header.group);
+    let group = parts.metadata.group_writer.find(&header.group);
     let group = group.ok_or_else(|| BrokerError::GroupUnknown { group: header.group.as_str().to_owned() })?;
     if let Some(lite) = group.lite() {
         return reset_lite_group(&parts, header, &lite.parent).await;
     }
     // Searching an offset by time reads the log.
     let (task_parts, reset_header) = (Arc::clone(&parts), header.clone());
-    let offsets = read_in_pool(&parts.workers, request.caller.connection_id(), move || {
+    let offsets = read_in_pool(&parts.pools.workers, request.caller.connection_id(), move || {
         new_offsets(&task_parts, &reset_header, &topic)
     })
     .await?;
@@ -74,7 +75,7 @@ async fn reset(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
         move_group(&parts, &header, offsets).await?;
     }
     if header.queue_id < 0 {
-        parts.clients.clear_skips(&header.group, &header.topic);
+        parts.clients.connected.clear_skips(&header.group, &header.topic);
     }
     Ok(success().with_body(body.encode()))
 }
@@ -89,12 +90,12 @@ async fn move_group(
     let mut moved = QueueOffsets::new();
     let mut rewinds = Vec::new();
     for (queue, offset) in offsets {
-        match plan_reset(parts, header, (queue, offset), subscriber.pop_position(queue)) {
+        match plan_reset(parts, header, queue, offset, subscriber.pop_position(queue)) {
             QueueReset::Move(offset) => drop(moved.insert(queue, offset)),
             QueueReset::Rewind => {
                 let name = GroupQueue { group: group.into(), topic: topic.into(), queue };
                 // The table refuses if the group has just finished its older messages.
-                match parts.pop.table.rewind(&name, unsigned(offset), parts.runtime.unix_ms())? {
+                match parts.consume.pop.table.rewind(&name, unsigned(offset), parts.runtime.unix_ms())? {
                     Some(changes) => rewinds.extend(changes),
                     None => drop(moved.insert(queue, offset)),
                 }
@@ -103,7 +104,7 @@ async fn move_group(
         }
     }
     if !rewinds.is_empty() {
-        parts.pop.pending_pops.wake_topic(topic);
+        parts.consume.pop.pending_pops.wake_topic(topic);
         save_deliveries(parts, &rewinds).await?;
     }
     if moved.is_empty() { Ok(()) } else { reset_at_broker(parts, group, topic, moved).await }
@@ -113,7 +114,8 @@ async fn move_group(
 fn plan_reset(
     parts: &BrokerParts,
     header: &ResetOffsetRequestHeader,
-    (queue, offset): (u32, i64),
+    queue: u32,
+    offset: i64,
     position: Option<PopPosition>,
 ) -> QueueReset {
     let Some(position) = position.filter(|at| at.first_unacked < offset && offset <= at.next) else {
@@ -171,20 +173,21 @@ pub(super) async fn reset_at_broker(
 /// Whether the configuration leaves a reset to the members, and they can apply it. Those that pop, and pull consumers, cannot.
 fn prefers_members(parts: &BrokerParts, header: &ResetOffsetRequestHeader, offsets: &QueueOffsets) -> bool {
     let subscriber = Subscriber::new(parts, &header.group, &header.topic);
-    let kind = parts.clients.read().consumer_group(&header.group).map(|group| group.settings.consume_type);
+    let kind =
+        parts.clients.connected.read().consumer_group(&header.group).map(|group| group.settings.consume_type);
     !parts.config.get().broker.server_side_reset
         && kind != Some(ConsumeType::ConsumeActively)
-        && !parts.pop.table.is_popped(&header.group, &header.topic)
+        && !parts.consume.pop.table.is_popped(&header.group, &header.topic)
         && offsets.keys().all(|queue| subscriber.pop_position(*queue).is_none())
 }
 
 /// Whether only the group's members can apply a reset: those that broadcast keep their offsets themselves. Pull consumers ignore the
 /// request for that. They follow the broker's reset, but it ends when the first of them has moved.
 fn needs_members(parts: &BrokerParts, header: &ResetOffsetRequestHeader) -> Result<bool, BrokerError> {
-    if !parts.clients.is_broadcasting(&header.group, &header.topic, &parts.offsets) {
+    if !parts.clients.connected.is_broadcasting(&header.group, &header.topic, &parts.metadata.offsets) {
         return Ok(false);
     }
-    let allowed = match parts.clients.read().consumer_group(&header.group) {
+    let allowed = match parts.clients.connected.read().consumer_group(&header.group) {
         Some(group) if group.settings.consume_type != ConsumeType::ConsumeActively => return Ok(true),
         Some(group) if group.client_ids().len() == 1 => return Ok(false),
         Some(_) => "a broadcasting group of push consumers; let each pull consumer seek instead",
@@ -232,16 +235,17 @@ async fn reset_lite_group(
             }
             Ok(found)
         };
-        let found = read_in_pool(&parts.workers, 0, search).await?;
+        let found = read_in_pool(&parts.pools.workers, 0, search).await?;
         let moved = |(name, queue, offset): &(Arc<str>, LightQueue, i64)| {
-            let position = parts.lite.table.position(parent, &header.group, name, queue);
-            match plan_reset(parts, &header, (0, *offset), position) {
+            let position = parts.consume.lite.table.position(parent, &header.group, name, queue);
+            match plan_reset(parts, &header, 0, *offset, position) {
                 QueueReset::Move(offset) => Some((Arc::clone(name), *queue, offset)),
                 QueueReset::Rewind | QueueReset::Stay => None,
             }
         };
         let moved: Vec<_> = found.iter().filter_map(moved).collect();
-        commit_changes(&*parts.log, &[parts.lite.table.reset(parent, &header.group, &moved)?]).await?;
+        commit_changes(&*parts.log, &[parts.consume.lite.table.reset(parent, &header.group, &moved)?])
+            .await?;
         let listed = found.iter().take(LITE_TOPIC_BATCH - body.offset_table.len());
         let broker = &*parts.identity.broker;
         body.offset_table
@@ -267,14 +271,14 @@ fn new_offsets(
         // The downloads of all queues run at the same time.
         let target = match target_offset(parts, header, queue) {
             Ok(target) => target,
-            Err(error) if error.download().is_some() => {
+            Err(error) if pending_download(&error).is_some() => {
                 download_error = Some(error);
                 continue;
             }
             Err(error) => return Err(download_error.unwrap_or(error)),
         };
         let position = subscriber.pop_position(queue).map(|position| position.next);
-        let consumed = position.or_else(|| parts.offsets.get(&header.group, &header.topic, queue));
+        let consumed = position.or_else(|| parts.metadata.offsets.get(&header.group, &header.topic, queue));
         let consumed = consumed.filter(|_| !may_skip(parts, header));
         let offset = consumed.map_or(target, |consumed| target.min(consumed));
         offsets.insert(queue, offset);
@@ -321,10 +325,10 @@ fn notify_members(
     header: &ResetOffsetRequestHeader,
     body: &ResetOffsetBody,
 ) -> Result<(), BrokerError> {
-    let clients = parts.clients.read();
+    let clients = parts.clients.connected.read();
     let offline = || BrokerError::ConsumerOffline { group: header.group.as_str().to_owned() };
     let mut members: Vec<_> = clients.consumer_group(&header.group).ok_or_else(offline)?.members().collect();
-    parts.clients.dedup_by_client_id(&mut members, |member| &member.client_id);
+    parts.clients.connected.dedup_by_client_id(&mut members, |member| &member.client_id);
     for member in members {
         // C++ clients cannot parse objects as keys.
         let body = match member.language {

@@ -84,8 +84,8 @@ impl PendingScans {
 }
 
 async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<PendingCounts, BrokerError> {
-    let loaded_until = parts.timers.scanned_until();
-    let timers = parts.timers.snapshot().await?.map(|(_, timers)| timers);
+    let loaded_until = parts.scheduled.timer_progress.scanned_until();
+    let timers = parts.scheduled.timer_progress.snapshot().await?.map(|(_, timers)| timers);
     let task_parts = Arc::clone(parts);
     let count = move || {
         let mut scan = PendingScan { parts: &task_parts, deadline: request.deadline, is_partial: false };
@@ -95,7 +95,7 @@ async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<PendingC
         scan.scan_transactions(&mut transactions)?;
         Ok(PendingCounts { delayed, transactions, is_partial: scan.is_partial })
     };
-    parts.scans.run(request.owner, 0, count).await.map_err(|_| LogError::Busy)?
+    parts.pools.scans.run(request.owner, 0, count).await.map_err(|_| LogError::Busy)?
 }
 
 /// A scan in progress.
@@ -135,7 +135,7 @@ impl PendingScan<'_> {
     fn scan_transactions(&mut self, counts: &mut CountByTopic) -> Result<(), BrokerError> {
         let mut next = 0;
         while self.has_time() {
-            let open = self.parts.transaction_table.undecided_from(next, TRANSACTION_BATCH);
+            let open = self.parts.transaction.table.undecided_from(next, TRANSACTION_BATCH);
             let Some(last) = open.last() else { break };
             next = last + 1;
             self.scan_queue(topic::TRANSACTION_HALF, 0, open, counts)?;
@@ -165,7 +165,8 @@ impl PendingScan<'_> {
     fn count(&self, record: &[u8], counts: &mut CountByTopic) {
         let Ok(message) = MessageView::parse(record) else { return };
         let Some(topic) = message.property(names::REAL_TOPIC) else { return };
-        if message.property(names::TIMER_DEL_UNIQKEY).is_some() || self.parts.writer.purges.is_purged(record)
+        if message.property(names::TIMER_DEL_UNIQKEY).is_some()
+            || self.parts.produce.writer.purges.is_purged(record)
         {
             return;
         }

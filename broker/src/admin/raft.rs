@@ -55,7 +55,7 @@ fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
 /// RESERVE_BULK_READ: responds when a backup may copy its next part.
 async fn reserve_bulk_read(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     replica(&parts)?;
-    parts.backlog_reads.wait_for_backup().await;
+    parts.consume.backlog_reads.wait_for_backup().await;
     Ok(success())
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         let missing = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
         return Err(BrokerError::NotReady { what: missing });
     }
-    parts.clients.wait_until_copied().await
+    parts.clients.connected.wait_until_copied().await
 }
 
 /// Whether this follower has heard no leader for longer than a lease. Without a majority, it keeps following one that has exited.
@@ -109,7 +109,7 @@ async fn ready(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     }
     let restored = match parts.log.replica() {
         Some(replica) => replica.group_identity().generation,
-        None => parts.offsets.restored_up_to(&parts.store).unwrap_or(0),
+        None => parts.metadata.offsets.restored_up_to(&parts.store).unwrap_or(0),
     };
     Ok(response.with_ext(RESTORED, &restored.to_string()))
 }
@@ -144,7 +144,8 @@ async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerRes
 async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftTransferLeaderRequestHeader = request.header()?;
     let to = header.node.as_ref().map(|node| parse_node(node)).transpose()?;
-    let zone = parts.shared_config.group_zone().filter(|_| parts.config.get().raft.preferred().is_empty());
+    let zone =
+        parts.metadata.shared_config.group_zone().filter(|_| parts.config.get().raft.preferred().is_empty());
     let moved = zone.zip(to);
     // A full disk refuses these changes, and must not prevent the transfer.
     if let Some((zone, to)) = &moved {
@@ -183,7 +184,7 @@ async fn announce_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerR
         return Err(BrokerError::StoreUnknown { node: header.node.into() });
     }
     replica.announce(node, header.address.into()).await?;
-    let zone = parts.shared_config.group_zone().filter(|zone| zone.home == header.node.as_str());
+    let zone = parts.metadata.shared_config.group_zone().filter(|zone| zone.home == header.node.as_str());
     if let Some((zone, name)) = zone.zip(request.command.ext_fields.get(ZONE_NAME)) {
         commit_changes(&*parts.log, &[GroupZone { name: name.to_owned(), ..zone }.to_change()]).await?;
     }

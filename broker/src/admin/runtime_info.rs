@@ -97,10 +97,10 @@ fn put_store(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) -> Re
     put(out, "consumeQueueDiskRatio", stats.consume_queue_disk_ratio);
     put(out, "commitLogMinOffset", stats.commit_log_min);
     put(out, "commitLogMaxOffset", stats.commit_log_max);
-    if let Some(position) = parts.offsets.restored_at(&parts.store) {
+    if let Some(position) = parts.metadata.offsets.restored_at(&parts.store) {
         put(out, "commitLogRestoredOffset", position);
     }
-    let timers = parts.timers.stats();
+    let timers = parts.scheduled.timer_progress.stats();
     put(out, "timerReadBehind", timers.lag_ms / 1_000);
     put(out, "timerOffsetBehind", parts.store.max_offset(topic::TIMER, 0).saturating_sub(timers.read_offset));
     put(out, "timerCongestNum", timers.pending);
@@ -132,9 +132,9 @@ fn put_times(stats: &StoreStats) -> String {
 fn put_queues(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) {
     let queues = [
         ("send", stats.puts_waiting, 5_000),
-        ("pull", parts.cold_reads.queued(), parts.cold_reads.queued_max()),
-        ("litePull", 0, parts.cold_reads.queued_max()),
-        ("query", parts.workers.queued(), parts.workers.queued_max()),
+        ("pull", parts.pools.cold_reads.queued(), parts.pools.cold_reads.queued_max()),
+        ("litePull", 0, parts.pools.cold_reads.queued_max()),
+        ("query", parts.pools.workers.queued(), parts.pools.workers.queued_max()),
         ("ack", 0, 0),
     ];
     for (name, size, capacity) in queues {
@@ -147,8 +147,8 @@ fn put_queues(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) {
 }
 
 fn put_delays(parts: &BrokerParts, out: &mut InfoTable) {
-    for level in 1..=parts.writer.delay_levels.max() {
-        let delivered = parts.delays.get(level).unwrap_or(0);
+    for level in 1..=parts.produce.writer.delay_levels.max() {
+        let delivered = parts.scheduled.delay_progress.get(level).unwrap_or(0);
         let max = parts.store.max_offset(topic::SCHEDULE, DelayLevels::queue(level));
         if max > 0 {
             put(out, &format!("scheduleMessageOffset_{level}"), format!("{delivered},{max}"));

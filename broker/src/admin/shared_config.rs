@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Puts the values into force that have changed since the last call. This writes the configuration file.
 fn apply_shared_settings(parts: &BrokerParts) {
     let is_restored = parts.log.replica().is_some_and(RaftReplica::is_being_restored);
-    parts.shared_config.apply_pending(|key, value| {
+    parts.metadata.shared_config.apply_pending(|key, value| {
         let Some(value) = value.map(str::to_owned).or_else(|| parts.startup_config.value(key)) else {
             return;
         };
@@ -50,7 +50,7 @@ fn apply_shared_settings(parts: &BrokerParts) {
                     );
                 }
                 if effect.needs_registration {
-                    parts.registration.request();
+                    parts.metadata.registration.request();
                 }
             }
             Err(error) => {
@@ -70,7 +70,7 @@ pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
     let parts = Arc::clone(parts);
     tasks.spawn_until_stopped("shared configuration", async move {
         loop {
-            parts.shared_config.changed.notified().await;
+            parts.metadata.shared_config.changed.notified().await;
             let task_parts = Arc::clone(&parts);
             parts.runtime.run_blocking(move || apply_shared_settings(&task_parts)).await;
         }
@@ -84,11 +84,11 @@ async fn report_overridden(parts: Arc<BrokerParts>) {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     let startup_config = &parts.startup_config;
-    parts.shared_config.find_overridden(|key, shared| {
+    parts.metadata.shared_config.find_overridden(|key, shared| {
         let (changed, _) = startup_config.with(&Properties::from_iter([(key, shared)])).ok()?;
         startup_config.value(key).filter(|value| changed.value(key).as_ref() != Some(value))
     });
-    for (key, OverriddenSetting { given, shared }) in parts.shared_config.overridden() {
+    for (key, OverriddenSetting { given, shared }) in parts.metadata.shared_config.overridden() {
         // A default was probably not chosen.
         if Config::default().value(&key).as_ref() != Some(&given) {
             tracing::warn!(
@@ -182,6 +182,6 @@ async fn forward_to_leader(
 ) -> Result<(), String> {
     let text = shared.iter().map(|(key, value)| (*key, *value)).collect::<Properties>().to_text();
     let command = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(text);
-    let replicas = ReplicaClient::for_client(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = ReplicaClient::for_client(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network);
     replicas.forward(address, &parts.identity.address.to_string(), command, LEADER_TIMEOUT).await.map(drop)
 }

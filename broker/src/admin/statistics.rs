@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// GET_TOPIC_STATS_INFO: the ends of each queue, and the time of its last message.
 pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicStatsInfoRequestHeader = request.header()?;
-    let topic = parts.topic_writer.find(&header.topic);
+    let topic = parts.metadata.topic_writer.find(&header.topic);
     let topic =
         topic.ok_or_else(|| BrokerError::AdminTopicUnknown { topic: header.topic.as_str().to_owned() })?;
     let mut offset_table = BTreeMap::new();

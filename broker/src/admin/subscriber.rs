@@ -26,20 +26,24 @@ pub(crate) struct Subscriber<'a> {
 
 impl<'a> Subscriber<'a> {
     pub(crate) fn new(parts: &'a BrokerParts, group: &'a str, topic: &'a str) -> Self {
-        let subscription =
-            parts.clients.read().subscription(group, topic).and_then(|(_, subscription)| subscription);
+        let subscription = parts
+            .clients
+            .connected
+            .read()
+            .subscription(group, topic)
+            .and_then(|(_, subscription)| subscription);
         Self {
             parts,
             group,
             topic,
             subscription,
-            is_broadcasting: parts.clients.is_broadcasting(group, topic, &parts.offsets),
+            is_broadcasting: parts.clients.connected.is_broadcasting(group, topic, &parts.metadata.offsets),
         }
     }
 
     /// The position in a queue, if the group pops it and has open messages there. A group that pulls again leaves those behind.
     pub(crate) fn pop_position(&self, queue: u32) -> Option<PopPosition> {
-        let position = self.parts.pop.table.position(self.group, self.topic, queue)?;
+        let position = self.parts.consume.pop.table.position(self.group, self.topic, queue)?;
         let pulled = self.subscription.as_ref().and_then(|subscription| subscription.pulled.get(queue));
         (!self.is_broadcasting && pulled < Some(position.next)).then_some(position)
     }
@@ -47,11 +51,14 @@ impl<'a> Subscriber<'a> {
     /// Where the group is in a queue, and its lag there.
     pub(crate) fn in_queue(&self, queue: u32) -> (QueuePosition, ConsumerLag) {
         let Self { parts, group, topic, .. } = *self;
-        let committed =
-            parts.offsets.get(group, topic, queue).filter(|offset| *offset >= 0 && !self.is_broadcasting);
+        let committed = parts
+            .metadata
+            .offsets
+            .get(group, topic, queue)
+            .filter(|offset| *offset >= 0 && !self.is_broadcasting);
         let pulled = self.subscription.as_ref().and_then(|subscription| subscription.pulled.get(queue));
-        let pulled = pulled.filter(|_| parts.offsets.pending_reset(group, topic, queue).is_none());
-        let popped = parts.pop.table.progress(group, topic, queue);
+        let pulled = pulled.filter(|_| parts.metadata.offsets.pending_reset(group, topic, queue).is_none());
+        let popped = parts.consume.pop.table.progress(group, topic, queue);
         let position = QueuePosition {
             min: signed(parts.store.min_offset(topic, queue)),
             max: signed(parts.store.max_offset(topic, queue)),
@@ -67,8 +74,8 @@ impl<'a> Subscriber<'a> {
 
 /// The topics in which a group has offsets, or to which its members subscribe.
 pub(crate) fn topics_of(parts: &BrokerParts, group: &str) -> BTreeSet<String> {
-    let mut topics = parts.offsets.consumed_by(group);
-    if let Some(members) = parts.clients.read().consumer_group(group) {
+    let mut topics = parts.metadata.offsets.consumed_by(group);
+    if let Some(members) = parts.clients.connected.read().consumer_group(group) {
         topics.extend(members.subscriptions.keys().map(|topic| topic.to_string()));
     }
     topics
@@ -76,7 +83,7 @@ pub(crate) fn topics_of(parts: &BrokerParts, group: &str) -> BTreeSet<String> {
 
 /// The offsets of the messages in a queue that an operator has neither resent nor dismissed.
 pub(crate) fn open_offsets(parts: &BrokerParts, topic: &str, queue: u32) -> Range<i64> {
-    let position = parts.offsets.get(DEAD_LETTERS_GROUP, topic, queue).unwrap_or(0);
+    let position = parts.metadata.offsets.get(DEAD_LETTERS_GROUP, topic, queue).unwrap_or(0);
     let min = signed(parts.store.min_offset(topic, queue));
     let max = signed(parts.store.max_offset(topic, queue));
     position.max(min).min(max)..max

@@ -47,7 +47,7 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffset
 async fn update((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
-    let existing = parts.topics.get(&header.topic);
+    let existing = parts.metadata.topics.get(&header.topic);
     let attributes = merged_attributes(&parts, existing.as_deref(), &changes)?;
     let mut config = TopicConfig { attributes, ..config_of(&header)? };
     preserve_static_queues(existing.as_deref(), &mut config);
@@ -102,7 +102,7 @@ async fn update_static((parts, start_offsets): CreationContext, request: Request
     let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
     let config = config_of(&header)?;
     let growing = start_offsets.growing_topics(std::slice::from_ref(&config));
-    parts.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
+    parts.metadata.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
     start_offsets.seed(growing).await;
     Ok(success())
 }
@@ -126,7 +126,7 @@ fn config_of(header: &CreateTopicRequestHeader) -> Result<TopicConfig, BrokerErr
 async fn update_list((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let mut configs = CreateTopicListRequestBody::decode(request.body())?.topic_config_list;
     for config in &mut configs {
-        let existing = parts.topics.get(&config.topic_name);
+        let existing = parts.metadata.topics.get(&config.topic_name);
         preserve_static_queues(existing.as_deref(), config);
         config.attributes = merged_attributes(&parts, existing.as_deref(), &config.attributes)?;
     }
@@ -141,15 +141,17 @@ async fn put(
     configs: Vec<TopicConfig>,
 ) -> Result<(), BrokerError> {
     for TopicConfig { topic_name: name, .. } in &configs {
-        if parts.store.light().lite_topic_count(name) > 0 && parts.topics.get(name).is_none() {
+        if parts.store.light().lite_topic_count(name) > 0 && parts.metadata.topics.get(name).is_none() {
             fence(&*parts.log).await?;
-            if parts.topics.get(name).is_none() && (parts.log.has_peers() || !parts.store.has_topic(name)) {
-                delete_lite_topics(&parts.writer, name).await?;
+            if parts.metadata.topics.get(name).is_none()
+                && (parts.log.has_peers() || !parts.store.has_topic(name))
+            {
+                delete_lite_topics(&parts.produce.writer, name).await?;
             }
         }
     }
     let growing = start_offsets.growing_topics(&configs);
-    parts.topic_writer.put(configs).await?;
+    parts.metadata.topic_writer.put(configs).await?;
     start_offsets.seed(growing).await;
     Ok(())
 }
@@ -164,14 +166,14 @@ fn filter_type(text: &str) -> Result<TopicFilterType, BrokerError> {
 
 /// CLEAN_UNUSED_TOPIC: deletes the queues of topics that have no configuration.
 async fn delete_unused(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
-    let deleted = parts.topic_writer.delete_unused().await?;
+    let deleted = parts.metadata.topic_writer.delete_unused().await?;
     tracing::info!(?deleted, "deleted the queues of topics that are not configured");
     Ok(success())
 }
 
 /// GET_ALL_TOPIC_CONFIG, for tools and slaves.
 fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
-    let existing = parts.topics.read().body();
+    let existing = parts.metadata.topics.read().body();
     let body = TopicConfigAndMappingSerializeWrapper {
         data_version: existing.data_version,
         topic_config_table: existing.topic_config_table,
@@ -183,7 +185,7 @@ fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
 /// GET_TOPIC_CONFIG.
 fn get(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = request.header()?;
-    let topic = parts.topics.get(&header.topic);
+    let topic = parts.metadata.topics.get(&header.topic);
     let topic =
         topic.ok_or_else(|| BrokerError::AdminTopicUnknown { topic: header.topic.as_str().to_owned() })?;
     let config = &topic.config;

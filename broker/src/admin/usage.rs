@@ -60,7 +60,7 @@ pub(super) async fn respond(
         (UsageSubject::Topic(name), UsageQuery::Deletion) => {
             let pending = scans.usage_of(&parts, scan, &name).await?;
             let count = move || topic_deletion_usage(&task_parts, &name, pending);
-            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.pools.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (UsageSubject::Topic(name), UsageQuery::HiddenQueues(ids)) => {
             // A message that has waited goes to another queue if its own is gone, so it is hidden only if all queues are.
@@ -70,16 +70,16 @@ pub(super) async fn respond(
                 ResourceUsage::default()
             };
             let count = move || with_unread(&task_parts, &name, &ids, pending);
-            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.pools.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (UsageSubject::Group(name), UsageQuery::Deletion) => {
             let pending = scans.usage_of(&parts, scan, &topic::retry_topic(&name)).await?;
             let count = move || group_deletion_usage(&task_parts, &name, pending);
-            parts.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
+            parts.pools.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (UsageSubject::Group(name), UsageQuery::LiteReset { topic, time_ms }) => {
             let count = move || lite_reset_usage(&task_parts, &name, &topic, time_ms, deadline);
-            read_in_pool(&parts.scans, owner, count).await?
+            read_in_pool(&parts.pools.scans, owner, count).await?
         }
         _ => return Err(invalid()),
     };
@@ -88,10 +88,10 @@ pub(super) async fn respond(
 
 fn topic_deletion_usage(parts: &BrokerParts, name: &str, pending: ResourceUsage) -> ResourceUsage {
     let mut usage = with_unread(parts, name, &(0..u32::MAX), pending);
-    let groups = parts.clients.read().groups_consuming(name);
+    let groups = parts.clients.connected.read().groups_consuming(name);
     groups.iter().for_each(|group| add_consumers(parts, group, &mut usage));
     // A hidden queue takes no sends. A message that only the object store has is not recent, and its time would cost a download.
-    let configured = parts.topic_writer.find(name).map_or(0, |config| config.queues());
+    let configured = parts.metadata.topic_writer.find(name).map_or(0, |config| config.queues());
     let is_local = |id: &u32| {
         parts.store.find_queue(name, *id).is_none_or(|queue| queue.min_offset() < queue.max_offset())
     };
@@ -115,11 +115,11 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Res
     for (group, lag) in lite_lags.iter().flat_map(|lags| lags.iter()).filter(|(_, lag)| lag.parent == name) {
         usage.unread.insert(group.clone(), lag.messages + lag.unclaimed);
     }
-    let mut groups = parts.clients.read().groups_consuming(name);
-    groups.append(&mut parts.offsets.groups_of(name));
+    let mut groups = parts.clients.connected.read().groups_consuming(name);
+    groups.append(&mut parts.metadata.offsets.groups_of(name));
     groups.retain(|group| !usage.unread.contains_key(group));
     // The offsets of a system group or of a deleted one count only where no other group says what was read.
-    let is_reader = parts.retention_pin.unread.reader_predicate();
+    let is_reader = parts.retention.pin.unread.reader_predicate();
     if !usage.unread.is_empty() || groups.iter().any(|group| is_reader(group, name)) {
         groups.retain(|group| is_reader(group, name));
     }
@@ -143,8 +143,8 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Res
 fn group_deletion_usage(parts: &BrokerParts, group: &str, mut usage: ResourceUsage) -> ResourceUsage {
     let (retries, dead_letters) = (topic::retry_topic(group), topic::dlq_topic(group));
     let mut unread = 0;
-    for name in parts.offsets.consumed_by(group).iter().filter(|name| **name != retries) {
-        let Some(topic) = parts.topic_writer.find(name) else { continue };
+    for name in parts.metadata.offsets.consumed_by(group).iter().filter(|name| **name != retries) {
+        let Some(topic) = parts.metadata.topic_writer.find(name) else { continue };
         let subscriber = Subscriber::new(parts, group, name);
         for id in non_empty_queues(parts, name) {
             let (position, lag) = subscriber.in_queue(id);
@@ -153,7 +153,7 @@ fn group_deletion_usage(parts: &BrokerParts, group: &str, mut usage: ResourceUsa
             }
         }
     }
-    if parts.groups.get(group).is_some_and(|config| config.lite().is_some()) {
+    if parts.metadata.groups.get(group).is_some_and(|config| config.lite().is_some()) {
         unread += lite_lag::fresh_lags(parts).get(group).map_or(0, |lag| lag.messages + lag.unclaimed);
     }
     usage.unread.insert(group.to_owned(), unread);
@@ -177,7 +177,7 @@ fn lite_reset_usage(
     deadline: Instant,
 ) -> Result<ResourceUsage, BrokerError> {
     let mut usage = ResourceUsage::default();
-    let Some(lite) = parts.groups.get(group).and_then(|config| config.lite().cloned()) else {
+    let Some(lite) = parts.metadata.groups.get(group).and_then(|config| config.lite().cloned()) else {
         return Ok(usage);
     };
     let mut skipped = 0;
@@ -190,7 +190,7 @@ fn lite_reset_usage(
             usage.is_partial = true;
             break;
         }
-        let session = parts.lite.table.session(group, lite_topic, Some(queue));
+        let session = parts.consume.lite.table.session(group, lite_topic, Some(queue));
         if !lite.is_wildcard && !session.is_read() {
             continue;
         }
@@ -208,7 +208,7 @@ fn lite_reset_usage(
 }
 
 fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut ResourceUsage) {
-    let ids = parts.clients.read().consumer_group(group).map(|members| members.client_ids());
+    let ids = parts.clients.connected.read().consumer_group(group).map(|members| members.client_ids());
     usage
         .consumers
         .extend(ids.filter(|ids| !ids.is_empty()).map(|ids| (group.to_owned(), Vec::from_iter(ids))));
@@ -218,7 +218,7 @@ fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut ResourceUsage) {
 fn non_empty_queues(parts: &BrokerParts, name: &str) -> Vec<u32> {
     let mut ids = Vec::from_iter(parts.store.queues_of(name).iter().map(|queue| queue.queue_id()));
     // A light queue has no consume queue, and neither may one whose messages are only in the object store.
-    ids.extend(0..parts.topic_writer.find(name).map_or(0, |config| config.queues()));
+    ids.extend(0..parts.metadata.topic_writer.find(name).map_or(0, |config| config.queues()));
     ids.sort_unstable();
     ids.dedup();
     ids.retain(|id| parts.store.min_offset(name, *id) < parts.store.max_offset(name, *id));

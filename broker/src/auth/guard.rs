@@ -4,6 +4,7 @@
 //! group forwards was checked there, or carries its client's signature (docs/adr/0082). Its user is checked again here. Every
 //! refusal is logged. A replica that is catching up admits no message by its own users and policies (docs/adr/0082).
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -12,10 +13,11 @@ use auth::{
     ACCESS_KEY, Acl, Action, Actions, AuthError, KeyId, LoginThrottle, PeerPasswords, Permission, Proof,
     ResourceAccess, User, permission, required_accesses, stored_message_ref, topic_access,
 };
+use diagnostics::{FormerPassword, PasswordUse};
 use futures_util::future::BoxFuture;
 use protocol::body::PasswordKind;
 use protocol::header::TrustedLinkHeader;
-use protocol::{RequestCode, trireme_fields};
+use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use raft_log::Freshness;
 use runtime::Runtime;
 
@@ -32,6 +34,9 @@ use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
 use crate::request::{Forwarder, GuardDecision, HandlerResult, Request, RequestGuard, success};
 
+/// The most former passwords in the diagnostics.
+const FORMER_PASSWORDS_MAX: usize = 100;
+
 /// What a guard needs.
 pub(crate) struct GuardParts {
     pub(crate) users: Arc<UserTable>,
@@ -43,8 +48,8 @@ pub(crate) struct GuardParts {
 
 /// Checks every request of one broker.
 pub(crate) struct AuthGuard {
-    pub(super) parts: GuardParts,
-    pub(super) own_tables: AuthTables,
+    parts: GuardParts,
+    own_tables: AuthTables,
     leader_tables: LeaderAuthCache,
     keys: AuthKeys,
     cluster: String,
@@ -52,7 +57,7 @@ pub(crate) struct AuthGuard {
     /// The user of this cluster's brokers, even before the tables contain it.
     inner_user: Option<Arc<User>>,
     /// The administrator that the configuration creates.
-    pub(super) initial_user: Option<User>,
+    initial_user: Option<User>,
     /// The passwords with which other brokers of the group prove that they are.
     peer_passwords: PeerPasswords,
     unauthenticated_codes: Vec<i32>,
@@ -191,7 +196,7 @@ impl AuthGuard {
     }
 
     /// Checks a signature. Brokers may also sign with the passwords in this one's file, so that those can change while they run.
-    pub(super) fn check_proof(&self, user: &User, proof: Proof<'_>) -> Result<KeyId, AuthError> {
+    fn check_proof(&self, user: &User, proof: Proof<'_>) -> Result<KeyId, AuthError> {
         let result = user.check_proof(proof);
         if result != Err(AuthError::SignatureWrong) {
             return result;
@@ -378,6 +383,75 @@ impl AuthGuard {
         }
         tracing::warn!(target: "audit", user, %client, code = request.command.code, reason = %error, "request refused");
         error
+    }
+
+    /// The former passwords in the table that are still valid, each with its last use at this process.
+    pub(crate) fn former_passwords(&self) -> Vec<FormerPassword> {
+        let (now, now_ms) = (self.parts.runtime.now(), self.parts.runtime.unix_ms());
+        let mut valid = BTreeMap::new();
+        for user in self.parts.users.entries.read().values() {
+            let info = user.info();
+            if info.former_password.is_some() && !user.has_expired_password(|| now_ms) {
+                let expires_in_ms = info.former_password_expiry_ms.map(|expiry_ms| expiry_ms - now_ms);
+                let former = FormerPassword { user: info.username.clone(), expires_in_ms, last_use: None };
+                valid.insert(info.username.clone(), former);
+            }
+        }
+        for (user, signature) in self.last_signatures(|user| valid.contains_key(user)) {
+            if self.password_kind(&user, signature.key) == Some(PasswordKind::Former)
+                && let Some(former) = valid.get_mut(&user)
+            {
+                let ago_ms = now.saturating_duration_since(signature.at).as_millis() as i64;
+                former.last_use = Some(PasswordUse { client: signature.client.to_string(), ago_ms });
+            }
+        }
+        let mut reported = Vec::from_iter(valid.into_values());
+        reported.sort_by_key(|former| former.last_use.as_ref().map_or(i64::MAX, |last| last.ago_ms));
+        reported.truncate(FORMER_PASSWORDS_MAX);
+        reported
+    }
+
+    /// Whether the sender of this proof may copy the log: the brokers' user, a super user, an administrator's account, or a host in
+    /// the white list of accounts. Each of them can read every message through the port for clients too.
+    pub(crate) fn admits_slave(&self, name: &str, proof: Proof<'_>, host: IpAddr) -> Result<bool, AuthError> {
+        match (&self.parts.accounts, self.inner_named(name)) {
+            (Some(_), Some(inner)) => inner.check_proof(proof).map(|_| true),
+            (Some(accounts), None) => {
+                // Only an administrator may read the accounts.
+                let code = RequestCode::GetBrokerClusterAclConfig;
+                let request = RemotingCommand::request(code).with_ext(ACCESS_KEY, name);
+                match accounts.current().check_proof(code, &request, proof, host) {
+                    Err(AuthError::NotAdmin { .. }) => Ok(false),
+                    result => result.map(|()| true),
+                }
+            }
+            (None, inner) => {
+                let user = self.user(&self.own_tables, name)?;
+                self.check_proof(&user, proof)?;
+                Ok(inner.is_some() || user.is_super())
+            }
+        }
+    }
+
+    /// Tells the log of a host from which a slave signs its requests. The slaves of RocketMQ prove nothing else.
+    fn record_slave(&self, code: RequestCode, request: &Request) {
+        let is_from_slave = match code {
+            RequestCode::GetAllDelayOffset => true,
+            // An administrator's tools send these too, and may share the brokers' user.
+            RequestCode::GetTimerCheckPoint | RequestCode::ViewMessageById => {
+                let is_from_tools =
+                    self.initial_user.as_ref().is_none_or(|user| user.name() == request.user());
+                self.inner_named(request.user()).is_some() && !is_from_tools
+            }
+            _ => false,
+        };
+        if !is_from_slave || request.command.ext_fields.contains(trireme_fields::PROVES_PASSWORD) {
+            return;
+        }
+        let host = request.caller.address().ip().to_canonical();
+        if self.admits_slave(request.user(), request.proof(), host) == Ok(true) {
+            self.parts.log.record_slave_host(host);
+        }
     }
 }
 

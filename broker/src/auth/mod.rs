@@ -17,7 +17,6 @@ mod requests;
 mod route_deletion;
 mod self_change;
 mod signature_history;
-mod slaves;
 mod table;
 mod trusted_links;
 mod user_deletion;

@@ -15,7 +15,7 @@ const SUBSCRIPTION_BYTES: usize = 512;
 const TAG_BYTES: usize = 64;
 
 /// Refuses an id that is too long.
-pub(super) fn check_client_id(id: &str) -> Result<(), BrokerError> {
+pub(crate) fn check_client_id(id: &str) -> Result<(), BrokerError> {
     check("clientID", id, CLIENT_ID_BYTES_MAX, "at most 1024 bytes")
 }
 

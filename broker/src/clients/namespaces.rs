@@ -5,11 +5,6 @@
 //! never refused and refuses no other, so that tools work, and a deployment can add or remove a namespace.
 
 use protocol::RemotingCommand;
-use protocol::body::MessageModel;
-
-use super::manager::Clients;
-use super::registry::ClientRegistry;
-use crate::error::BrokerError;
 
 /// In any request: its client's namespace. Source: RocketMQ `MixAll.RPC_REQUEST_HEADER_NAMESPACE_FIELD`.
 pub(crate) const NAMESPACE: &str = "ns";
@@ -24,32 +19,4 @@ pub(super) fn namespace_of(command: &RemotingCommand) -> &str {
 /// The part of a namespace that is kept.
 pub(crate) fn truncate_namespace(namespace: &str) -> &str {
     &namespace[..namespace.floor_char_boundary(NAMESPACE_BYTES_MAX)]
-}
-
-impl ClientRegistry {
-    /// Refuses a consumer whose group has members of another namespace. Members that broadcast take nothing from each other.
-    pub(super) fn check_namespace(&self, group: &str, namespace: &str) -> Result<(), BrokerError> {
-        let Some(known) = self.consumer_group(group).filter(|_| !namespace.is_empty()) else { return Ok(()) };
-        if known.settings.message_model == MessageModel::Broadcasting {
-            return Ok(());
-        }
-        match known.members().find(|member| !member.namespace.is_empty()) {
-            Some(member) if *member.namespace != *namespace => Err(BrokerError::NamespaceDiffers {
-                group: group.to_owned(),
-                own: namespace.to_owned(),
-                other: member.namespace.to_string(),
-            }),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Clients {
-    /// Refuses a consumer's request if its group has members of another namespace. Takes no lock for a client without one.
-    pub(crate) fn check_namespace(&self, group: &str, command: &RemotingCommand) -> Result<(), BrokerError> {
-        match namespace_of(command) {
-            "" => Ok(()),
-            namespace => self.read().check_namespace(group, namespace),
-        }
-    }
 }

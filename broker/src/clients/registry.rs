@@ -9,9 +9,11 @@ use super::departed_groups::{DepartedGroup, DepartedGroups};
 use super::filters::known_filters::KnownFilters;
 use super::filters::subscription::Subscription;
 use super::filters::subscription_filter::SubscriptionFilter;
+use super::filters::topic_filters::SeenMember;
 use super::limits::subscription_bytes;
 use super::members::{MemberFilters, comparable_subscriptions};
 use super::producers::Producers;
+use crate::error::BrokerError;
 use crate::request::ClientChannel;
 use protocol::body::{MessageModel, SubscriptionData};
 use protocol::{LanguageCode, topic};
@@ -299,12 +301,12 @@ impl<C: Clone> ClientRegistry<C> {
         group.is_some_and(|group| group.settings.message_model == MessageModel::Broadcasting)
     }
 
-    /// Takes back a member's own filters. `silent` has its id, and when it was last seen, unless it has given them up.
+    /// Takes back a member's own filters. `last_seen` is `None` if it has given them up.
     fn release_filters(
         &mut self,
         group: &str,
         member_filters: &MemberFilters,
-        last_seen: Option<(&str, Instant)>,
+        last_seen: Option<SeenMember<'_>>,
     ) {
         self.filter_bytes -= member_filters.bytes();
         for (topic, text) in &*member_filters.0 {
@@ -484,7 +486,11 @@ impl<C: Clone> ClientRegistry<C> {
         let Some(client) = members.members.remove(&connection_id) else { return false };
         if let Some(member) = members.member_info.remove(&connection_id) {
             let seen_at = seen_at.filter(|_| member.settings.message_model != MessageModel::Broadcasting);
-            self.release_filters(group, &member.filters, seen_at.map(|at| (&*client.client_id, at)));
+            self.release_filters(
+                group,
+                &member.filters,
+                seen_at.map(|at| SeenMember { client_id: &client.client_id, at }),
+            );
         }
         if let Some(members) = self.consumers.get_mut(group).filter(|group| group.members.is_empty()) {
             self.bytes -= members.bytes;
@@ -494,6 +500,27 @@ impl<C: Clone> ClientRegistry<C> {
             self.consumers.remove(group);
         }
         true
+    }
+
+    /// Refuses a consumer whose group has members of another namespace. Members that broadcast take nothing from each other.
+    pub(super) fn check_namespace(&self, group: &str, namespace: &str) -> Result<(), BrokerError> {
+        let Some(known) = self.consumer_group(group).filter(|_| !namespace.is_empty()) else { return Ok(()) };
+        if known.settings.message_model == MessageModel::Broadcasting {
+            return Ok(());
+        }
+        match known.members().find(|member| !member.namespace.is_empty()) {
+            Some(member) if *member.namespace != *namespace => Err(BrokerError::NamespaceDiffers {
+                group: group.to_owned(),
+                own: namespace.to_owned(),
+                other: member.namespace.to_string(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// The filter that the heartbeats on a connection name.
+    pub(super) fn own_filter(&self, group: &str, topic: &str, connection_id: u64) -> Option<&str> {
+        self.consumer_group(group)?.member_info.get(&connection_id)?.filters.0.get(topic).map(String::as_str)
     }
 }
 

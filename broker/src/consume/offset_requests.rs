@@ -98,7 +98,7 @@ fn query_response(
     };
     service.expect_first_pull(consumer, offset);
     let Some(offset) = offset else {
-        service.offsets.record_missing(&service.store, &request.caller, (header.topic.as_str(), queue));
+        service.offsets.record_missing(&service.store, &request.caller, header.topic.as_str(), queue);
         return Err(BrokerError::OffsetUnknown);
     };
     Ok(success().with_header(&QueryConsumerOffsetResponseHeader { offset }))

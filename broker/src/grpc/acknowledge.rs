@@ -60,8 +60,10 @@ pub(super) async fn acknowledge(
     check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let group = request.group.unwrap_or_default().name;
     let topic = request.topic.unwrap_or_default().name;
-    let names = (group.as_str(), topic.as_str());
-    let acks = request.entries.into_iter().map(|entry| acknowledge_one(confirmations, client, names, entry));
+    let acks = request
+        .entries
+        .into_iter()
+        .map(|entry| acknowledge_one(confirmations, client, &group, &topic, entry));
     let entries = join_all(acks).await;
     let status = common_status(entries.iter().map(|entry| &entry.status));
     Ok(AckMessageResponse { status: Some(status.unwrap_or_else(Status::ok)), entries })
@@ -70,13 +72,14 @@ pub(super) async fn acknowledge(
 async fn acknowledge_one(
     confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
-    names: (&str, &str),
+    group: &str,
+    topic: &str,
     entry: AckMessageEntry,
 ) -> AckMessageResultEntry {
     let AckMessageEntry { message_id, receipt_handle, .. } = entry;
     let result = async {
         let handle = ParsedHandle::parse(&receipt_handle)?;
-        send_ack(client, &handle, ack_command(RequestCode::AckMessage, names, &handle)).await?;
+        send_ack(client, &handle, ack_command(RequestCode::AckMessage, group, topic, &handle)).await?;
         // Only now: a message whose acknowledgement failed stays hidden until the client repeats it.
         confirmations.remove(client, handle.text);
         Ok(())
@@ -96,7 +99,7 @@ pub(super) async fn change_invisible_duration(
     let invisible_ms = request.invisible_duration.map_or(0, |duration| duration.ms());
     check_invisible(invisible_ms, 0)?;
     let handle = ParsedHandle::parse(&request.receipt_handle)?;
-    let mut command = change_invisible_command((&group, &topic), &handle, invisible_ms);
+    let mut command = change_invisible_command(&group, &topic, &handle, invisible_ms);
     if request.suspend == Some(true) {
         command.ext_fields.insert(SUSPEND, "true");
     }
@@ -115,7 +118,7 @@ pub(super) async fn forward_to_dead_letters(
     check_topic_and_group(request.topic.as_ref(), request.group.as_ref())?;
     let (group, topic) = (request.group.unwrap_or_default().name, request.topic.unwrap_or_default().name);
     let handle = ParsedHandle::parse(&request.receipt_handle)?;
-    send_ack(client, &handle, ack_command(RequestCode::ForwardToDeadLetters, (&group, &topic), &handle))
+    send_ack(client, &handle, ack_command(RequestCode::ForwardToDeadLetters, &group, &topic, &handle))
         .await?;
     confirmations.remove(client, handle.text);
     Ok(())
@@ -142,11 +145,7 @@ async fn send_ack(
     if ResponseCode::Success == response.code { Ok(()) } else { Err(status_from_response(&response)) }
 }
 
-fn ack_command(
-    code: RequestCode,
-    (group, topic): (&str, &str),
-    handle: &ParsedHandle<'_>,
-) -> RemotingCommand {
+fn ack_command(code: RequestCode, group: &str, topic: &str, handle: &ParsedHandle<'_>) -> RemotingCommand {
     let header = AckMessageRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
@@ -157,11 +156,7 @@ fn ack_command(
     with_lite_topic(RemotingCommand::request_with(code, &header), handle)
 }
 
-fn change_invisible_command(
-    (group, topic): (&str, &str),
-    handle: &ParsedHandle<'_>,
-    ms: i64,
-) -> RemotingCommand {
+fn change_invisible_command(group: &str, topic: &str, handle: &ParsedHandle<'_>, ms: i64) -> RemotingCommand {
     let header = ChangeInvisibleTimeRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
@@ -192,14 +187,15 @@ pub(super) enum UndeliveredAction {
 /// Answers for a message that its client does not get, without waiting for the outcome.
 pub(super) fn spawn_return(
     client: &Arc<GrpcClient>,
-    names: (&str, &str),
+    group: &str,
+    topic: &str,
     handle: &str,
     action: UndeliveredAction,
 ) {
     let Ok(handle) = ParsedHandle::parse(handle) else { return };
     let command = match action {
-        UndeliveredAction::ChangeInvisible { ms } => change_invisible_command(names, &handle, ms),
-        UndeliveredAction::Exclude => change_invisible_command(names, &handle, 0)
+        UndeliveredAction::ChangeInvisible { ms } => change_invisible_command(group, topic, &handle, ms),
+        UndeliveredAction::Exclude => change_invisible_command(group, topic, &handle, 0)
             .with_ext(SUSPEND, "true")
             .with_ext(UNWRITTEN, LEFT_OUT),
     };

@@ -137,7 +137,7 @@ impl Delivery {
 
     fn return_one(&self, handle: &str, action: UndeliveredAction) {
         let DeliveryContext { client, group, topic, .. } = &*self.context;
-        spawn_return(client, (group, topic), handle, action);
+        spawn_return(client, group, topic, handle, action);
     }
 
     /// The whole response is written.
@@ -145,7 +145,7 @@ impl Delivery {
         // A proxy may have buffered a message that its client then refuses.
         let is_refused = self.is_oversized && SIZE_LIMITED_CLIENTS.contains(&self.context.client.language);
         if let Some(confirmations) = self.confirmations.as_ref().filter(|_| !is_refused) {
-            confirmations.add((Arc::clone(&self.context), std::mem::take(&mut self.written)));
+            confirmations.add(&self.context, std::mem::take(&mut self.written));
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) struct DeliveryContext {
 impl DeliveryContext {
     /// Confirms or returns some of its messages.
     pub(super) async fn report(&self, action: LeaseAction, handles: &[String]) -> CallResult<()> {
-        leases::report(&self.client, (&self.broker, &self.group), self.source, action, (&self.topic, handles))
+        leases::report(&self.client, &self.broker, &self.group, self.source, action, &self.topic, handles)
             .await
     }
 
@@ -61,15 +61,18 @@ impl DeliveryContext {
 }
 
 /// A response, and the handles of its unacknowledged messages.
-type Confirmation = (Arc<DeliveryContext>, Vec<String>);
+struct Confirmation {
+    context: Arc<DeliveryContext>,
+    handles: Vec<String>,
+}
 
 impl LeaseConfirmations {
     /// Confirms these deliveries once they have arrived, unless their consumer acknowledges them first.
-    pub(super) fn add(&self, (context, handles): Confirmation) {
+    pub(super) fn add(&self, context: &Arc<DeliveryContext>, handles: Vec<String>) {
         let mut clients = self.0.lock();
         let pending = clients.entry(Arc::clone(&context.client.id)).or_default();
         for handle in handles {
-            pending.entry(handle).or_default().push(Arc::clone(&context));
+            pending.entry(handle).or_default().push(Arc::clone(context));
         }
     }
 
@@ -108,9 +111,9 @@ impl LeaseConfirmations {
                 // A proxy has read the copies for all connections of the client, and any of those may be the live one.
                 while let Some(context) = contexts.iter().find(|context| context.is_due(now)).cloned() {
                     contexts.retain(|other| other.client.proxy_connection != context.client.proxy_connection);
-                    match due[first..].iter_mut().find(|(other, _)| Arc::ptr_eq(other, &context)) {
-                        Some((_, handles)) => handles.push(handle.clone()),
-                        None => due.push((context, vec![handle.clone()])),
+                    match due[first..].iter_mut().find(|other| Arc::ptr_eq(&other.context, &context)) {
+                        Some(confirmation) => confirmation.handles.push(handle.clone()),
+                        None => due.push(Confirmation { context, handles: vec![handle.clone()] }),
                     }
                 }
                 contexts.retain(|context| now < context.popped_at + FIRST_LEASE);
@@ -122,10 +125,11 @@ impl LeaseConfirmations {
     }
 
     /// A confirmation that fails is repeated for as long as the first lease lasts.
-    async fn confirm(&self, (context, handles): Confirmation, runtime: &Runtime) {
+    async fn confirm(&self, confirmation: Confirmation, runtime: &Runtime) {
+        let Confirmation { context, handles } = confirmation;
         let has_failed = context.report(LeaseAction::Confirm, &handles).await.is_err();
         if has_failed && runtime.now() < context.popped_at + FIRST_LEASE {
-            self.add((context, handles));
+            self.add(&context, handles);
         }
     }
 }

@@ -68,17 +68,19 @@ pub(super) async fn report_to_all(
     action: LeaseAction,
 ) {
     let report_one =
-        |broker: Arc<str>| async move { report(client, (&broker, group), source, action, ("", &[])).await };
+        |broker: Arc<str>| async move { report(client, &broker, group, source, action, "", &[]).await };
     let _ = client.broadcast(report_one).await;
 }
 
 /// Reports to one broker name. Some actions concern the messages of a topic that have these handles.
 pub(super) async fn report(
     client: &Arc<GrpcClient>,
-    (broker, group): (&str, &str),
+    broker: &str,
+    group: &str,
     source: ConsumeSource,
     action: LeaseAction,
-    (topic, handles): (&str, &[String]),
+    topic: &str,
+    handles: &[String],
 ) -> CallResult<()> {
     let send = |mut request: RemotingCommand| {
         client
@@ -88,7 +90,7 @@ pub(super) async fn report(
         client.call_checked(broker, request)
     };
     if source == ConsumeSource::LiteTopics {
-        return send(lite_request((&client.id, group), action, handles)).await.map(drop);
+        return send(lite_request(&client.id, group, action, handles)).await.map(drop);
     }
     let messages: Vec<_> =
         handles.iter().filter_map(|handle| DeliveredMessage::from_handle(topic, handle)).collect();
@@ -102,11 +104,7 @@ pub(super) async fn report(
 }
 
 /// LITE_LEASES for the deliveries that these handles belong to.
-fn lite_request(
-    (client_id, group): (&str, &str),
-    action: LeaseAction,
-    handles: &[String],
-) -> RemotingCommand {
+fn lite_request(client_id: &str, group: &str, action: LeaseAction, handles: &[String]) -> RemotingCommand {
     let header = LiteLeasesRequestHeader {
         client_id: client_id.into(),
         consumer_group: group.into(),

@@ -32,7 +32,8 @@ impl ConsumeSource {
     /// has got another type keeps its lite topics.
     pub(super) async fn for_receive(
         client: &GrpcClient,
-        (name, cached): (&str, Option<&Group>),
+        name: &str,
+        cached: Option<&Group>,
         route: &TopicRoute,
     ) -> CallResult<Self> {
         let expected = client.roles.lock().kind.map_or(Self::Queues, Self::for_client_type);

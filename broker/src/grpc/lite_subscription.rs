@@ -105,8 +105,7 @@ pub(super) async fn terminate(client: &Arc<GrpcClient>, name: &str) {
     let end = |broker: Arc<str>| async move {
         // In this order, or a receive of the client that still waits would take the messages again.
         call_broker(client, &broker, remove).await?;
-        leases::report(client, (&broker, name), ConsumeSource::LiteTopics, LeaseAction::Release, ("", &[]))
-            .await
+        leases::report(client, &broker, name, ConsumeSource::LiteTopics, LeaseAction::Release, "", &[]).await
     };
     let _ = client.broadcast(end).await;
 }

@@ -42,7 +42,8 @@ pub(super) async fn pop(
     client: &Arc<GrpcClient>,
     route: &TopicRoute,
     pop_request: &mut PopRequest,
-    (deadline, names_broker): (Instant, bool),
+    deadline: Instant,
+    names_broker: bool,
 ) -> CallResult<Option<PopResponse>> {
     let popping = match &*route.entries {
         [only] => Either::Left(pop_from_only(client, &only.broker, pop_request, deadline)),
@@ -141,7 +142,7 @@ async fn pop_from_any(
         return Err(status);
     }
     let watch =
-        |broker, misses, delay| wait_for_messages(client, (broker, misses), pop_request, (delay, deadline));
+        |broker, misses, delay| wait_for_messages(client, broker, misses, pop_request, delay, deadline);
     let mut watched: FuturesUnordered<_> =
         brokers.iter().map(|broker| watch(*broker, 0, Duration::ZERO)).collect();
     let remaining = || deadline.saturating_duration_since(client.shared.parts.runtime.now());
@@ -190,25 +191,27 @@ async fn find_earlier_delivery<'a>(
     None
 }
 
-/// Returns `watched` once its broker name has messages for the group.
+/// Returns `broker` and `misses` once that broker name has messages for the group.
 async fn wait_for_messages<'a>(
     client: &Arc<GrpcClient>,
-    watched: (&'a Arc<Upstream>, u32),
+    broker: &'a Arc<Upstream>,
+    misses: u32,
     pop_request: &PopRequest,
-    (mut delay, deadline): (Duration, Instant),
+    mut delay: Duration,
+    deadline: Instant,
 ) -> (&'a Arc<Upstream>, u32) {
     loop {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
         let response = client
-            .call_checked(watched.0.name(), pop_request.notification(client, ms_until(client, deadline)))
+            .call_checked(broker.name(), pop_request.notification(client, ms_until(client, deadline)))
             .await;
         delay = match response.and_then(|response| response_header::<NotificationResponseHeader>(&response)) {
             // A broker that can hold no more requests is polled.
             Ok(NotificationResponseHeader { has_msg: false, polling_full: true }) => RETRY_BACKOFF,
             Ok(NotificationResponseHeader { has_msg: false, .. }) => SPURIOUS_WAKEUP_BACKOFF_MAX,
-            Ok(_) => return watched,
+            Ok(_) => return (broker, misses),
             Err(_) => RETRY_BACKOFF,
         };
     }

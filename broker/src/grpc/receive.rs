@@ -180,7 +180,7 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
             break;
         }
         let popped =
-            pop_fan_out::pop(client, &route, &mut receive.pop, (deadline, receive.names_broker)).await?;
+            pop_fan_out::pop(client, &route, &mut receive.pop, deadline, receive.names_broker).await?;
         let Some((broker, response)) = popped else { break };
         let messages = receive.pop.messages(&response, &broker);
         let (group, topic) = (receive.pop.header.consumer_group.as_str(), receive.pop.header.topic.as_str());
@@ -236,7 +236,7 @@ fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<
         return None;
     }
     let Some(subscriptions) = roles.subscriptions(group) else {
-        roles.receive_filters.record((group, topic), &receive.filter, client.shared.parts.runtime.now());
+        roles.receive_filters.record(group, topic, &receive.filter, client.shared.parts.runtime.now());
         return None;
     };
     let entry = subscriptions.iter().find(|entry| is_for_topic(entry, topic));
@@ -261,7 +261,7 @@ fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<
 async fn choose_source(client: &GrpcClient, route: &TopicRoute, receive: &mut ReceiveCall) -> CallResult<()> {
     let name = receive.pop.header.consumer_group.as_str();
     let group = client.shared.cluster.cached_group_for_route(name, route);
-    receive.pop.source = ConsumeSource::for_receive(client, (name, group.as_deref()), route).await?;
+    receive.pop.source = ConsumeSource::for_receive(client, name, group.as_deref(), route).await?;
     match receive.pop.source {
         ConsumeSource::Queues => {
             receive.pop.header.order = group.is_some_and(|group| group.config.consume_message_orderly)

@@ -35,7 +35,7 @@ impl ReceiveFilters {
     }
 
     /// Records a receive's filter, if the limits allow it. The broker name that serves the receive learns of it in any case.
-    pub(super) fn record(&mut self, (group, topic): (&str, &str), filter: &SubscriptionFilter, now: Instant) {
+    pub(super) fn record(&mut self, group: &str, topic: &str, filter: &SubscriptionFilter, now: Instant) {
         if let Some((known, at)) = self.filters.get_mut(topic)
             && (&*known.group, &*known.kind, &known.expression) == (group, filter.kind, &filter.expression)
         {

@@ -41,7 +41,7 @@ impl CallInfo {
         if let Ok(code) = Code::try_from(status.code)
             && let Some(kind) = refusal_kind(code)
         {
-            self.record_refusal(client, (kind, code), &status.message);
+            self.record_refusal(client, kind, code, &status.message);
         }
     }
 
@@ -49,7 +49,8 @@ impl CallInfo {
     pub(super) fn record_refusal(
         &self,
         client: &GrpcClient,
-        (kind, code): (RefusalKind, Code),
+        kind: RefusalKind,
+        code: Code,
         reason: &dyn Display,
     ) {
         let key = self.names.refused(kind, self.method, code.as_str_name());
@@ -57,20 +58,18 @@ impl CallInfo {
     }
 }
 
-impl EndpointState {
-    /// Records a call whose request could not be read, unless it only ran out of time.
-    pub(super) fn record_unreadable(&self, client: SocketAddr, error: &GrpcError) {
-        let (kind, code) = match error {
-            GrpcError::TooLong { .. } | GrpcError::DecodesTooLarge { .. } => {
-                (RefusalKind::Invalid, Code::PayloadTooLarge)
-            }
-            GrpcError::EncodingUnknown | GrpcError::Malformed(_) => (RefusalKind::Invalid, Code::BadRequest),
-            GrpcError::OverBudget => (RefusalKind::Transient, Code::TooManyRequests),
-            _ => return,
-        };
-        let key = RefusalKey { kind, request: "UNKNOWN", code: code.as_str_name(), ..RefusalKey::default() };
-        self.refusals().record(key, client, error);
-    }
+/// Records a call whose request could not be read, unless it only ran out of time.
+pub(super) fn record_unreadable(shared: &EndpointState, client: SocketAddr, error: &GrpcError) {
+    let (kind, code) = match error {
+        GrpcError::TooLong { .. } | GrpcError::DecodesTooLarge { .. } => {
+            (RefusalKind::Invalid, Code::PayloadTooLarge)
+        }
+        GrpcError::EncodingUnknown | GrpcError::Malformed(_) => (RefusalKind::Invalid, Code::BadRequest),
+        GrpcError::OverBudget => (RefusalKind::Transient, Code::TooManyRequests),
+        _ => return,
+    };
+    let key = RefusalKey { kind, request: "UNKNOWN", code: code.as_str_name(), ..RefusalKey::default() };
+    shared.refusals().record(key, client, error);
 }
 
 /// Passes the refusals of `mqproxy` on to one broker: the doctor knows no proxies.

@@ -26,7 +26,7 @@ use super::connection_activity::ConnectionActivity;
 use super::credentials::CallCredentials;
 use super::endpoint_state::EndpointState;
 use super::lease_confirmations::LeaseConfirmations;
-use super::refusals::CallInfo;
+use super::refusals::{CallInfo, record_unreadable};
 use super::status::{CallResult, refused, to_status};
 use super::telemetry_streams::TelemetryStreams;
 use super::{
@@ -215,7 +215,7 @@ impl MessagingService for GrpcSession {
     }
 
     fn on_unreadable(&self, error: &GrpcError) {
-        self.services.shared.record_unreadable(self.addrs.peer, error);
+        record_unreadable(&self.services.shared, self.addrs.peer, error);
     }
 
     fn query_route(
@@ -473,7 +473,7 @@ mod tests {
         let parts = broker.parts();
         let local = vec![broker.local().clone()];
         let (config, runtime, network) =
-            (Arc::clone(&parts.config), parts.runtime.clone(), parts.network.clone());
+            (Arc::clone(&parts.config), parts.runtime.clone(), parts.env.network.clone());
         let shared = EndpointState::new(
             GrpcParts { config, runtime, network, health: Arc::default(), push_polling_max: None },
             local,

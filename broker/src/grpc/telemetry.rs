@@ -155,7 +155,8 @@ impl TelemetrySession {
                         let call_info = CallInfo::new("TELEMETRY", None, subscription.group.as_ref());
                         call_info.record_refusal(
                             &self.client,
-                            (RefusalKind::Invalid, Code::BadRequest),
+                            RefusalKind::Invalid,
+                            Code::BadRequest,
                             reason,
                         );
                     },

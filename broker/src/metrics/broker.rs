@@ -13,9 +13,13 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
         "broker permission bits: 4 read, 2 write",
         permission.into(),
     )?;
-    page.single_gauge("rocketmq_topic_number", "topics", parts.topics.read().len() as f64)?;
-    page.single_gauge("rocketmq_consumer_group_number", "consumer groups", parts.groups.read().len() as f64)?;
-    let held = parts.long_polling.len() as f64;
+    page.single_gauge("rocketmq_topic_number", "topics", parts.metadata.topics.read().len() as f64)?;
+    page.single_gauge(
+        "rocketmq_consumer_group_number",
+        "consumer groups",
+        parts.metadata.groups.read().len() as f64,
+    )?;
+    let held = parts.consume.long_polling.len() as f64;
     page.single_gauge("rocketmq_broker_held_pulls", "pull requests suspended by long polling", held)?;
     let started = parts.started_ms as f64 / 1_000.0;
     page.single_gauge(
@@ -23,7 +27,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
         "start time of the broker, in Unix seconds",
         started,
     )?;
-    let age = last_backup::age(&*parts.disk, &parts.startup_config.root_dir(), parts.runtime.unix_ms());
+    let age = last_backup::age(&*parts.env.disk, &parts.startup_config.root_dir(), parts.runtime.unix_ms());
     let age = Vec::from_iter(age.map(|age| (labels(&[]), age.as_secs_f64())));
     page.gauge("rocketmq_backup_age_seconds", "time since the last complete backup", age)?;
     let dropped = vec![(labels(&[]), daemon::output::dropped_lines())];
@@ -34,7 +38,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
 /// RocketMQ's processors. Those without a queue in this broker show 0.
 fn queued_requests(parts: &BrokerParts) -> Vec<super::page::Series<f64>> {
     let puts = parts.store.stats().map_or(0, |stats| stats.puts_waiting);
-    let (pulls, others) = (parts.cold_reads.queued(), parts.workers.queued());
+    let (pulls, others) = (parts.pools.cold_reads.queued(), parts.pools.workers.queued());
     let processors = [
         ("send", puts),
         ("async_put", puts),

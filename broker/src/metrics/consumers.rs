@@ -22,9 +22,9 @@ use crate::stats::lite_lag::{LiteLag, LiteLags};
 /// The lag of all groups. Every replica has their offsets, and only the leader shows them, so that they are counted once.
 pub(super) fn write_lag(parts: &BrokerParts, lite: &LiteLags, page: &mut MetricsPage<'_>) -> fmt::Result {
     let mut series = LagSeries::default();
-    let groups = parts.groups.read().names();
+    let groups = parts.metadata.groups.read().names();
     for group in groups {
-        if parts.groups.get(&group).is_some_and(|config| config.lite().is_some()) {
+        if parts.metadata.groups.get(&group).is_some_and(|config| config.lite().is_some()) {
             lite.get(&group).into_iter().for_each(|lag| series.add_lite(parts, &group, lag));
             continue;
         }
@@ -39,7 +39,8 @@ pub(super) fn write_lag(parts: &BrokerParts, lite: &LiteLags, page: &mut Metrics
 pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let lines = parts.store.topics().into_iter().filter_map(|name| {
         let group = name.strip_prefix(topic::DLQ_PREFIX)?;
-        let queues = (0..parts.topics.get(&name)?.queues()).map(|queue| open_offsets(parts, &name, queue));
+        let queues =
+            (0..parts.metadata.topics.get(&name)?.queues()).map(|queue| open_offsets(parts, &name, queue));
         let open: i64 = queues.map(|offsets| offsets.end - offsets.start).sum();
         Some((labels(&[("consumer_group", group)]), open as f64))
     });
@@ -52,7 +53,7 @@ pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut MetricsPage<'_>
 
 /// The clients that are connected to this broker.
 pub(super) fn write_connections(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
-    let clients = parts.clients.read();
+    let clients = parts.clients.connected.read();
     let mut producers: BTreeMap<_, f64> = BTreeMap::new();
     for client in clients.all_producers().into_values().flatten() {
         let key = (client.language.name().to_lowercase(), client.version, protocol_of(&client));
@@ -111,9 +112,9 @@ struct LagSeries {
 
 impl LagSeries {
     fn add(&mut self, parts: &BrokerParts, group: &str, name: &str) {
-        let Some(topic) = parts.topics.get(name) else { return };
+        let Some(topic) = parts.metadata.topics.get(name) else { return };
         let subscriber = Subscriber::new(parts, group, name);
-        let filter = parts.clients.read().agreed_filter(group, name);
+        let filter = parts.clients.connected.read().agreed_filter(group, name);
         let filter = filter.filter(|_| parts.config.get().broker.estimates_lag);
         let now = parts.runtime.unix_ms();
         let age = |queue: u32, offset: i64, end: i64| {
@@ -131,7 +132,7 @@ impl LagSeries {
         for queue in 0..topic.queues() {
             let (QueuePosition { max, .. }, mut estimate) = subscriber.in_queue(queue);
             if let Some(SubscriptionFilter::Tags(tags)) = filter.as_deref() {
-                estimate = self.with_tags(parts, (group, name, queue), estimate, tags).unwrap_or(estimate);
+                estimate = self.with_tags(parts, group, name, queue, estimate, tags).unwrap_or(estimate);
             }
             let ConsumerLag { first, next, messages: queue_lag, in_flight: delivered } = estimate;
             let age_ms = age(queue, first, max);
@@ -163,7 +164,9 @@ impl LagSeries {
     fn with_tags(
         &mut self,
         parts: &BrokerParts,
-        (group, topic, queue): (&str, &str, u32),
+        group: &str,
+        topic: &str,
+        queue: u32,
         lag: ConsumerLag,
         tags: &[i64],
     ) -> Option<ConsumerLag> {
@@ -171,14 +174,15 @@ impl LagSeries {
             return None;
         }
         let mut count =
-            |from| self.samples.count(&parts.store, (topic, queue), unsigned(from), tags).map(signed);
+            |from| self.samples.count(&parts.store, topic, queue, unsigned(from), tags).map(signed);
         let ready = count(lag.next)?.min(lag.messages - lag.in_flight);
         // A pop has left only matching messages open.
-        let in_flight = if lag.in_flight == 0 || parts.pop.table.progress(group, topic, queue).is_some() {
-            lag.in_flight
-        } else {
-            (count(lag.first)? - ready).clamp(0, lag.in_flight)
-        };
+        let in_flight =
+            if lag.in_flight == 0 || parts.consume.pop.table.progress(group, topic, queue).is_some() {
+                lag.in_flight
+            } else {
+                (count(lag.first)? - ready).clamp(0, lag.in_flight)
+            };
         Some(ConsumerLag { messages: ready + in_flight, in_flight, ..lag })
     }
 

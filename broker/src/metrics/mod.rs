@@ -45,7 +45,7 @@ pub(crate) fn start(
         parts: Arc::downgrade(parts),
         latency: latency.cloned(),
     }));
-    let server = MetricsServer::start_blocking(&parts.runtime, address, &parts.network, registry, tasks)?;
+    let server = MetricsServer::start_blocking(&parts.runtime, address, &parts.env.network, registry, tasks)?;
     tracing::info!(address = %server.local_addr(), "serving metrics");
     let _ = parts.metrics_address.set(server.local_addr());
     Ok(())

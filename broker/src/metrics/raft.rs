@@ -64,13 +64,13 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
     gauge(
         "rocketmq_raft_bulk_read_limit_bytes_per_second",
         help,
-        parts.backlog_reads.budget().bytes_per_second().unwrap_or(-1.0),
+        parts.consume.backlog_reads.budget().bytes_per_second().unwrap_or(-1.0),
     )?;
     let help = "time for which responses to consumers have waited for the budget for bulk reads";
     page.counter(
         "rocketmq_raft_bulk_read_delay_milliseconds",
         help,
-        vec![(node_labels(), parts.backlog_reads.delayed_ms())],
+        vec![(node_labels(), parts.consume.backlog_reads.delayed_ms())],
     )?;
     let help = "leader changes since startup";
     page.counter("rocketmq_raft_failovers", help, vec![(node_labels(), failover.count)])?;

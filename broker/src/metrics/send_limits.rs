@@ -11,7 +11,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
     let labels_for =
         |limit: &SendLimit, more| labels(&[("limited", limit.scope.name()), ("name", &limit.name), more]);
     let (mut rates, mut exceeded) = (Vec::new(), Vec::new());
-    for (limit, excess) in limits.all().iter().zip(parts.send_limiter.excess(&limits)) {
+    for (limit, excess) in limits.all().iter().zip(parts.produce.send_limiter.excess(&limits)) {
         let limited = [("messages", limit.messages), ("bytes", limit.bytes)].into_iter();
         let limited = limited.filter(|(_, rate)| *rate > 0);
         rates.extend(limited.map(|(unit, rate)| (labels_for(limit, ("unit", unit)), rate as f64)));

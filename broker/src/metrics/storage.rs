@@ -64,7 +64,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
         "1 while unread messages expire soon, and the disk will soon need their space",
         f64::from(u8::from(is_at_risk)),
     )?;
-    let losses = parts.retention_pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
+    let losses = parts.retention.pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
         (labels(&[("consumer_group", &group), ("topic", &topic)]), ago.as_secs_f64())
     });
     page.gauge(

@@ -49,7 +49,8 @@ impl TagSamples {
     pub(super) fn count(
         &mut self,
         store: &MessageStore,
-        (topic, queue): (&str, u32),
+        topic: &str,
+        queue: u32,
         from: u64,
         tags: &[i64],
     ) -> Option<u64> {

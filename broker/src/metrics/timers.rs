@@ -9,7 +9,7 @@ use crate::parts::BrokerParts;
 use crate::request::unsigned;
 
 pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
-    let timers = parts.timers.stats();
+    let timers = parts.scheduled.timer_progress.stats();
     let unread = parts.store.max_offset(topic::TIMER, 0).saturating_sub(timers.read_offset);
     let stored_ms =
         if unread > 0 { parts.store.store_time(topic::TIMER, 0, timers.read_offset) } else { Ok(None) };

@@ -10,20 +10,20 @@ use crate::parts::BrokerParts;
 
 /// The open transactions. Every replica knows them, and only the leader shows them, so that they are counted once.
 pub(super) fn write_open(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
-    let open = parts.transaction_table.open_count() as f64;
+    let open = parts.transaction.table.open_count() as f64;
     page.single_gauge("rocketmq_half_messages", "transactions not yet committed or rolled back", open)
 }
 
 /// The outcomes on this broker.
 pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
-    let counters = &parts.transactions.counters;
+    let counters = &parts.transaction.service.counters;
     for (name, help, count) in [
         ("rocketmq_commit_messages", "transactions committed", &counters.committed),
         ("rocketmq_rollback_messages", "transactions rolled back", &counters.rolled_back),
         (
             "rocketmq_transaction_checks",
             "transaction checks sent to producers",
-            &parts.transaction_checker.count,
+            &parts.transaction.checker.count,
         ),
         (
             "rocketmq_transactions_expired",
@@ -33,7 +33,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
         (
             "rocketmq_transaction_late_commits",
             "commits that came after their transaction was rolled back",
-            &parts.transactions.late_commits.count,
+            &parts.transaction.service.late_commits.count,
         ),
     ] {
         page.counter(name, help, vec![(Labels::new(), count.load(Ordering::Relaxed))])?;

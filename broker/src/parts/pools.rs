@@ -1,23 +1,51 @@
-//! The sizes of a broker's thread pools.
+//! A broker's thread pools, and their sizes.
 
 use std::sync::Arc;
 
 use runtime::{BlockingPool, PoolLimits, Runtime};
 
+use crate::config::Config;
 use crate::error::BrokerError;
 
 /// Threads for requests that may wait for a disk.
-pub(super) const WORKER_THREADS: usize = 4;
+const WORKER_THREADS: usize = 4;
 /// Threads for the scans of tools.
-pub(super) const SCAN_THREADS: usize = 2;
+const SCAN_THREADS: usize = 2;
 /// The most requests that wait for a thread of either pool.
-pub(super) const QUEUED_MAX: usize = 10_000;
+const QUEUED_MAX: usize = 10_000;
 /// The most bytes of the requests that wait for a thread.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The fraction (1/4) of a queue that one connection may fill.
 const CONNECTION_SHARE_DIVISOR: usize = 4;
 
-pub(super) fn start_pool(
+/// Threads for blocking work.
+#[derive(Debug)]
+pub(crate) struct ThreadPools {
+    /// For requests that may wait for a disk.
+    pub(crate) workers: Arc<BlockingPool>,
+    /// For pulls that may wait for a disk, so that a slow disk delays nothing else.
+    pub(crate) cold_reads: Arc<BlockingPool>,
+    /// For the requests of tools that read all waiting messages or many queues, so that they delay no consumer.
+    pub(crate) scans: Arc<BlockingPool>,
+}
+
+impl ThreadPools {
+    pub(super) fn start(runtime: &Runtime, config: &Config) -> Result<Self, BrokerError> {
+        let settings = &config.broker;
+        Ok(Self {
+            workers: start_pool(runtime, "worker", WORKER_THREADS, QUEUED_MAX)?,
+            cold_reads: start_pool(
+                runtime,
+                "cold-read",
+                settings.cold_read_threads,
+                settings.cold_reads_max,
+            )?,
+            scans: start_pool(runtime, "scan", SCAN_THREADS, QUEUED_MAX)?,
+        })
+    }
+}
+
+fn start_pool(
     runtime: &Runtime,
     name: &'static str,
     threads: usize,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bucket::Bucket;
 use disk::{Disk, RealDisk};
 use net::Network;
 use runtime::Runtime;
@@ -10,6 +11,7 @@ use store_dir::{OpenPurpose, OwnedStore, StoreDir, StoreId, StoreUsage};
 
 use crate::config::{Config, Identity};
 use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
 use crate::log::{self, OperationError};
 use crate::store_config::store_config;
 
@@ -54,6 +56,15 @@ impl StartParams {
         }
         Ok(self)
     }
+}
+
+/// What tests and simulations replace in a broker. The default replaces nothing.
+#[derive(Default)]
+pub(crate) struct TestOverrides {
+    /// Advances the clock of messages.
+    pub(crate) clock_advance: ClockAdvance,
+    /// Replaces the bucket that the configuration names.
+    pub(crate) bucket: Option<Arc<dyn Bucket>>,
 }
 
 /// Locks the store, and refuses one that this broker must not serve. No part opens a file before that.

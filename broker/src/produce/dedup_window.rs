@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 
 use super::first_copy::{DELAY_TOPICS, records_with_key, result_if_deliverable};
 use super::light_queues::light_queues_of;
-use super::purges::PurgeIndex;
 use super::send::SentMessage;
 use super::send_retries::KeyHash;
+use super::writer::purges::PurgeIndex;
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended, on_appended};
 use crate::metadata::topic::Topic;

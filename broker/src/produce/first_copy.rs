@@ -12,9 +12,9 @@ use store::{KeyQuery, MessageStore, PutResult, PutStatus};
 
 use super::delivery_time::timer_out_to_due_ms;
 use super::light_queues::light_queues_of;
-use super::purges::PurgeIndex;
 use super::send::SentMessage;
 use super::writer::destination_of;
+use super::writer::purges::PurgeIndex;
 use crate::error::BrokerError;
 use crate::metadata::topic::Topic;
 

@@ -9,17 +9,17 @@ use protocol::frame::SendResponse;
 use protocol::header::SendMessageView;
 use protocol::message::batch_messages;
 use protocol::message_id::{OFFSET_ID_V4_LEN, OffsetMessageId};
-use protocol::{RecallHandle, RemotingCommand, RequestCode, ResponseCode, properties, topic, trireme_fields};
+use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic, trireme_fields};
 use runtime::in_current_process;
 use smallvec::SmallVec;
 use store::{PutResult, PutStatus};
 use tokio::runtime::Handle;
 
 use super::dedup_sends::{self, DedupSendQueue};
-use super::half_message::begins_transaction;
 use super::producer_origin::{ClientHash, add_sender_id};
 use super::reply_message;
-use super::retry_merge::SendAttempt;
+use super::send::half_message::begins_transaction;
+use super::send::retry_merge::SendAttempt;
 use super::send::{IncomingMessage, PrepareError, PreparedSend, SendService, SentMessage};
 use super::send_limiter::{SendLimiter, SendUsage};
 use super::send_retries::InFlightSend;
@@ -328,32 +328,11 @@ fn respond_sent(sender: &SendService, unique_key: Option<&[u8]>, sent: &SentMess
     reply.respond_encoded(encode).unwrap_or_else(respond_with_command)
 }
 
-impl SentMessage {
-    /// Whether it was stored as its mode promises, and waits for no delivery time.
-    fn is_plain(&self) -> bool {
-        self.put.status == PutStatus::Ok && self.timer.is_none()
-    }
-}
-
 /// What the endpoint of another protocol needs of a plain answer.
 fn offset_response(sent: &SentMessage) -> RemotingCommand {
     let mut response = success();
     response.ext_fields.insert_i64("queueOffset", sent.put.queue_offset as i64);
     response
-}
-
-impl SendService {
-    /// The handle with which a producer recalls a message that waits for its delivery time; `None` for any other message.
-    pub(crate) fn recall_handle(&self, sent: &SentMessage, unique_key: &str) -> Option<String> {
-        let (topic, due_ms) = sent.timer.as_ref()?;
-        let handle = RecallHandle {
-            topic: topic.name().to_owned(),
-            broker_name: self.writer.identity.broker.to_string(),
-            deliver_ms: *due_ms,
-            unique_key: unique_key.to_owned(),
-        };
-        Some(handle.encode())
-    }
 }
 
 fn build_response(sender: &SendService, unique_key: Option<&[u8]>, sent: &SentMessage) -> RemotingCommand {

@@ -14,7 +14,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use protocol::message::MessageView;
+use protocol::properties as names;
+use store::MessageStore;
 use tokio::sync::Notify;
+
+use super::first_copy::is_in_pending_topic;
+use crate::error::BrokerError;
 
 /// How long an unanswered message is known. RocketMQ's clients ask for their routes every 30 s (`pollNameServerInterval`), so a
 /// program that tries again finds a new leader within that time.
@@ -293,6 +299,30 @@ impl SendRetryTracker {
     pub(crate) fn merged(&self) -> u64 {
         self.merged.load(Ordering::Relaxed)
     }
+
+    /// Notes the messages after this position, which the broker that stored them may not have answered.
+    pub(crate) fn record_since(
+        &self,
+        store: &MessageStore,
+        position: u64,
+        now: Instant,
+    ) -> Result<(), BrokerError> {
+        store.intact_messages_since(position, &mut |record| {
+            if let Ok(message) = MessageView::parse(record)
+                && let Some(key) = producer_key(&message)
+            {
+                self.record_unacked(KeyHash::new(key), message.physical_offset, UnackedReason::InDoubt, now);
+            }
+        })?;
+        Ok(())
+    }
+}
+
+/// The unique key of a record that a producer sent; `None` for one that the broker wrote, such as a delayed message that it delivered.
+fn producer_key<'a>(message: &MessageView<'a>) -> Option<&'a str> {
+    let is_sent = message.prepared_transaction_offset == 0
+        && is_in_pending_topic(message) == message.property(names::REAL_TOPIC).is_some();
+    message.property(names::UNIQ_KEY).filter(|_| is_sent)
 }
 
 /// The lines in which a key can be.

@@ -27,11 +27,9 @@ pub(crate) fn download_for(error: &StoreError) -> Option<PendingDownload> {
     }
 }
 
-impl BrokerError {
-    /// The download after which the failed read can succeed.
-    pub(crate) fn download(&self) -> Option<PendingDownload> {
-        if let Self::Store(error) = self { download_for(error) } else { None }
-    }
+/// The download after which the failed read can succeed.
+pub(crate) fn pending_download(error: &BrokerError) -> Option<PendingDownload> {
+    if let BrokerError::Store(error) = error { download_for(error) } else { None }
 }
 
 /// Runs a read in a pool, and again after each download that it starts.
@@ -43,7 +41,7 @@ pub(crate) async fn read_in_pool<T: Send + 'static, E: Into<BrokerError> + Send 
     let mut downloads = 0..DOWNLOADS_MAX;
     loop {
         let result = pool.run(owner, 0, read.clone()).await.map_err(|_| LogError::Busy)?.map_err(Into::into);
-        match result.as_ref().err().and_then(BrokerError::download).zip(downloads.next()) {
+        match result.as_ref().err().and_then(pending_download).zip(downloads.next()) {
             Some((download, _)) => download.wait().await,
             None => return result,
         }

@@ -4,8 +4,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 
 use futures_util::future::BoxFuture;
-use protocol::message::MessageView;
-use protocol::{RequestCode, properties, topic};
+use protocol::RequestCode;
 
 use super::forwarder::Forwarder;
 use super::handler_spec::Request;
@@ -49,27 +48,4 @@ pub(crate) trait RequestGuard: Send + Sync + Debug {
 
     /// Forgets a closed connection.
     fn closed(&self, connection: u64);
-}
-
-impl Request {
-    /// Checks that the client may read a stored message that the request names by its position. A handler that reads such a
-    /// message calls this first: the topic of the message counts, not the one in the request.
-    pub(crate) fn check_stored(&self, record: &[u8]) -> Result<(), BrokerError> {
-        let Some(guard) = &self.guard else { return Ok(()) };
-        guard.check_topic(self, topic_of(&MessageView::parse(record)?))
-    }
-
-    /// Checks that the client may send to a light queue.
-    pub(crate) fn check_light_queue(&self, name: &str) -> Result<(), BrokerError> {
-        self.guard.as_ref().map_or(Ok(()), |guard| guard.check_topic(self, name))
-    }
-}
-
-/// The topic of a message. A message that waits for its time, or for the end of its transaction, is stored in an internal topic,
-/// and its properties name the real one.
-fn topic_of<'a>(message: &MessageView<'a>) -> &'a str {
-    const INTERNAL_TOPICS: [&str; 4] =
-        [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF, topic::TRANSACTION_CHECK_MAX_TIME];
-    let real = message.property(properties::REAL_TOPIC).filter(|_| INTERNAL_TOPICS.contains(&message.topic));
-    real.unwrap_or(message.topic)
 }

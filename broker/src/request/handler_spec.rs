@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use auth::Proof;
 use futures_util::future::BoxFuture;
-use protocol::{Header, HeaderError, RemotingCommand, RequestCode, broker_name, light_queue, trireme_fields};
+use protocol::message::MessageView;
+use protocol::{
+    Header, HeaderError, RemotingCommand, RequestCode, broker_name, light_queue, properties, topic,
+    trireme_fields,
+};
 
 use super::audit::DescribeFn;
 use super::caller::Caller;
@@ -72,6 +76,32 @@ impl Request {
     pub(crate) fn may_be_stale(&self) -> bool {
         self.command.ext_fields.contains(trireme_fields::MAY_BE_STALE)
     }
+
+    /// Checks that the client may read a stored message that the request names by its position. A handler that reads such a
+    /// message calls this first: the topic of the message counts, not the one in the request.
+    pub(crate) fn check_stored(&self, record: &[u8]) -> Result<(), BrokerError> {
+        let Some(guard) = &self.guard else { return Ok(()) };
+        guard.check_topic(self, topic_of(&MessageView::parse(record)?))
+    }
+
+    /// Checks that the client may send to a light queue.
+    pub(crate) fn check_light_queue(&self, name: &str) -> Result<(), BrokerError> {
+        self.guard.as_ref().map_or(Ok(()), |guard| guard.check_topic(self, name))
+    }
+
+    /// Whether another replica sends it to query this one's clients.
+    pub(super) fn is_from_replica(&self) -> bool {
+        self.command.ext_fields.contains(trireme_fields::LOCAL_CLIENTS_ONLY)
+    }
+}
+
+/// The topic of a message. A message that waits for its time, or for the end of its transaction, is stored in an internal topic,
+/// and its properties name the real one.
+fn topic_of<'a>(message: &MessageView<'a>) -> &'a str {
+    const INTERNAL_TOPICS: [&str; 4] =
+        [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF, topic::TRANSACTION_CHECK_MAX_TIME];
+    let real = message.property(properties::REAL_TOPIC).filter(|_| INTERNAL_TOPICS.contains(&message.topic));
+    real.unwrap_or(message.topic)
 }
 
 /// Whether a request changes anything.
@@ -179,7 +209,10 @@ pub(crate) struct HandlerSpec {
 
 impl std::fmt::Debug for HandlerSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Row").field("code", &self.code).field("access", &self.access).finish_non_exhaustive()
+        f.debug_struct("HandlerSpec")
+            .field("code", &self.code)
+            .field("access", &self.access)
+            .finish_non_exhaustive()
     }
 }
 
@@ -286,5 +319,10 @@ impl HandlerSpec {
     /// It reads state of this process, such as the connected clients: there is no newer answer elsewhere.
     pub(crate) fn unfenced(self) -> Self {
         Self { is_fenced: false, ..self }
+    }
+
+    /// The leader collects the answer from all replicas: each knows clients that the others do not.
+    pub(crate) fn collected_by_leader(self) -> Self {
+        self.served_by_followers_if(Request::is_from_replica)
     }
 }

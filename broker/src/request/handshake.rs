@@ -13,7 +13,7 @@ use protocol::trireme_fields::FORWARDS_SIGNATURES;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, RemotingError};
 
-use super::endpoint_link;
+use super::dispatcher::endpoint_link;
 use super::reply::success;
 
 /// How long each response may take.

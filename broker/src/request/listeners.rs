@@ -47,7 +47,7 @@ pub(crate) struct ConnectionRouter {
 
 impl std::fmt::Debug for ConnectionRouter {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Router").field("is_serving", &self.serving.get().is_some()).finish()
+        out.debug_struct("ConnectionRouter").field("is_serving", &self.serving.get().is_some()).finish()
     }
 }
 

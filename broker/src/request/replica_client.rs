@@ -13,7 +13,7 @@ use net::Network;
 use protocol::{RemotingCommand, ResponseCode, trireme_fields};
 use remoting::{ClientConfig, NoRequests, RemotingClient};
 
-use super::handler_spec::{HandlerSpec, Request};
+use super::handler_spec::Request;
 use crate::config::Config;
 use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
@@ -28,7 +28,7 @@ pub(crate) struct ReplicaClient {
 
 impl std::fmt::Debug for ReplicaClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OtherReplicas").finish_non_exhaustive()
+        f.debug_struct("ReplicaClient").finish_non_exhaustive()
     }
 }
 
@@ -50,7 +50,7 @@ impl ReplicaClient {
         command: RemotingCommand,
         timeout: Duration,
     ) -> Vec<RemotingCommand> {
-        if is_from_replica(request) {
+        if request.is_from_replica() {
             return Vec::new();
         }
         let (command, others) = (
@@ -124,20 +124,8 @@ impl ReplicaClient {
     }
 }
 
-impl HandlerSpec {
-    /// The leader collects the answer from all replicas: each knows clients that the others do not.
-    pub(crate) fn collected_by_leader(self) -> Self {
-        self.served_by_followers_if(is_from_replica)
-    }
-}
-
 /// A client that does not wait long for a replica that is gone.
 pub(super) fn peer_client(network: Network) -> RemotingClient {
     let config = ClientConfig { connect_timeout: Duration::from_millis(500), ..ClientConfig::default() };
     RemotingClient::new(config, network, Arc::new(NoRequests))
-}
-
-/// Whether another replica asks for this one's clients.
-fn is_from_replica(request: &Request) -> bool {
-    request.command.ext_fields.contains(trireme_fields::LOCAL_CLIENTS_ONLY)
 }

@@ -16,13 +16,13 @@ use raft_log::BulkBudget;
 use crate::config::{Identity, LiveConfig};
 use crate::error::BrokerError;
 use crate::feature::BackgroundService;
-use crate::feature::clock_advance::ClockAdvance;
 use crate::grpc::{GrpcEndpoint, GrpcParts, LocalBroker, LocalBrokerParts};
 use crate::log::LogPorts;
 use crate::metadata::name_server::{NameClaim, Registrar, RegistrarParts, run_wait_reports};
 use crate::metrics;
 use crate::parts::BrokerParts;
 pub use crate::parts::start_params::StartParams;
+use crate::parts::start_params::TestOverrides;
 use crate::request::health::ProcessHealth;
 use crate::request::{ConnectionRouter, Dispatcher, DispatcherParts, Forwarder, Listeners, RpcLatency};
 use crate::server::lifecycle::{
@@ -76,16 +76,17 @@ impl Broker {
             let count = starts.len() as u64;
             let open = |(mut start, bucket): (StartParams, _)| {
                 start.memory_bytes /= count;
-                Self::open(start, Arc::clone(&bulk_budget), (ClockAdvance::default(), bucket), async {})
+                let overrides = TestOverrides { bucket, ..TestOverrides::default() };
+                Self::open(start, Arc::clone(&bulk_budget), overrides, async {})
             };
             let opened = starts.into_iter().map(open);
             let mut brokers = try_join_all(opened).await?;
             let redirects = planned_stop::RedirectBarrier::default();
             brokers.iter_mut().for_each(|broker| broker.redirects = redirects.clone());
             serve_grpc(&mut brokers, None);
-            let registered = brokers
-                .iter()
-                .map(|broker| broker.parts.registration.register_with_timeout(FIRST_REGISTRATION_TIMEOUT));
+            let registered = brokers.iter().map(|broker| {
+                broker.parts.metadata.registration.register_with_timeout(FIRST_REGISTRATION_TIMEOUT)
+            });
             if join_all(registered).await.contains(&false) {
                 tracing::warn!("not registered at every name server yet; serving, and retrying");
             }
@@ -97,7 +98,7 @@ impl Broker {
     pub(crate) fn open<'a>(
         start: StartParams,
         bulk_budget: Arc<BulkBudget>,
-        test_overrides: (ClockAdvance, Option<Arc<dyn Bucket>>),
+        test_overrides: TestOverrides,
         on_opened: impl Future<Output = ()> + Send + 'a,
     ) -> BoxFuture<'a, Result<Self, BrokerError>> {
         Box::pin(async move {
@@ -138,13 +139,13 @@ impl Broker {
             Arc::clone(&parts.log).start(&tasks)?;
             let forwarder = Arc::new(Forwarder::new(
                 Arc::clone(&parts.log),
-                Arc::clone(parts.backlog_reads.budget()),
+                Arc::clone(parts.consume.backlog_reads.budget()),
                 &parts.config.get().auth,
                 runtime.clone(),
                 network.among_members(),
             ));
             let services = services::start(&parts, &tasks, &forwarder)?;
-            let clients = Arc::clone(&parts.clients);
+            let clients = Arc::clone(&parts.clients.connected);
             let table = request_handlers::table(&parts, &tasks);
             let latency = metrics::is_enabled(&parts.config.get())
                 .then(|| Arc::new(RpcLatency::new(table.codes(), parts.runtime.clone())));
@@ -158,8 +159,8 @@ impl Broker {
                 refusals: Arc::clone(&parts.refusals),
                 log: Arc::clone(&parts.log),
                 forwarder: Arc::clone(&forwarder),
-                guard: parts.guard.clone().map(|guard| guard as _),
-                workers: Arc::clone(&parts.workers),
+                guard: parts.auth.guard.clone().map(|guard| guard as _),
+                workers: Arc::clone(&parts.pools.workers),
                 on_closed: Box::new(move |connection| clients.on_closed(connection)),
             });
             dispatcher.start(&tasks);
@@ -178,7 +179,7 @@ impl Broker {
                 NameClaim::new(
                     id,
                     Arc::clone(&parts.store),
-                    Arc::clone(&parts.registration),
+                    Arc::clone(&parts.metadata.registration),
                     parts.runtime.clone(),
                 )
             };
@@ -191,11 +192,11 @@ impl Broker {
                 &registration,
                 RegistrarParts {
                     config: Arc::clone(&parts.config),
-                    shared_config: Arc::clone(&parts.shared_config),
+                    shared_config: Arc::clone(&parts.metadata.shared_config),
                     identity: parts.identity.clone(),
-                    topics: Arc::clone(&parts.topics),
+                    topics: Arc::clone(&parts.metadata.topics),
                     log: Arc::clone(&parts.log),
-                    barrier: Arc::clone(&parts.registration),
+                    barrier: Arc::clone(&parts.metadata.registration),
                     claim: parts.store_id.map(claim),
                     stats: Arc::clone(&parts.stats),
                     network,
@@ -203,7 +204,7 @@ impl Broker {
                 },
             );
             if parts.store_id.is_some() {
-                parts.registration.register_with_timeout(NAME_CLAIM_TIMEOUT).await;
+                parts.metadata.registration.register_with_timeout(NAME_CLAIM_TIMEOUT).await;
             }
             router.serve(
                 Arc::new(dispatcher.clone()),
@@ -211,8 +212,8 @@ impl Broker {
                 Arc::clone(&parts.refusals),
             );
             let local_parts = LocalBrokerParts {
-                topics: Arc::clone(&parts.topics),
-                groups: Arc::clone(&parts.groups),
+                topics: Arc::clone(&parts.metadata.topics),
+                groups: Arc::clone(&parts.metadata.groups),
                 config: Arc::clone(&parts.config),
                 log: Arc::clone(&parts.log),
                 identity: parts.identity.clone(),
@@ -315,7 +316,7 @@ impl Broker {
             }
             self.tasks.stop(TASK_STOP_TIMEOUT).await;
             self.dispatcher.refuse_parked();
-            let pools = [&parts.workers, &parts.cold_reads, &parts.scans].map(Arc::clone);
+            let pools = [&parts.pools.workers, &parts.pools.cold_reads, &parts.pools.scans].map(Arc::clone);
             let stop_pools = move || pools.iter().for_each(|pool| pool.stop());
             parts.runtime.run_blocking(stop_pools).await;
             Ok(parts.log.close().await?)
@@ -328,7 +329,7 @@ impl Broker {
 pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Duration>) {
     let Some(first) = brokers.first().map(|broker| &broker.parts) else { return };
     let (config, runtime, network) =
-        (Arc::clone(&first.config), first.machine_runtime.clone(), first.network.clone());
+        (Arc::clone(&first.config), first.env.machine_runtime.clone(), first.env.network.clone());
     let local = brokers.iter().map(|broker| broker.local.clone()).collect();
     let health =
         Arc::new(ProcessHealth(brokers.iter().map(|broker| Arc::clone(&broker.parts.health)).collect()));
@@ -336,7 +337,7 @@ pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Durati
         GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_polling_max }, local);
     for broker in brokers.iter_mut() {
         broker.router.serve_grpc(endpoint.connections());
-        broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.network).unwrap_or_else(|error| {
+        broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.env.network).unwrap_or_else(|error| {
             let advice = "set grpcServerPort to a free port, or to 0 for none";
             tracing::warn!(%error, "cannot listen on the gRPC port; serving gRPC on listenPort only; {advice}");
             None

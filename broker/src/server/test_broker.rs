@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use crate::error::BrokerError;
 use crate::feature::clock_advance::ClockAdvance;
 use crate::log::{Leadership, fence};
+use crate::parts::start_params::TestOverrides;
 use crate::server::broker::{Broker, StartParams, serve_grpc};
 use crate::state::TableId;
 
@@ -36,7 +37,7 @@ impl TestBroker {
             let mut brokers = [Broker::open(
                 start,
                 Arc::default(),
-                (ClockAdvance::starting_at(advance_ms), None),
+                TestOverrides { clock_advance: ClockAdvance::starting_at(advance_ms), bucket: None },
                 on_opened,
             )
             .await?];
@@ -52,7 +53,7 @@ impl TestBroker {
             let parts = self.0.parts();
             // A new leader asks for a registration when it begins to serve.
             let (mut leadership, mut registration_requests) =
-                (parts.log.leadership(), parts.registration.subscribe());
+                (parts.log.leadership(), parts.metadata.registration.subscribe());
             let may_vote = || parts.raft_log().is_none_or(|log| !log.status().borrow().is_vote_suspended);
             let term = loop {
                 match *leadership.borrow_and_update() {
@@ -71,7 +72,7 @@ impl TestBroker {
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             };
-            parts.registration.register().await;
+            parts.metadata.registration.register().await;
             term
         })
     }
@@ -79,9 +80,9 @@ impl TestBroker {
     /// Sets the clock `advance_ms` ahead of the machine's. It never goes back.
     pub fn advance_clock_to(&self, advance_ms: i64) {
         let parts = self.0.parts();
-        parts.clock_advance.advance_to(advance_ms, |jump_ms| {
-            let groups = parts.groups.read().names();
-            groups.iter().for_each(|group| parts.pop.table.extend_leases(group, jump_ms));
+        parts.env.clock_advance.advance_to(advance_ms, |jump_ms| {
+            let groups = parts.metadata.groups.read().names();
+            groups.iter().for_each(|group| parts.consume.pop.table.extend_leases(group, jump_ms));
         });
     }
 
@@ -92,7 +93,7 @@ impl TestBroker {
             let parts = self.0.parts();
             let was_leader = parts.log.has_lease();
             join_all(self.0.services().iter().map(|service| service.catch_up())).await;
-            parts.pop.pending_pops.expire(parts.runtime.now());
+            parts.consume.pop.pending_pops.expire(parts.runtime.now());
             was_leader && parts.log.has_lease()
         })
     }
@@ -102,7 +103,7 @@ impl TestBroker {
     pub fn store_progress(&self) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
             let parts = self.0.parts();
-            parts.pop.table.log_all_next();
+            parts.consume.pop.table.log_all_next();
             fence(&*parts.log).await?;
             Ok(parts.log.write_tables(&[TableId::Pops, TableId::ConsumerOffsets, TableId::DelayProgress])?)
         })

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -55,8 +56,9 @@ pub(crate) struct LaggingLiteTopic {
 }
 
 impl LiteLag {
-    /// Counts a lite topic in which the offsets `offset..end` are not consumed.
-    pub(crate) fn add(&mut self, lite_topic: &str, (offset, end): (u64, u64), open: u64, last_ms: i64) {
+    /// Counts a lite topic with these unconsumed offsets.
+    pub(crate) fn add(&mut self, lite_topic: &str, unconsumed: Range<u64>, open: u64, last_ms: i64) {
+        let Range { start: offset, end } = unconsumed;
         self.stored += end;
         let Some(messages) = end.checked_sub(offset).filter(|messages| *messages > 0) else { return };
         self.messages += messages;
@@ -89,9 +91,9 @@ mod tests {
     fn the_sums_have_all_lite_topics_and_the_rankings_the_worst() {
         let mut lag = LiteLag::default();
         for number in 0..1_000 {
-            lag.add(&format!("s{number}"), (5, 5 + number), 1, number as i64);
+            lag.add(&format!("s{number}"), 5..5 + number, 1, number as i64);
         }
-        lag.add("ahead", (9, 5), 0, -1);
+        lag.add("ahead", Range { start: 9, end: 5 }, 0, -1);
         assert_eq!((lag.messages, lag.in_flight, lag.lite_topics), (499_500, 999, 999));
         assert_eq!((lag.longest.len(), lag.stalest.len()), (RANKED_MAX, RANKED_MAX));
         assert_eq!((lag.longest[0].messages, lag.longest[RANKED_MAX - 1].messages), (999, 900));

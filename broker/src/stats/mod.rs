@@ -66,6 +66,16 @@ pub struct Stats {
     pub(crate) history: DiagnosticHistory,
 }
 
+/// The messages that one send has stored in a queue, and how long that took.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PutSample {
+    pub(crate) queue: u32,
+    pub(crate) message_type: MessageType,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) took: Duration,
+}
+
 impl Stats {
     /// Empty statistics.
     pub fn new(cluster: &str) -> Self {
@@ -88,11 +98,11 @@ impl Stats {
     pub(crate) fn count_put(
         &self,
         counters: &OnceLock<PutCounters>,
-        (topic, queues): (&str, u32),
-        queue: u32,
-        (message_type, messages, bytes): (MessageType, u64, u64),
-        took: Duration,
+        topic: &str,
+        queues: u32,
+        sample: PutSample,
     ) {
+        let PutSample { queue, message_type, messages, bytes, took } = sample;
         let counters = counters.get_or_init(|| self.put_counters(topic, queues));
         counters.traffic.add(message_type, messages, bytes);
         counters.messages.add(messages, 1);
@@ -144,8 +154,10 @@ impl Stats {
     pub(crate) fn count_read(
         &self,
         counters: Option<&OnceLock<ReadCounters>>,
-        (topic, group): (&str, &str),
-        (messages, bytes): (u64, u64),
+        topic: &str,
+        group: &str,
+        messages: u64,
+        bytes: u64,
         from_disk: bool,
     ) {
         self.read.add(messages, 1);

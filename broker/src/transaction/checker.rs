@@ -20,8 +20,8 @@ use roaring::RoaringTreemap;
 
 use super::check_backlog::CheckBacklog;
 use super::check_schedule::DueCheck;
-use super::end::{TransactionService, destination};
 use super::pending_checks::{CheckOffer, CheckRecipient, PendingChecks};
+use super::service::{TransactionService, destination};
 use crate::clients::{CLIENT_INNER_PRODUCER, Client, Clients};
 use crate::error::BrokerError;
 use crate::produce::{ClientHash, OriginMatch, ProducerOrigin};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 
-use super::end::TransactionService;
 use super::op_message;
+use super::service::TransactionService;
 use crate::log::on_appended;
 use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::{signed, unsigned};

@@ -1,8 +1,8 @@
 //! Transactional messages: a producer sends a half message, does its own work, and then commits the message or rolls it back. The
 //! broker checks back with producers that do neither.
 //!
-//! `life` has the states of a transaction, and `table` changes them as it follows the log. `message` stores a half message in
-//! RMQ_SYS_TRANS_HALF_TOPIC, and `end` ends its transaction for any protocol. `service` checks back with producers, `parking` keeps
+//! `state` has the states of a transaction, and `table` changes them as it follows the log. `produce` stores a half message in
+//! RMQ_SYS_TRANS_HALF_TOPIC, and `service` ends its transaction for any protocol. `check_service` checks back with producers, `parking` keeps
 //! the transactions that stay undecided, and `moves` takes them and the open ones out of retention's way.
 
 mod catch_up;
@@ -10,32 +10,28 @@ mod check_backlog;
 mod check_history;
 mod check_relay;
 mod check_schedule;
+mod check_service;
 mod checker;
-mod end;
 mod feature;
-mod grace_period;
 mod half_identity;
 mod half_message_set;
 mod java;
 mod late_commits;
-mod moves;
 mod op_message;
-mod parking;
 mod pending_checks;
 mod requests;
 mod service;
 mod state;
 mod table;
-mod table_file;
 
 pub(crate) use check_relay::start_check_relay;
+pub(crate) use check_service::CheckService;
 pub(crate) use checker::TransactionChecker;
-pub(crate) use end::TransactionService;
 pub(crate) use feature::TransactionFeature;
 pub(crate) use half_identity::EXACT_ID;
 pub(crate) use java::{GROUP as JAVA_GROUP, JAVA_CHECK_WINDOW_MS, identity, is_copy};
-pub(crate) use moves::start_time_ms;
-pub(crate) use op_message::listed_offsets as listed_halves;
+pub(crate) use op_message::listed_offsets;
 pub(crate) use requests::handlers;
-pub(crate) use service::CheckService;
+pub(crate) use service::TransactionService;
+pub(crate) use service::moves::start_time_ms;
 pub use table::TransactionTable;

@@ -12,14 +12,14 @@ use tokio::runtime::Handle;
 
 use super::check_history::CheckHistory;
 use super::checker::TransactionChecker;
-use super::end::{EndTransactionRequest, TransactionDecision, TransactionService};
 use super::pending_checks::CheckOffer;
+use super::service::{EndTransactionRequest, TransactionDecision, TransactionService};
 use crate::error::BrokerError;
 use crate::log::{LogError, await_append};
 use crate::produce::{ClientHash, ProducerOrigin};
 use crate::request::{
-    Access, DOWNLOADS_MAX, HandlerResult, HandlerSpec, Reply, Request, Runner, header_fields, signed,
-    success, unsigned,
+    Access, DOWNLOADS_MAX, HandlerResult, HandlerSpec, Reply, Request, Runner, header_fields,
+    pending_download, signed, success, unsigned,
 };
 
 /// The requests about transactions.
@@ -106,8 +106,7 @@ fn end_with_retries(
     let task_checker = Arc::clone(transaction_checker);
     let tasks = Handle::try_current().ok().filter(|_| retries_left > 0);
     let finish =
-        move |outcome: HandlerResult| match outcome.as_ref().err().and_then(BrokerError::download).zip(tasks)
-        {
+        move |outcome: HandlerResult| match outcome.as_ref().err().and_then(pending_download).zip(tasks) {
             Some((repair, tasks)) => drop(tasks.spawn(in_current_process(async move {
                 repair.wait().await;
                 end_with_retries(&task_checker, request, reply, retries_left - 1);

@@ -260,8 +260,8 @@ impl TransactionStates {
 
 impl std::fmt::Debug for TransactionStates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lives")
-            .field("halves", &self.half_messages.counts())
+        f.debug_struct("TransactionStates")
+            .field("half_messages", &self.half_messages.counts())
             .field("with_data", &self.with_data.len())
             .finish_non_exhaustive()
     }

@@ -178,7 +178,7 @@ async fn a_consumer_with_a_backlog_at_a_follower_gets_a_reset() {
         client.call_with(RequestCode::InvokeBrokerToResetOffset, &reset_header("G", "T")).await.code,
         0
     );
-    let offsets = &cluster.replica(0).broker.parts().offsets;
+    let offsets = &cluster.replica(0).broker.parts().metadata.offsets;
     wait_until_async("the follower has the reset", async || offsets.pending_reset("G", "T", 0).is_some())
         .await;
     let pulled = cluster.client(0).pull("G", "T", 0, 1).await;

@@ -128,7 +128,7 @@ async fn groups_are_made_shown_forbidden_and_deleted() {
 
     let delete = DeleteSubscriptionGroupRequestHeader { group_name: "Made".into(), clean_offset: true };
     assert_eq!(client.call_with(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
-    assert!(node.broker.parts().groups.get("Made").is_none());
+    assert!(node.broker.parts().metadata.groups.get("Made").is_none());
     node.stop().await;
 }
 
@@ -141,7 +141,7 @@ async fn tools_see_how_far_groups_are() {
     for text in ["0", "1", "2"] {
         client.send("TopicA", 0, text, "").await;
     }
-    node.broker.parts().offsets.buffer("G", "TopicA", 0, 1);
+    node.broker.parts().metadata.offsets.buffer("G", "TopicA", 0, 1);
 
     let stats = GetTopicStatsInfoRequestHeader { topic: "TopicA".into() };
     let stats: TopicStatsTable =

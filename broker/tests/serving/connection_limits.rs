@@ -95,7 +95,7 @@ async fn a_slave_copies_its_master_while_that_and_the_name_server_are_at_their_l
     cluster.set_config("brokerId", "1");
     let slave = cluster.start_classic(1).await;
     let parts = slave.broker.parts();
-    wait_until("it has the topic", || parts.topics.get("TopicA").is_some()).await;
+    wait_until("it has the topic", || parts.metadata.topics.get("TopicA").is_some()).await;
     wait_until("it has the message", || parts.store.max_offset("TopicA", 0) == 1).await;
     assert_refuses_clients(&cluster, 0).await;
     leaks.iter().for_each(JoinHandle::abort);

@@ -311,10 +311,10 @@ async fn a_heartbeat_makes_the_retry_topic_and_a_producers_makes_nothing() {
         .await;
     let parts = node.broker.parts();
     assert_eq!(
-        parts.topics.get("%RETRY%G").map(|topic| (topic.queues(), topic.config.topic_sys_flag)),
+        parts.metadata.topics.get("%RETRY%G").map(|topic| (topic.queues(), topic.config.topic_sys_flag)),
         Some((1, 2))
     );
-    assert!(parts.groups.get("PG").is_none());
+    assert!(parts.metadata.groups.get("PG").is_none());
     node.stop().await;
 }
 
@@ -329,7 +329,7 @@ async fn a_repeated_heartbeat_restores_what_has_changed_since_the_last() {
     let delete = DeleteSubscriptionGroupRequestHeader { group_name: "G".into(), clean_offset: true };
     assert_eq!(client.call_with(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
     client.heartbeat(&heartbeat).await;
-    assert!(parts.groups.get("G").is_some());
+    assert!(parts.metadata.groups.get("G").is_some());
 
     let (client_id, consumer_group) = ("c1".into(), Some("G".into()));
     let leave = UnregisterClientRequestHeader { client_id, producer_group: None, consumer_group };
@@ -353,7 +353,8 @@ async fn a_heartbeat_of_many_new_groups_is_one_change_of_each_table() {
     let node = start(&[]).await;
     let client = node.client();
     let parts = node.broker.parts();
-    let counters = || (parts.groups.read().version().counter, parts.topics.read().version().counter);
+    let counters =
+        || (parts.metadata.groups.read().version().counter, parts.metadata.topics.read().version().counter);
     let before = counters();
     let mut data = consumer_heartbeat("c1", "G", "T", "*", 1);
     let one = data.consumer_data_set[0].clone();
@@ -363,7 +364,9 @@ async fn a_heartbeat_of_many_new_groups_is_one_change_of_each_table() {
     data.consumer_data_set[7].group_name = "not a name!".to_owned();
     client.heartbeat(&data).await;
     assert_eq!(counters(), (before.0 + 1, before.1 + 1));
-    assert!(parts.groups.get("G2999").is_some() && parts.topics.get("%RETRY%G2999").is_some());
+    assert!(
+        parts.metadata.groups.get("G2999").is_some() && parts.metadata.topics.get("%RETRY%G2999").is_some()
+    );
     assert_eq!(members(&client, "G1500").await.1, ["c1"]);
     node.stop().await;
 }

@@ -223,7 +223,7 @@ async fn of_transactions_with_one_key_the_first_commit_is_delivered() {
     }
     assert_eq!(end_transaction(&client, &half().await, COMMIT).await, 0);
     assert_eq!(stored_bodies(&client).await, ["deal"]);
-    assert_eq!(broker.parts().transaction_table.open_count(), 0);
+    assert_eq!(broker.parts().transaction.table.open_count(), 0);
     stop(broker).await;
 }
 
@@ -239,7 +239,7 @@ async fn duplicates_that_are_committed_together_all_end() {
         [0; 8]
     );
     assert_eq!(stored_bodies(&client).await, ["deal"]);
-    assert_eq!(broker.parts().transaction_table.open_count(), 0);
+    assert_eq!(broker.parts().transaction.table.open_count(), 0);
     stop(broker).await;
 }
 

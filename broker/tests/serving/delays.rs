@@ -85,7 +85,7 @@ async fn a_log_that_was_emptied_delivers_what_comes_into_it() {
         node.client().send("TopicA", 0, text, DELAY_1).await;
     }
     let parts = node.broker.parts();
-    wait_until("all is delivered", || parts.delays.get(1) == Some(3)).await;
+    wait_until("all is delivered", || parts.scheduled.delay_progress.get(1) == Some(3)).await;
     let directory = node.stop().await;
     for emptied in ["commitlog", "consumequeue"] {
         std::fs::remove_dir_all(directory.path().join("store").join(emptied)).expect("removed");

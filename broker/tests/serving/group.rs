@@ -563,15 +563,16 @@ async fn offsets_that_fill_several_entries_are_known_to_every_replica() {
     const QUEUES: u32 = 1_500;
     let cluster = TestCluster::start(&[]).await;
     let (group, topic) = ("g".repeat(250), "t".repeat(250));
-    let offset_count =
-        |number: usize| cluster.replica(number).broker.parts().offsets.queue_offsets(&group, &topic).len();
+    let offset_count = |number: usize| {
+        cluster.replica(number).broker.parts().metadata.offsets.queue_offsets(&group, &topic).len()
+    };
     let mut buffered_term = 0;
     wait_until_async("every replica knows them", async || {
         let leader = cluster.replica(cluster.leader().await).broker.parts();
         let term = leader.raft_log().expect("a replica").status().borrow().term;
         // Consumers repeat their commits when the leader changes.
         if std::mem::replace(&mut buffered_term, term) != term {
-            (0..QUEUES).for_each(|queue| leader.offsets.buffer(&group, &topic, queue, 7));
+            (0..QUEUES).for_each(|queue| leader.metadata.offsets.buffer(&group, &topic, queue, 7));
         }
         (0..3).all(|number| offset_count(number) == QUEUES as usize)
     })

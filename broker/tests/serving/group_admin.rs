@@ -182,7 +182,8 @@ async fn a_request_that_takes_away_the_access_of_its_signer_succeeds_at_every_re
 async fn an_offset_that_arrives_after_the_deletion_of_its_group_is_dropped() {
     let cluster = TestCluster::start(&[]).await;
     let leader = cluster.leader().await;
-    let (client, offsets) = (cluster.client(leader), &cluster.replica(leader).broker.parts().offsets);
+    let (client, offsets) =
+        (cluster.client(leader), &cluster.replica(leader).broker.parts().metadata.offsets);
     client.send("TopicA", 0, "a", "").await;
     client.register_consumer("c1", "G", "TopicA", "*").await;
     let delete = DeleteSubscriptionGroupRequestHeader { group_name: "G".into(), clean_offset: true };
@@ -224,9 +225,13 @@ async fn a_list_of_topics_or_groups_is_deleted_unless_one_name_is_refused() {
             code,
             "{body}"
         );
-        let topics = names.iter().filter_map(|name| parts.topics.get(name)).count();
-        assert_eq!((topics, names.iter().filter_map(|name| parts.groups.get(name)).count()), left, "{body}");
+        let topics = names.iter().filter_map(|name| parts.metadata.topics.get(name)).count();
+        assert_eq!(
+            (topics, names.iter().filter_map(|name| parts.metadata.groups.get(name)).count()),
+            left,
+            "{body}"
+        );
     }
-    assert_eq!(names.map(|group| parts.offsets.get(group, "Kept", 0)), [None, None, Some(1)]);
+    assert_eq!(names.map(|group| parts.metadata.offsets.get(group, "Kept", 0)), [None, None, Some(1)]);
     cluster.stop().await;
 }

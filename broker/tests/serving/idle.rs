@@ -136,9 +136,14 @@ async fn followers_get_a_buffered_offset_soon_after_an_idle_period() {
     for (offset, idle_period) in (1..).zip(IDLE_PERIODS) {
         sleep(idle_period).await;
         let started = Instant::now();
-        cluster.replica(leader).broker.parts().offsets.buffer("CID_ONSAPI_OWNER", "TopicA", 0, offset);
+        cluster.replica(leader).broker.parts().metadata.offsets.buffer(
+            "CID_ONSAPI_OWNER",
+            "TopicA",
+            0,
+            offset,
+        );
         wait_until("it is replicated", || {
-            follower.offsets.get("CID_ONSAPI_OWNER", "TopicA", 0) == Some(offset)
+            follower.metadata.offsets.get("CID_ONSAPI_OWNER", "TopicA", 0) == Some(offset)
         })
         .await;
         assert_took(started, 0, 450);

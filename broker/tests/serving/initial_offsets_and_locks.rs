@@ -102,7 +102,7 @@ async fn a_first_pull_records_no_illegal_offset_and_replaces_no_commit() {
     assert_eq!(stored_offset(&world, "G").await, Some(1));
 
     client.query_offset("H", "TopicA", None).await;
-    broker.parts().offsets.buffer("H", "TopicA", 0, 2);
+    broker.parts().metadata.offsets.buffer("H", "TopicA", 0, 2);
     client.pull("H", "TopicA", 0, 3).await;
     assert_eq!(stored_offset(&world, "H").await, Some(2));
     stop(broker).await;
@@ -199,7 +199,7 @@ async fn a_member_that_adds_a_topic_starts_it_although_it_is_assigned_no_queue()
             let mut topic_data = consumer_heartbeat(id, "G", topic, "*", 1).consumer_data_set.remove(0);
             member.subscription_data_set.append(&mut topic_data.subscription_data_set);
         }
-        assert_eq!(broker.parts().offsets.len(), 0);
+        assert_eq!(broker.parts().metadata.offsets.len(), 0);
         client.heartbeat(&data).await;
         sleep_for(SECOND).await;
     }
@@ -231,7 +231,7 @@ async fn a_query_without_a_pull_starts_no_group() {
     assert_eq!(offset_in_second_queue(&client, RequestCode::QueryConsumerOffset).await, None);
     send(&client, 1, 2).await;
     sleep_for(11 * SECOND).await;
-    assert_eq!(broker.parts().offsets.len(), 0);
+    assert_eq!(broker.parts().metadata.offsets.len(), 0);
     assert_eq!(offset_in_second_queue(&client, RequestCode::QueryConsumerOffset).await, None);
     assert_eq!(offset_in_second_queue(&client, RequestCode::GetMaxOffset).await, Some(5));
     stop(broker).await;
@@ -378,7 +378,7 @@ async fn a_group_that_started_under_an_earlier_release_gets_all_messages_of_its_
     let [(first, at_first), (second, _)] = two_brokers_with_old_messages(&world, &disks).await;
     join(&at_first, "G", |_| ()).await;
     // Such a group has offsets, and no record of its start.
-    first.parts().offsets.buffer("G", "TopicA", 0, 3);
+    first.parts().metadata.offsets.buffer("G", "TopicA", 0, 3);
     stop(second).await;
     sleep_for(SECOND).await;
     let (second, at_second) = start_master(&world, 2, &disks[1]).await;
@@ -448,7 +448,7 @@ async fn a_group_that_started_during_an_outage_may_still_choose_the_first_messag
     start_group(&at_first).await;
     let (second, at_second) = start_master(&world, 2, &disks[1]).await;
     send(&at_second, 0, 2).await;
-    assert_eq!(second.parts().offsets.len(), 0);
+    assert_eq!(second.parts().metadata.offsets.len(), 0);
     assert_eq!(at_second.query_offset("G", "TopicA", None).await, (22, None));
     assert_eq!(initial_offset(&at_second, "G").await, 3);
     stop(first).await;
@@ -478,10 +478,13 @@ async fn only_the_groups_that_have_consumed_a_topic_get_start_offsets_on_its_nex
     assert_eq!(at_first.call_with(RequestCode::DeleteSubscriptionGroup, &deletion).await.code, 0);
 
     create_topic(&at_second, "TopicA", 3).await;
-    let offsets = &second.parts().offsets;
+    let offsets = &second.parts().metadata.offsets;
     assert_eq!(Vec::from_iter(offsets.groups_of("TopicA")), ["G"]);
     assert_eq!(offsets.queue_offsets("G", "TopicA"), [(0, 0), (1, 0), (2, 0)].into());
-    assert!(second.parts().groups.get("G").is_some() && second.parts().groups.get("Deleted").is_none());
+    assert!(
+        second.parts().metadata.groups.get("G").is_some()
+            && second.parts().metadata.groups.get("Deleted").is_none()
+    );
 
     // Once the topic has old messages, a change gives them to no group.
     send_old_messages(&at_second, 0).await;
@@ -531,7 +534,7 @@ async fn a_topic_that_a_send_creates_on_another_broker_name_gets_start_offsets()
 async fn many_groups_get_offsets_in_many_added_queues() {
     let (_world, broker, client) = SimWorld::start_serving(&[]).await;
     create_topic(&client, "TopicA", 1).await;
-    let offsets = &broker.parts().offsets;
+    let offsets = &broker.parts().metadata.offsets;
     (0..200).for_each(|group| offsets.buffer(&format!("G{group}"), "TopicA", 0, 0));
     create_topic(&client, "TopicA", 100).await;
     assert_eq!(offsets.len(), 20_000);

@@ -96,7 +96,7 @@ async fn a_message_is_in_its_topic_and_once_in_each_light_queue() {
         let response = client.call(request(code, &[("topic", A), ("queueId", "0")])).await;
         assert_eq!(response.ext_fields.get("offset"), Some(expected));
     }
-    assert!(broker.parts().topics.get(A).is_none());
+    assert!(broker.parts().metadata.topics.get(A).is_none());
     assert_eq!(update_topic(&client, A, 1, "").await.code, 29);
     assert_eq!(send_code(&client, A, "").await, 29);
 }
@@ -120,7 +120,7 @@ async fn a_lite_topic_is_read_by_its_parent_and_its_name() {
     assert_eq!(response.ext_fields.get("offset"), Some("1"));
     assert_eq!(client.commit("G", "%LMQ%$P$x", 0, 2).await, 0);
     delete_topic(&client, "P").await;
-    assert_eq!(broker.parts().offsets.get("G", "%LMQ%$P$x", 0), None);
+    assert_eq!(broker.parts().metadata.offsets.get("G", "%LMQ%$P$x", 0), None);
     assert_eq!(client.pull("G", "%LMQ%$P$x", 0, 0).await.code, 17);
 }
 
@@ -312,7 +312,7 @@ async fn a_light_group_has_offsets_and_nothing_else() {
     let (world, broker, client) =
         start_serving(&[LMQ_ENABLED[0], LMQ_ENABLED[1], ("autoCreateSubscriptionGroup", "false")]).await;
     let (group, queue) = ("%LMQ%GID_a@@@device 1", "%LMQ%home%me@host");
-    let before = (broker.parts().groups.read().len(), broker.parts().topics.read().len());
+    let before = (broker.parts().metadata.groups.read().len(), broker.parts().metadata.topics.read().len());
     client.send("TopicA", 0, "one", &dispatch_to(queue)).await;
     client.send("TopicA", 0, "two", &dispatch_to(queue)).await;
     client.register_consumer("client", group, queue, "*").await;
@@ -320,7 +320,10 @@ async fn a_light_group_has_offsets_and_nothing_else() {
     let registered = PullMessageRequestHeader { sys_flag: 0, ..pull_header(group, queue, 0, 0) };
     assert_eq!(client.pull_with(&registered).await.bodies(), ["one", "two"]);
     assert_eq!(client.commit(group, queue, 0, 1).await, 0);
-    assert_eq!((broker.parts().groups.read().len(), broker.parts().topics.read().len()), before);
+    assert_eq!(
+        (broker.parts().metadata.groups.read().len(), broker.parts().metadata.topics.read().len()),
+        before
+    );
     stop(broker).await;
     let _broker = world.start(&LMQ_ENABLED).await;
     let client = world.client();
@@ -366,7 +369,10 @@ async fn a_deleted_light_queue_frees_space_and_its_consumers_skip_nothing_in_the
     assert_eq!(client.commit("%LMQ%g", A, 0, 1).await, 0);
     assert_eq!(send_code(&client, "TopicA", &dispatch_to(B)).await, 2017);
     delete_topic(&client, A).await;
-    assert_eq!((broker.parts().store.light().len(), broker.parts().offsets.get("%LMQ%g", A, 0)), (0, None));
+    assert_eq!(
+        (broker.parts().store.light().len(), broker.parts().metadata.offsets.get("%LMQ%g", A, 0)),
+        (0, None)
+    );
     assert_eq!(client.call(request(RequestCode::CleanUnusedTopic, &[])).await.code, 0);
     world.kill(broker).await;
     let _broker = world.start(&keys).await;
@@ -387,7 +393,7 @@ async fn a_broker_without_a_light_queue_deletes_the_offsets_in_it_whatever_its_n
         assert_eq!(client.commit("%LMQ%g", queue, 0, 0).await, 0);
         delete_topic(&client, queue).await;
     }
-    assert!(broker.parts().offsets.topics_of("%LMQ%g").is_empty());
+    assert!(broker.parts().metadata.offsets.topics_of("%LMQ%g").is_empty());
 }
 
 #[tokio::test(start_paused = true)]

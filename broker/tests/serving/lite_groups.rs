@@ -236,7 +236,7 @@ async fn a_reset_moves_a_group_in_one_lite_topic_or_in_all_and_ends_its_deliveri
     // mqadmin commits the offset first.
     assert_eq!(client.commit("L", "%LMQ%$P$a", 0, 2).await, 0);
     assert_eq!(reset(to_offset("%LMQ%$P$a")).await, 0);
-    assert_eq!(broker.parts().offsets.get("L", "%LMQ%$P$a", 0), None);
+    assert_eq!(broker.parts().metadata.offsets.get("L", "%LMQ%$P$a", 0), None);
     assert!(!acknowledge(&client, &held[0]).await);
     let sorted = async || {
         let mut all = consume(&client, "x").await;

@@ -256,7 +256,7 @@ async fn transactions_stay_open_or_ended_where_rocketmq_assigned_an_offset_twice
     for imports in [false, true] {
         let (store, open) = RocketMqStore::with_transactions(ROCKETMQ_OP_PROPERTIES);
         let node = store.write().start(imports).await;
-        assert_eq!(node.broker.parts().transaction_table.open_count(), 4, "imported: {imports}");
+        assert_eq!(node.broker.parts().transaction.table.open_count(), 4, "imported: {imports}");
         for half in &open {
             assert_eq!(end_transaction(&node.client(), half, COMMIT).await, 0);
         }
@@ -458,7 +458,7 @@ async fn a_file_of_rocketmq_can_forbid_mixed_topics() {
         node.client()
             .call(RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(list))
             .await;
-        assert_eq!(node.broker.parts().topics.get("T").is_some(), is_created, "{message_type}");
+        assert_eq!(node.broker.parts().metadata.topics.get("T").is_some(), is_created, "{message_type}");
     }
     node.stop().await;
 }
@@ -496,7 +496,7 @@ async fn a_new_group_starts_with_the_topics_and_groups_of_copied_files() {
     }
     let has = |number| {
         let parts = cluster.replica(number).broker.parts();
-        (parts.topics.get("TopicA").is_some(), parts.groups.get("G").is_some())
+        (parts.metadata.topics.get("TopicA").is_some(), parts.metadata.groups.get("G").is_some())
     };
     wait_until("every replica has them", || (0..3).all(|number| has(number) == (true, true))).await;
     let delete = RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", "TopicA");

@@ -33,7 +33,7 @@ async fn an_offset_is_the_last_commit() {
 async fn no_offset_of_a_deleted_topic_counts_for_the_next_one_of_that_name() {
     let cluster = TestCluster::start(&[]).await;
     let leader = cluster.replica(cluster.leader().await);
-    let (client, offsets) = (leader.client(), &leader.broker.parts().offsets);
+    let (client, offsets) = (leader.client(), &leader.broker.parts().metadata.offsets);
     client.register_consumer("c1", "G", "TopicA", "*").await;
     offsets.buffer("G", "TopicA", 0, 12);
     wait_until("the log has it", || offsets.get("G", "TopicA", 0) == Some(12)).await;
@@ -147,7 +147,7 @@ async fn a_reset_goes_forwards_without_force_too() {
         client.send("TopicA", 0, text, "").await;
     }
     client.register_consumer("c1", "G", "TopicA", "*").await;
-    node.broker.parts().offsets.buffer("G", "TopicA", 0, 1);
+    node.broker.parts().metadata.offsets.buffer("G", "TopicA", 0, 1);
     let to_the_end =
         ResetOffsetRequestHeader { timestamp: -1, is_force: false, ..reset_header("G", "TopicA") };
     assert_eq!(client.call_with(RequestCode::InvokeBrokerToResetOffset, &to_the_end).await.code, 0);

@@ -96,7 +96,7 @@ async fn a_replica_that_copies_the_log_goes_by_the_users_of_its_leader() {
             Some(slow),
         );
         fixture.cluster.start_replica(follower).await;
-        let topics = &fixture.cluster.replica(follower).broker.parts().topics;
+        let topics = &fixture.cluster.replica(follower).broker.parts().metadata.topics;
         wait_until_async("the copy has begun", async || topics.get("bulk").is_some()).await;
         for pause in [0, 1] {
             sleep(Duration::from_secs(pause)).await;

@@ -103,7 +103,7 @@ async fn a_group_that_pulls_again_is_reset_like_any_other() {
     client.register_consumer("c1", "G", "TopicA", "*").await;
     client.call_with(RequestCode::PullMessage, &crate::support::pull_header("G", "TopicA", 0, 0)).await;
     reset(&client, 0, Some(2)).await;
-    assert_eq!(broker.parts().offsets.pending_reset("G", "TopicA", 0), Some(2));
+    assert_eq!(broker.parts().metadata.offsets.pending_reset("G", "TopicA", 0), Some(2));
     stop(broker).await;
 }
 

@@ -141,8 +141,8 @@ async fn a_notification_changes_nothing() {
     let client = world.client();
     send_all(&client, &["a", "b", "c", "d"]).await;
     assert!(has_message(&world, &client, "new").await);
-    assert!(broker.parts().groups.get("new").is_none(), "a notification creates no group");
-    assert!(broker.parts().offsets.queue_offsets("new", "TopicA").is_empty(), "and no offset");
+    assert!(broker.parts().metadata.groups.get("new").is_none(), "a notification creates no group");
+    assert!(broker.parts().metadata.offsets.queue_offsets("new", "TopicA").is_empty(), "and no offset");
     let ordered = |attempt| PopParams { count: 2, attempt_id: Some(attempt), ..POP_ALL };
     assert_eq!(bodies(&pop(&world, &client, ordered("one")).await), [("a", 0), ("b", 0)]);
     assert!(!has_message(&world, &client, "G").await, "the queue belongs to a consumer");
@@ -174,9 +174,9 @@ async fn acknowledgements_recreate_nothing() {
     let batch = RemotingCommand::request(RequestCode::BatchAckMessage).with_body(body.encode());
     assert_eq!(client.call(batch).await.code, 0);
     sleep_for(Duration::from_secs(2)).await;
-    assert!(broker.parts().groups.get("G").is_none());
-    assert!(broker.parts().offsets.groups_of("TopicA").is_empty());
-    assert!(broker.parts().offsets.groups_of("never").is_empty());
+    assert!(broker.parts().metadata.groups.get("G").is_none());
+    assert!(broker.parts().metadata.offsets.groups_of("TopicA").is_empty());
+    assert!(broker.parts().metadata.offsets.groups_of("never").is_empty());
     // A new group of the same name gets all messages, whatever late acknowledgements of the deleted one arrive.
     assert_eq!(bodies(&pop(&world, &client, POP_ALL).await), [("a", 0), ("b", 0)]);
     for late in &old {
@@ -195,7 +195,7 @@ async fn rocketmqs_proxy_is_served() {
     let client = world.client();
     let header = GetSubscriptionGroupConfigRequestHeader { group: "G".into() };
     assert_eq!(client.call_with(RequestCode::GetSubscriptionGroupConfig, &header).await.code, 0);
-    assert!(broker.parts().groups.get("G").is_some());
+    assert!(broker.parts().metadata.groups.get("G").is_some());
     send_all(&client, &["a", "b"]).await;
     let params = PopParams { count: 1, wait: Duration::from_secs(5), ..POP_ALL };
     let zero = PopMessageRequestHeader { born_time: 0, ..pop_header(0, params) };

@@ -232,7 +232,7 @@ async fn a_pull_records_the_offset_that_it_carries() {
         ..pull_header("G", "TopicA", 0, 0)
     };
     client.pull_with(&header).await;
-    wait_until("it is known", || node.broker.parts().offsets.get("G", "TopicA", 0) == Some(1)).await;
+    wait_until("it is known", || node.broker.parts().metadata.offsets.get("G", "TopicA", 0) == Some(1)).await;
     node.stop().await;
 }
 

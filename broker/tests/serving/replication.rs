@@ -94,7 +94,8 @@ async fn a_slave_has_the_bytes_of_its_master_whenever_either_comes_and_goes() {
     let first = start_in(&master_directory, &[("namesrvAddr", &names)]).await;
     send_many(&first, "T", 50).await;
     wait_until_caught_up(&first, &follower).await;
-    wait_until("the slave knows the topic", || follower.broker.parts().topics.get("T").is_some()).await;
+    wait_until("the slave knows the topic", || follower.broker.parts().metadata.topics.get("T").is_some())
+        .await;
     let pulled = follower.client().pull("G", "T", 0, 190).await;
     assert_eq!((pulled.code, pulled.messages.len(), pulled.max), (0, 10, 200));
     let to = log_end(&first);
@@ -166,7 +167,7 @@ async fn a_slave_that_is_ahead_is_refused_and_nothing_is_cut() {
     rogue.write_all(&ahead.to_be_bytes()).await.expect("reported");
     assert_eq!(rogue.read(&mut [0; 64]).await.expect("closed"), 0, "it gets nothing of the log");
     let master_end = log_end(&other);
-    wait_until("the slave has tried", || follower.broker.parts().topics.get("T").is_some()).await;
+    wait_until("the slave has tried", || follower.broker.parts().metadata.topics.get("T").is_some()).await;
     assert_eq!((log_end(&follower), log_end(&other)), (ahead, master_end));
     assert!(ha_status(&other).await.ha_connection_info.is_empty());
     other.stop().await;
@@ -232,7 +233,8 @@ async fn a_slave_that_needs_what_its_master_deleted_is_refused_and_keeps_what_it
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let follower = slave_in(&directory, &names, &[SMALL_FILES]).await;
     wait_until_caught_up(&first, &follower).await;
-    wait_until("the slave knows the topic", || follower.broker.parts().topics.get("T").is_some()).await;
+    wait_until("the slave knows the topic", || follower.broker.parts().metadata.topics.get("T").is_some())
+        .await;
     let own = log_end(&follower);
     let directory = follower.stop().await;
     send_many(&first, "T", 1_500).await;
@@ -397,7 +399,7 @@ async fn a_slave_refuses_sends_and_serves_consumers_when_its_master_is_gone() {
         offset(response.code, &response) == Some(7)
     })
     .await;
-    assert!(follower.broker.parts().groups.get("G").is_some());
+    assert!(follower.broker.parts().metadata.groups.get("G").is_some());
     let status = ha_status(&follower).await;
     assert!(!status.master && status.ha_client_runtime_info.activated == Some(true));
     first.stop().await;
@@ -440,7 +442,8 @@ async fn offset_after_master_returns(
     first.client().register_consumer("c1", "G", "T", "*").await;
     let follower = slave(&names).await;
     wait_until_caught_up(&first, &follower).await;
-    wait_until("the slave has the group", || follower.broker.parts().groups.get("G").is_some()).await;
+    wait_until("the slave has the group", || follower.broker.parts().metadata.groups.get("G").is_some())
+        .await;
     let directory = first.stop().await;
     assert_eq!(follower.client().commit("G", "T", 0, 8).await, 0);
     let returned = start_in(&while_away(directory).await, &keys).await;
@@ -484,7 +487,8 @@ async fn a_group_that_starts_at_a_slave_rebalances_and_keeps_its_offsets() {
     send_many(&first, "T", 10).await;
     let follower = slave(&names).await;
     wait_until_caught_up(&first, &follower).await;
-    wait_until("the slave has the topic", || follower.broker.parts().topics.get("T").is_some()).await;
+    wait_until("the slave has the topic", || follower.broker.parts().metadata.topics.get("T").is_some())
+        .await;
     let directory = first.stop().await;
     let (one, two) = (follower.client(), follower.client());
     assert_eq!(one.commit("New", "T", 0, 7).await, 26, "it has no members yet");
@@ -494,8 +498,10 @@ async fn a_group_that_starts_at_a_slave_rebalances_and_keeps_its_offsets() {
         .await;
     assert_eq!(one.commit("New", "T", 0, 7).await, 0);
     let first = start_in(&directory, &[("namesrvAddr", &names)]).await;
-    wait_until("the master has the offset", || first.broker.parts().offsets.get("New", "T", 0) == Some(7))
-        .await;
+    wait_until("the master has the offset", || {
+        first.broker.parts().metadata.offsets.get("New", "T", 0) == Some(7)
+    })
+    .await;
     follower.stop().await;
     first.stop().await;
 }
@@ -512,7 +518,7 @@ async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
     let follower = slave(&names).await;
     wait_until_caught_up(&first, &follower).await;
     let (at_slave, parts) = (follower.client(), follower.broker.parts());
-    wait_until("the slave has the offset", || parts.offsets.get("G", "T", 0) == Some(7)).await;
+    wait_until("the slave has the offset", || parts.metadata.offsets.get("G", "T", 0) == Some(7)).await;
     first.stop().await;
     let empty = start(&keys).await;
     send_many(&empty, "T", 1).await;
@@ -520,9 +526,12 @@ async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
     // A hand-over shows that the slave has talked to the new master, and a second one that it has finished that round.
     for queue in [1, 2] {
         assert_eq!(at_slave.commit("G", "T", queue as i32, 0).await, 0);
-        wait_until("the master has it", || empty.broker.parts().offsets.get("G", "T", queue).is_some()).await;
+        wait_until("the master has it", || {
+            empty.broker.parts().metadata.offsets.get("G", "T", queue).is_some()
+        })
+        .await;
     }
-    assert_eq!(parts.offsets.get("G", "T", 0), Some(7));
+    assert_eq!(parts.metadata.offsets.get("G", "T", 0), Some(7));
     follower.stop().await;
     empty.stop().await;
 }
@@ -548,7 +557,7 @@ async fn a_lagging_slave_skips_nothing_after_a_master_on_an_empty_disk_has_come_
     wait_until_caught_up(&first, &follower).await;
     let parts = follower.broker.parts();
     wait_until("the slave has the tables", || {
-        parts.topics.get("T").is_some() && parts.groups.get("G").is_some()
+        parts.metadata.topics.get("T").is_some() && parts.metadata.groups.get("G").is_some()
     })
     .await;
     first.stop().await;
@@ -557,7 +566,8 @@ async fn a_lagging_slave_skips_nothing_after_a_master_on_an_empty_disk_has_come_
     send_many(&empty, "T", 1).await;
     empty.client().register_consumer("c1", "G", "T", "*").await;
     let empty = start_in(&empty.stop().await, &keys).await;
-    wait_until("the commit is dropped", || empty.broker.parts().offsets.get("G", "T", 0) == Some(0)).await;
+    wait_until("the commit is dropped", || empty.broker.parts().metadata.offsets.get("G", "T", 0) == Some(0))
+        .await;
     empty.stop().await;
     assert_eq!(continued_after_takeover(&follower.stop().await, 8).await, (21, 3));
 }
@@ -575,8 +585,10 @@ async fn the_slave_of_a_restored_master_moves_consumers_back_when_it_takes_over(
     let restored = start_in(&directory, &keys).await;
     let follower = slave(&names).await;
     wait_until_caught_up(&restored, &follower).await;
-    wait_until("the slave has the offset", || follower.broker.parts().offsets.get("G", "T", 0) == Some(3))
-        .await;
+    wait_until("the slave has the offset", || {
+        follower.broker.parts().metadata.offsets.get("G", "T", 0) == Some(3)
+    })
+    .await;
     restored.stop().await;
     assert_eq!(continued_after_takeover(&follower.stop().await, 8).await, (21, 3));
 }
@@ -629,7 +641,8 @@ async fn a_consumer_far_behind_is_sent_to_a_slave_and_comes_back_when_it_has_cau
     let follower = slave_in(&directory, &names, &[readable]).await;
     send_many(&first, "T", 100).await;
     wait_until_caught_up(&first, &follower).await;
-    wait_until("the slave knows the topic", || follower.broker.parts().topics.get("T").is_some()).await;
+    wait_until("the slave knows the topic", || follower.broker.parts().metadata.topics.get("T").is_some())
+        .await;
     let (at_master, at_slave) = (first.client(), follower.client());
     assert_eq!(at_master.pull("G", "T", 0, 0).await.suggested_broker_id, 0, "all of it is in memory");
     // Some twenty messages are in memory, and a pull gets eight of the others.

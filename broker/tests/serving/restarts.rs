@@ -23,7 +23,7 @@ async fn a_group_never_starts_past_the_end_of_its_queue() {
     }
     let directory = node.stop().await;
     let node = start_in(&directory, &[]).await;
-    let offsets = &node.broker.parts().offsets;
+    let offsets = &node.broker.parts().metadata.offsets;
     assert_eq!((offsets.get("G", "TopicA", 0), offsets.get("G", "TopicA", 1)), (Some(1), Some(0)));
     node.stop().await;
 }

@@ -114,7 +114,7 @@ async fn an_added_queue_starts_at_its_first_message_also_after_another_member_ha
     fill_old_queue(&broker, &client, 1).await;
     client.send("TopicA", 0, "last", "").await;
     assert_eq!(client.commit("G", "TopicA", 0, 1).await, 0);
-    assert_eq!(broker.parts().offsets.get("G", "TopicA", 1), Some(0));
+    assert_eq!(broker.parts().metadata.offsets.get("G", "TopicA", 1), Some(0));
     stop(broker).await;
 }
 
@@ -125,7 +125,7 @@ async fn a_request_that_adds_very_many_queues_does_not_fill_the_table_of_offsets
     client.register_consumer("c1", "G", "TopicA", "*").await;
     assert_eq!(client.commit("G", "TopicA", 0, 0).await, 0);
     create_topic(&client, "TopicA", 65_536).await;
-    assert_eq!(broker.parts().offsets.len(), 1);
+    assert_eq!(broker.parts().metadata.offsets.len(), 1);
     stop(broker).await;
 }
 
@@ -231,7 +231,7 @@ async fn every_member_of_a_broadcasting_group_gets_a_reset_and_no_offset_is_stor
         member.connection().await.close();
     }
     wait_until_async("a reset without members is refused", async || reset().await == 29).await;
-    assert!(broker.parts().offsets.topics_of("G").is_empty());
+    assert!(broker.parts().metadata.offsets.topics_of("G").is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -165,7 +165,7 @@ async fn a_replica_that_was_away_for_longer_than_the_retention_delivers_only_wha
     cluster.start_replica(2).await;
     sleep_secs(10).await;
     cluster.transfer_leader_to(2).await;
-    assert_eq!(cluster.replica(2).broker.parts().transaction_table.open_count(), half_messages.len() as u64);
+    assert_eq!(cluster.replica(2).broker.parts().transaction.table.open_count(), half_messages.len() as u64);
     expect_each_kind(&cluster.client(2), &half_messages).await;
     cluster.stop().await;
 }
@@ -223,7 +223,7 @@ async fn a_level_keeps_its_order_when_only_its_head_has_moved() {
             fill(&client, store, 20).await;
             store.move_pending_before(store.commit_log_max());
             sleep_secs(1).await;
-            assert_eq!(broker.parts().delays.get(2), Some(100));
+            assert_eq!(broker.parts().scheduled.delay_progress.get(2), Some(100));
         }
         client.send("Levels", 0, body, LEVEL_2).await;
     }
@@ -511,11 +511,11 @@ async fn a_transaction_ends_once_after_a_crash_between_the_two_steps_of_its_move
     let broker = world.start(&keys).await;
     let client = world.client();
     sleep_secs(1).await;
-    assert_eq!(broker.parts().transaction_table.open_count(), 1);
+    assert_eq!(broker.parts().transaction.table.open_count(), 1);
     client.send("Paid", 0, "plain", "").await;
     assert_eq!(end_transaction(&client, &half, COMMIT).await, 0);
     assert_eq!(first_words(&client, "Paid").await, ["plain", "half"]);
-    assert_eq!(broker.parts().transaction_table.open_count(), 0);
+    assert_eq!(broker.parts().transaction.table.open_count(), 0);
     stop(broker).await;
 }
 
@@ -524,7 +524,7 @@ async fn open_and_parked(broker: &Broker, client: &Client) -> (u64, i64) {
     let response = client.call(RemotingCommand::request(RequestCode::GetDiagnostics)).await;
     let diagnostics: diagnostics::Diagnostics = serde_json::from_slice(&response.body).expect("diagnostics");
     let parked = diagnostics.messages.expect("a master reports them").expired_transactions;
-    (broker.parts().transaction_table.open_count(), parked.map_or(0, |parked| parked.count))
+    (broker.parts().transaction.table.open_count(), parked.map_or(0, |parked| parked.count))
 }
 
 #[tokio::test(start_paused = true)]
@@ -728,7 +728,7 @@ async fn a_retry_in_a_segment_that_retention_does_not_need_yet_is_no_dead_letter
     change_invisible(&client, &pop(&world, &client, ordered).await[0], Duration::from_secs(1)).await;
     store.move_pending(PinnedSegments { before: SEGMENT_BYTES, horizon: u64::MAX, is_low_on_space: true });
     sleep_secs(2).await;
-    assert_eq!(broker.parts().delays.get(2), Some(1), "the first segment is cleared");
+    assert_eq!(broker.parts().scheduled.delay_progress.get(2), Some(1), "the first segment is cleared");
     assert_eq!(bodies(&pop(&world, &client, ordered).await), [("failed", 1)]);
     stop(broker).await;
 }
@@ -974,7 +974,7 @@ async fn a_slave_keeps_pending_messages_until_its_master_has_moved_them() {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), deleted).await.expect("the master moves it");
-    assert_eq!(slave.broker.parts().transaction_table.open_count(), 1);
+    assert_eq!(slave.broker.parts().transaction.table.open_count(), 1);
     assert_eq!(master.broker.parts().store.commit_log_min(), 0);
     slave.stop().await;
     master.stop().await;

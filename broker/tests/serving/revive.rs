@@ -136,19 +136,19 @@ async fn what_waits_in_a_retry_topic_or_was_popped_from_it_is_redelivered_to_its
         }
         let checkpoint = format!(r#""bm":2,"it":{INVISIBLE_MS},"n":2"#);
         put_revive_record(&parts.store, world.now_plus_ms(0), ("ck", topic), &checkpoint).await;
-        parts.offsets.buffer("G", topic, 0, 2);
+        parts.metadata.offsets.buffer("G", topic, 0, 2);
         stop(broker).await;
 
         let (broker, client) = (world.start(&[]).await, world.client());
         sleep_for(SETTLE_TIME).await;
-        assert_eq!(broker.parts().offsets.get("G", "TopicA", 0), Some(6), "the group may pull now");
+        assert_eq!(broker.parts().metadata.offsets.get("G", "TopicA", 0), Some(6), "the group may pull now");
         assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "G").await, []);
         sleep_for(SETTLE_TIME).await;
         assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("m4", 0)], "{topic}");
         sleep_for(Duration::from_secs(60)).await;
         assert_eq!(bodies(&pop_and_ack(&client, world.now_plus_ms(0), "G").await), [("m1", 0)], "{topic}");
         assert_eq!(pop_and_ack(&client, world.now_plus_ms(0), "H").await, []);
-        assert_eq!(broker.parts().offsets.get("G", topic, 0), Some(3));
+        assert_eq!(broker.parts().metadata.offsets.get("G", topic, 0), Some(3));
         stop(broker).await;
     }
 }
@@ -220,7 +220,7 @@ async fn a_retry_topic_belongs_to_the_group_that_has_an_offset_in_it() {
     create_topic(&client, "test_TopicA", 1).await;
     let other = PopParams { topic: "test_TopicA", ..POP_ALL };
     client.call_with(RequestCode::PopMessage, &pop_header(world.now_plus_ms(0), other)).await;
-    broker.parts().offsets.buffer("G_test", "%RETRY%G_test_TopicA", 0, 0);
+    broker.parts().metadata.offsets.buffer("G_test", "%RETRY%G_test_TopicA", 0, 0);
     sleep_for(SETTLE_TIME).await;
     put_retry(&broker.parts().store, "%RETRY%G_test_TopicA", 2, None).await;
     sleep_for(SETTLE_TIME).await;
@@ -263,10 +263,10 @@ async fn a_revive_offset_at_or_beyond_the_end_of_its_queue_skips_no_later_checkp
         let (world, broker, client) = SimWorld::start_serving(&[]).await;
         fill(&client, world.now_plus_ms(0)).await;
         pop_at_rocketmq(&broker.parts().store, world.now_plus_ms(0)).await;
-        broker.parts().offsets.buffer(protocol::topic::REVIVE_GROUP, REVIVE, 3, offset);
+        broker.parts().metadata.offsets.buffer(protocol::topic::REVIVE_GROUP, REVIVE, 3, offset);
         stop(broker).await;
         let broker = world.start(&[]).await;
-        assert_eq!(broker.parts().offsets.get(protocol::topic::REVIVE_GROUP, REVIVE, 3), Some(-1));
+        assert_eq!(broker.parts().metadata.offsets.get(protocol::topic::REVIVE_GROUP, REVIVE, 3), Some(-1));
         sleep_for(Duration::from_secs(60) + SETTLE_TIME).await;
         assert_eq!(
             bodies(&pop_and_ack(&world.client(), world.now_plus_ms(0), "G").await),

@@ -169,7 +169,7 @@ async fn a_send_may_create_its_topic_only_where_that_is_allowed() {
     let node = start(&[]).await;
     let client = node.client();
     client.send("Created", 3, "x", "").await;
-    let topic = node.broker.parts().topics.get("Created").expect("created");
+    let topic = node.broker.parts().metadata.topics.get("Created").expect("created");
     assert_eq!((topic.read_queues(), topic.write_queues(), topic.config.perm), (4, 4, 6));
     node.stop().await;
 

@@ -148,7 +148,9 @@ async fn a_slave_accepts_a_deletion_and_keeps_what_its_master_still_has() {
         let request = RemotingCommand::request(code).with_ext("topic", "T").with_ext("groupName", "G");
         assert_eq!(world.client().call(request).await.code, 0, "{code}");
     }
-    assert!(slave.parts().topics.get("T").is_some() && slave.parts().groups.get("G").is_some());
+    assert!(
+        slave.parts().metadata.topics.get("T").is_some() && slave.parts().metadata.groups.get("G").is_some()
+    );
     stop(slave).await;
 }
 
@@ -357,7 +359,7 @@ async fn a_slave_needs_no_credentials_for_a_master_that_has_it_in_the_white_list
             sleep_for(Duration::from_secs(30)).await;
             let parts = slave.parts();
             assert_eq!(
-                (parts.store.max_offset("T", 0), parts.topics.get("T").is_some()),
+                (parts.store.max_offset("T", 0), parts.metadata.topics.get("T").is_some()),
                 (count, has_tables)
             );
             stop(slave).await;

@@ -115,10 +115,10 @@ impl StoredGroup {
         let client = admin(cluster, leader);
         let parts = cluster.replica(leader).broker.parts();
         for (topic, queues) in [("Orders", 3), ("Notes", 1), ("Large", 1), ("Timers", 1)] {
-            assert_eq!(parts.topics.get(topic).map(|topic| topic.queues()), Some(queues), "{topic}");
+            assert_eq!(parts.metadata.topics.get(topic).map(|topic| topic.queues()), Some(queues), "{topic}");
         }
         for (group, retries) in [("Billing", 7), ("Audit", 3), ("Late", 5)] {
-            let config = parts.groups.read().get(group).map(|group| group.config.retry_max_times);
+            let config = parts.metadata.groups.read().get(group).map(|group| group.config.retry_max_times);
             assert_eq!(config, Some(retries), "{group}");
         }
         for queue in 0..3 {
@@ -126,9 +126,9 @@ impl StoredGroup {
                 (self.first_segment * 2..SEGMENTS * 2).map(|at| format!("order {}", at * 3 + queue));
             let orders = bodies(&client, "Orders", queue as i32, self.first_segment * 2).await;
             assert_eq!(orders, Vec::from_iter(written), "n{leader} leads");
-            assert_eq!(parts.offsets.get("Billing", "Orders", queue as u32), Some(2 + queue));
+            assert_eq!(parts.metadata.offsets.get("Billing", "Orders", queue as u32), Some(2 + queue));
         }
-        assert_eq!(parts.offsets.get("Audit", "Orders", 0), Some(1));
+        assert_eq!(parts.metadata.offsets.get("Audit", "Orders", 0), Some(1));
         for segment in self.first_segment..SEGMENTS {
             let large = client.pull_until_found("Reader", "Large", 0, segment).await;
             assert!(
@@ -140,7 +140,7 @@ impl StoredGroup {
         }
         assert_eq!(bodies(&client, "Notes", 0, 0).await, ["committed", "last"]);
         assert_eq!(bodies(&client, "Timers", 0, 0).await, ["delivered"]);
-        assert_eq!(parts.transaction_table.open_count(), 3);
+        assert_eq!(parts.transaction.table.open_count(), 3);
         if self.has_users {
             let shop = cluster.signed_client(leader, "shop", "shop-secret");
             assert_eq!([try_send(&shop, "Shop").await.0, try_send(&shop, "Notes").await.0], [0, 16]);

@@ -75,16 +75,19 @@ async fn assert_intact(node: &TestBroker, notes: &[&str], is_raft: bool) {
     let (client, parts) = (node.client(), node.broker.parts());
     wait_until_async("it serves", async || client.pull("Reader", "Orders", 0, 0).await.code == 0).await;
     for (topic, queues) in [("Orders", 3), ("Notes", 1), ("Gone", 1)] {
-        assert_eq!(parts.topics.get(topic).map(|topic| topic.queues()), Some(queues), "{topic}");
+        assert_eq!(parts.metadata.topics.get(topic).map(|topic| topic.queues()), Some(queues), "{topic}");
     }
     for queue in 0..3 {
         let orders = bodies(&client, "Orders", queue).await;
         let written = (0..30).map(|at| format!("order {} {}", at * 3 + queue, ".".repeat(800)));
         assert_eq!(orders, written.collect::<Vec<_>>());
-        assert_eq!(parts.offsets.get("Billing", "Orders", queue as u32), Some(10 + i64::from(queue)));
+        assert_eq!(
+            parts.metadata.offsets.get("Billing", "Orders", queue as u32),
+            Some(10 + i64::from(queue))
+        );
     }
     assert_eq!(bodies(&client, "Gone", 0).await, ["here again"]);
-    assert_eq!(parts.offsets.get("Audit", "Notes", 0), Some(2));
+    assert_eq!(parts.metadata.offsets.get("Audit", "Notes", 0), Some(2));
     let mut groups = vec![("Billing", 7), ("Audit", 3)];
     if is_raft {
         groups.push(("Late", 5));
@@ -94,13 +97,13 @@ async fn assert_intact(node: &TestBroker, notes: &[&str], is_raft: bool) {
         }
     }
     for (group, retries) in groups {
-        let config = parts.groups.read().get(group).map(|group| group.config.retry_max_times);
+        let config = parts.metadata.groups.read().get(group).map(|group| group.config.retry_max_times);
         assert_eq!(config, Some(retries), "{group}");
     }
     assert_eq!(parts.store.max_offset(SCHEDULE_TOPIC, TWO_HOUR_LEVEL - 1), 2);
     let delivered = [notes, &["later 0", "later 1"]].concat();
     wait_until_async("the delayed messages wait, or were delivered once", async || {
-        let is_pending = parts.delays.get(TWO_HOUR_LEVEL).unwrap_or_default() == 0;
+        let is_pending = parts.scheduled.delay_progress.get(TWO_HOUR_LEVEL).unwrap_or_default() == 0;
         let found = bodies(&client, "Notes", 0).await;
         found == delivered || is_pending && found == notes
     })
@@ -123,7 +126,7 @@ async fn commit(client: &Client, offset: usize, position: i64) {
 /// One transaction is open: its producer commits it now.
 async fn commit_open_transaction(node: &TestBroker) {
     let (client, parts) = (node.client(), node.broker.parts());
-    assert_eq!(parts.transaction_table.open_count(), 1);
+    assert_eq!(parts.transaction.table.open_count(), 1);
     let half_messages = client.pull("Reader", "RMQ_SYS_TRANS_HALF_TOPIC", 0, 0).await.messages;
     let at = half_messages.iter().position(|half| half.body == "open").expect("the half message");
     commit(&client, at, half_messages[at].physical_offset as i64).await;
@@ -196,7 +199,7 @@ async fn killed_stores_with_buffered_units_and_a_journal_open_intact() {
         assert_eq!(file("config/topics.json.changes").is_ok(), !is_raft);
         assert_eq!(file("raftState.changes").is_ok(), format == 3);
         let node = start_in(&directory, &keys).await;
-        assert_eq!(node.broker.parts().topics.get("Newer").is_some(), format == 3);
+        assert_eq!(node.broker.parts().metadata.topics.get("Newer").is_some(), format == 3);
         assert_intact(&node, &notes[..3 + usize::from(is_raft)], is_raft).await;
         for number in 0..20 {
             assert_eq!(
@@ -204,7 +207,8 @@ async fn killed_stores_with_buffered_units_and_a_journal_open_intact() {
                 [format!("crowd {number}")]
             );
         }
-        wait_until("the last topic is there", || node.broker.parts().topics.get("Newest").is_some()).await;
+        wait_until("the last topic is there", || node.broker.parts().metadata.topics.get("Newest").is_some())
+            .await;
         commit_open_transaction(&node).await;
         node.stop().await;
         assert!(file("raftState.changes").is_err(), "an orderly stop leaves no journal");
@@ -321,7 +325,10 @@ async fn assert_redelivers_moved_retry(store: &[u8], keys: &[(&str, &str)], larg
         .await;
         assert_eq!(parts.store.min_offset("Orders", 0), 2, "the original is deleted");
         assert_eq!(parts.store.max_offset(POP_COPIES, 0), 1);
-        assert_eq!(parts.groups.read().get("Billing").map(|group| group.config.retry_max_times), Some(7));
+        assert_eq!(
+            parts.metadata.groups.read().get("Billing").map(|group| group.config.retry_max_times),
+            Some(7)
+        );
         let large = client.pull("Reader", "Large", 0, 1).await;
         assert!(large.messages[0].body == "1".repeat(large_bytes), "the large message");
 
@@ -339,7 +346,7 @@ async fn assert_redelivers_moved_retry(store: &[u8], keys: &[(&str, &str)], larg
         }
         sleep_for(INVISIBLE_TIME * 2).await;
         assert_eq!(pop(&world, &client, params).await, []);
-        assert_eq!(parts.offsets.get("Billing", "Orders", 0), Some(3));
+        assert_eq!(parts.metadata.offsets.get("Billing", "Orders", 0), Some(3));
         stop(broker).await;
     }
 }

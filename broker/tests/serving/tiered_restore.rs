@@ -175,7 +175,7 @@ pub async fn restore(files: &[Properties]) -> bool {
 /// Checks what `BucketFixture::fill` has uploaded, and that no consumer skips a new message.
 async fn assert_restored_and_resumes(node: &TestBroker) {
     let (client, parts) = (node.client(), node.broker.parts());
-    assert!(parts.topics.get("TopicA").is_some() && parts.groups.get("Behind").is_some());
+    assert!(parts.metadata.topics.get("TopicA").is_some() && parts.metadata.groups.get("Behind").is_some());
     assert_eq!(client.query_offset("Behind", "TopicA", None).await, (0, Some(1)));
     assert_eq!(client.query_offset("Ahead", "TopicA", None).await, (0, Some(3)));
     assert_eq!(client.send("TopicA", 0, "new", "").await.offset, 3);
@@ -360,7 +360,7 @@ async fn after_a_power_cut_at_any_step_a_store_is_intact_or_refused_and_can_be_r
         let broker = open(&disk).await.expect("it starts");
         let store = &broker.parts().store;
         assert_eq!([store.max_offset("TopicA", 0), store.light().len() as u64], [3, 2], "{steps}");
-        assert_eq!(broker.parts().offsets.get("Ahead", "TopicA", 0), Some(3), "{steps}");
+        assert_eq!(broker.parts().metadata.offsets.get("Ahead", "TopicA", 0), Some(3), "{steps}");
         stop(broker).await;
         steps += 1;
     };

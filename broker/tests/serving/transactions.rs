@@ -51,7 +51,7 @@ pub async fn end_transaction(client: &Client, half: &SendResult, decision: i32) 
 }
 
 pub fn open_transactions(broker: &Broker) -> u64 {
-    broker.parts().transaction_table.open_count()
+    broker.parts().transaction.table.open_count()
 }
 
 /// The messages that consumers of queue 0 can get.

@@ -30,7 +30,9 @@ impl<'a> BudgetedReader<'a> {
     /// What `look` finds in the message at an offset of a queue.
     pub(super) fn read<T>(
         &mut self,
-        (topic, queue, offset): (&str, u32, i64),
+        topic: &str,
+        queue: u32,
+        offset: i64,
         inspect: impl FnOnce(&MessageView<'_>) -> T,
     ) -> Option<T> {
         if self.store.find_queue(topic, queue).is_some_and(|local| offset < signed(local.min_offset())) {
@@ -42,8 +44,8 @@ impl<'a> BudgetedReader<'a> {
     }
 
     /// The message at an offset of a queue.
-    pub(super) fn message(&mut self, at: (&str, u32, i64)) -> Option<MessageSummary> {
-        self.read(at, describe)
+    pub(super) fn message(&mut self, topic: &str, queue: u32, offset: i64) -> Option<MessageSummary> {
+        self.read(topic, queue, offset, describe)
     }
 
     /// The position of the message that a retry or a dead letter is a copy of.

@@ -21,7 +21,7 @@ pub(super) async fn unreachable_leader(parts: &BrokerParts) -> Option<Unreachabl
     let Leadership::Follower { term, leader: Some(address) } = leadership else { return None };
     let term = i64::try_from(term).ok()?;
     let own_address = parts.log.replica()?.address().to_string();
-    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network);
     let request = RemotingCommand::request(RequestCode::RaftStatus);
     let error = match replicas.forward(&address, &own_address, request, RESPONSE_TIMEOUT).await {
         Ok(response) => match RaftStatusBody::decode(&response.body) {

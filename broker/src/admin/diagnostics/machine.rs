@@ -76,7 +76,7 @@ fn sample_tasks(parts: &BrokerParts, history: &mut MachineHistory, now_ms: i64) 
         ),
         (
             "cannot reload its accounts, so the previous ones stay in force and a restart would fail",
-            parts.accounts.as_ref().and_then(|accounts| accounts.error()),
+            parts.auth.accounts.as_ref().and_then(|accounts| accounts.error()),
         ),
     ];
     let failing = tasks.into_iter().filter_map(|(effect, error)| {
@@ -165,7 +165,7 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
     let is_filling = usage.is_filling() || full_follower.is_some();
     let retains_unread = parts.config.get().keeps_unread();
     let has_space = usage.headroom_bytes >= parts.store.segment_bytes() && full_follower.is_none();
-    let lost_by = parts.retention_pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
+    let lost_by = parts.retention.pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
         UnreadMessages { group, topic, lost_ago_ms: to_ms(ago), ..UnreadMessages::default() }
     });
     let log_bytes = stats.commit_log_max.saturating_sub(stats.commit_log_min);
@@ -192,7 +192,7 @@ fn pinned_by(parts: &BrokerParts) -> Vec<UnreadMessages> {
     if expired_before == 0 {
         return Vec::new();
     }
-    let readers = parts.retention_pin.unread.readers_before(store.local_queues(), expired_before);
+    let readers = parts.retention.pin.unread.readers_before(store.local_queues(), expired_before);
     let mut pinning = Vec::from_iter(readers.into_iter().map(|((group, topic), position)| {
         let from = store.queue_positions().segment_start(position).max(store.commit_log_min());
         UnreadMessages {
@@ -216,6 +216,7 @@ fn oldest_needed_segment(parts: &BrokerParts) -> ConsumedPrefix {
         |position: u64| Some(now_ms - store.segment_finished_ms(position.max(store.commit_log_min()))?);
     let oldest_age_ms = age_of(0);
     let offsets = parts
+        .metadata
         .offsets
         .all()
         .into_iter()

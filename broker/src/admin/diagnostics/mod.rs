@@ -45,7 +45,7 @@ async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let unreachable_leader = forwarding::unreachable_leader(&parts).await;
     let task_parts = Arc::clone(&parts);
     let work = move || report(&task_parts, unreachable_leader);
-    parts.workers.run(request.caller.connection_id(), 0, work).await.map_err(|_| LogError::Busy)?
+    parts.pools.workers.run(request.caller.connection_id(), 0, work).await.map_err(|_| LogError::Busy)?
 }
 
 fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader>) -> HandlerResult {
@@ -67,24 +67,24 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
         failing_tasks: machine::failing_tasks(parts, now_ms),
         refusals,
         other_refusals,
-        overridden_settings: parts.shared_config.overridden(),
+        overridden_settings: parts.metadata.shared_config.overridden(),
         unknown_settings: parts.config.get().unknown_settings.clone(),
         pending_settings: parts.pending_settings.lock().keys().cloned().collect(),
         inner_user: parts.config.get().auth.inner_user().map(|user| user.username),
-        inner_password_differs: parts.guard.as_ref().is_some_and(|guard| guard.inner_password_differs()),
-        former_passwords: parts.guard.as_ref().map(|guard| guard.former_passwords()).unwrap_or_default(),
-        producer_groups: parts.transaction_checker.reachable_groups().into_iter().collect(),
-        late_commits: parts.transactions.late_commits.recent(parts.runtime.now()),
+        inner_password_differs: parts.auth.guard.as_ref().is_some_and(|guard| guard.inner_password_differs()),
+        former_passwords: parts.auth.guard.as_ref().map(|guard| guard.former_passwords()).unwrap_or_default(),
+        producer_groups: parts.transaction.checker.reachable_groups().into_iter().collect(),
+        late_commits: parts.transaction.service.late_commits.recent(parts.runtime.now()),
         consumers: consumers(parts, machine_ms),
         messages: parts.log.is_leader().then(|| messages(parts)),
         tiered: parts.tiered_status(),
-        slowed_groups: parts.backlog_reads.slowed_groups(),
+        slowed_groups: parts.consume.backlog_reads.slowed_groups(),
     };
     Ok(success().with_body(serde_json::to_vec(&diagnostics).expect("all keys of the maps are texts")))
 }
 
 fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<ConsumerFacts>> {
-    let clients = parts.clients.read();
+    let clients = parts.clients.connected.read();
     let groups = clients.consumer_groups().map(|(name, group)| {
         let members = group.members_with_info().map(|(client, member)| ConsumerFacts {
             id: client.client_id.to_string(),
@@ -102,10 +102,10 @@ fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<ConsumerF
 }
 
 fn messages(parts: &BrokerParts) -> MessageFacts {
-    let delayed = delayed_messages::count_in_levels(parts) + parts.timers.stats().pending;
+    let delayed = delayed_messages::count_in_levels(parts) + parts.scheduled.timer_progress.stats().pending;
     let mut messages = MessageFacts { lite: lite(parts), delayed, ..MessageFacts::default() };
-    messages.filter_changes = parts.clients.pending_filter_changes();
-    messages.filter_skips = parts.clients.filter_skips();
+    messages.filter_changes = parts.clients.connected.pending_filter_changes();
+    messages.filter_skips = parts.clients.connected.filter_skips();
     progress::report(parts, &mut messages);
     retries::report(parts, &mut BudgetedReader::new(parts), &mut messages);
     messages
@@ -116,7 +116,7 @@ fn lite(parts: &BrokerParts) -> LiteFacts {
     let groups = lags.iter().map(|(group, lag)| {
         let lag = LiteLag {
             parent: lag.parent.clone(),
-            clients: parts.lite.table.clients_of(group) as u64,
+            clients: parts.consume.lite.table.clients_of(group) as u64,
             messages: lag.messages,
             lite_topics: lag.lite_topics,
             age_ms: lag.oldest_ms.map(|stored_ms| (parts.runtime.unix_ms() - stored_ms).max(0)),
@@ -126,7 +126,7 @@ fn lite(parts: &BrokerParts) -> LiteFacts {
     LiteFacts {
         queues: parts.store.light().len() as u64,
         queues_max: light_queues_max(&config) as u64,
-        subscriptions: parts.lite.table.totals().subscriptions as u64,
+        subscriptions: parts.consume.lite.table.totals().subscriptions as u64,
         subscriptions_max: config.broker.lite_subscriptions_max as u64,
         groups: groups.collect(),
     }

@@ -23,10 +23,10 @@ pub(super) fn summary(
     reader: &mut BudgetedReader<'_>,
     now_ms: i64,
 ) -> Option<ParkedMessages> {
-    let Some((count, latest)) = parts.transaction_table.parked() else {
+    let Some((count, latest)) = parts.transaction.table.parked() else {
         return rocketmq_summary(parts, reader, now_ms);
     };
-    let latest = reader.read((TRANSACTION_HALF, 0, signed(latest)), |half| ParkedMessages {
+    let latest = reader.read(TRANSACTION_HALF, 0, signed(latest), |half| ParkedMessages {
         latest_ago_ms: now_ms - start_time_ms(half),
         ..retries::describe_latest(half, now_ms)
     });
@@ -40,7 +40,7 @@ fn rocketmq_summary(
     now_ms: i64,
 ) -> Option<ParkedMessages> {
     let last = parts.store.max_offset(TRANSACTION_CHECK_MAX_TIME, 0).checked_sub(1)?;
-    let is_from_rocketmq = reader.read((TRANSACTION_CHECK_MAX_TIME, 0, signed(last)), is_copy)?;
+    let is_from_rocketmq = reader.read(TRANSACTION_CHECK_MAX_TIME, 0, signed(last), is_copy)?;
     is_from_rocketmq.then(|| retries::parked_summary(parts, reader, TRANSACTION_CHECK_MAX_TIME, now_ms))?
 }
 
@@ -48,7 +48,7 @@ fn rocketmq_summary(
 pub(in crate::admin) fn list(parts: &BrokerParts, from: u64) -> Result<ParkedTransactions, BrokerError> {
     let (mut list, mut bytes) = (ParkedTransactions::default(), 0);
     let now_ms = parts.runtime.unix_ms();
-    for queue_offset in parts.transaction_table.parked_from(from, LISTED_MAX) {
+    for queue_offset in parts.transaction.table.parked_from(from, LISTED_MAX) {
         list.next = Some(queue_offset + 1);
         let Some(record) = parts.store.message_in_queue(TRANSACTION_HALF, 0, queue_offset)? else { continue };
         let half = MessageView::parse(&record)?;

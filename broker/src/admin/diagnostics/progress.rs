@@ -95,7 +95,7 @@ pub(super) fn report(parts: &BrokerParts, messages: &mut MessageFacts) {
     let (mut reader, mut filter_reader, mut queues_left) =
         (BudgetedReader::new(parts), BudgetedReader::new(parts), QUEUES_MAX);
     let is_complete = walk(parts, &mut history, |view, history, now_ms| {
-        let mut progress = view.progress(history, (&mut reader, &mut filter_reader), now_ms);
+        let mut progress = view.progress(history, &mut reader, &mut filter_reader, now_ms);
         view.add_retries(&mut reader, &mut messages.retries);
         if progress.lag == 0 && progress.queues.is_empty() && topic::is_retry(&progress.topic) {
             return;
@@ -111,7 +111,7 @@ pub(super) fn report(parts: &BrokerParts, messages: &mut MessageFacts) {
     });
     messages.is_truncated |= !is_complete;
     for (name, ends) in queue_ends(parts) {
-        let Some(topic) = parts.topics.get(&name) else { continue };
+        let Some(topic) = parts.metadata.topics.get(&name) else { continue };
         let stored = |from: u32| -> i64 {
             let queues = (0..).zip(&ends).skip(from as usize);
             queues.map(|(queue, end)| end - signed(parts.store.min_offset(&name, queue))).sum()
@@ -145,14 +145,14 @@ fn walk(
     }
     history.sampled_ms = Some(now_ms);
     let (mut before, mut sampled) = (std::mem::take(&mut history.subscriptions), 0);
-    let groups = parts.groups.read().names();
+    let groups = parts.metadata.groups.read().names();
     for group in groups {
         // A lite group has no offsets in the queues of its parent.
-        if parts.groups.get(&group).is_some_and(|entry| entry.lite().is_some()) {
+        if parts.metadata.groups.get(&group).is_some_and(|entry| entry.lite().is_some()) {
             continue;
         }
         for name in topics_of(parts, &group) {
-            let Some(topic) = parts.topics.get(&name) else { continue };
+            let Some(topic) = parts.metadata.topics.get(&name) else { continue };
             let view = SubscriptionView::new(parts, &group, topic);
             sampled += view.positions.len();
             if sampled > SAMPLED_MAX {
@@ -212,13 +212,13 @@ impl<'a> SubscriptionView<'a> {
         let mut subscriber = Subscriber::new(parts, group, name);
         subscriber.is_broadcasting &= !counts_offsets;
         // A topic that was shrunk may have messages in queues that it no longer has.
-        let last = parts.offsets.queue_offsets(group, name).into_keys().next_back();
+        let last = parts.metadata.offsets.queue_offsets(group, name).into_keys().next_back();
         let queues = topic.queues().max(last.map_or(0, |last| last.saturating_add(1)));
         let position = |queue: u32| {
             let (QueuePosition { min, max, committed, .. }, lag) = subscriber.in_queue(queue);
             let may_be_open =
-                committed != Some(max) && parts.offsets.pending_reset(group, name, queue).is_none();
-            let popped = may_be_open.then(|| parts.pop.inspect(group, name, queue)).flatten();
+                committed != Some(max) && parts.metadata.offsets.pending_reset(group, name, queue).is_none();
+            let popped = may_be_open.then(|| parts.consume.pop.inspect(group, name, queue)).flatten();
             let stored_offset = popped.as_ref().map(|popped| popped.first_unacked.min(max)).max(committed);
             QueueCursor {
                 queue,
@@ -273,7 +273,8 @@ impl<'a> SubscriptionView<'a> {
     fn progress(
         &self,
         history: &SubscriptionHistory,
-        (reader, filter_reader): (&mut BudgetedReader<'_>, &mut BudgetedReader<'_>),
+        reader: &mut BudgetedReader<'_>,
+        filter_reader: &mut BudgetedReader<'_>,
         now_ms: i64,
     ) -> GroupProgress {
         let positions = self.positions.iter().zip(&history.queues);
@@ -291,7 +292,7 @@ impl<'a> SubscriptionView<'a> {
                 queue.stalled_ms.max(queue.held_ms) >= STALLED_MIN_MS && self.subscription.is_some()
             });
             queue.message =
-                first_pending.and_then(|(id, offset)| reader.message((self.topic.name(), id, offset)));
+                first_pending.and_then(|(id, offset)| reader.message(self.topic.name(), id, offset));
         }
         let [minute, recent] = history.throughput(self.produced(), now_ms);
         let has_received = || history.filter.as_ref().is_some_and(|(_, before)| self.received() > *before);
@@ -299,13 +300,14 @@ impl<'a> SubscriptionView<'a> {
         GroupProgress {
             group: self.group.to_owned(),
             topic: self.topic.name().to_owned(),
-            is_pop: self.parts.pop.table.is_popped(self.group, self.topic.name()),
+            is_pop: self.parts.consume.pop.table.is_popped(self.group, self.topic.name()),
             lag,
             idle_ms: history.queues.iter().map(|(_, moved_ms)| now_ms - moved_ms).min().unwrap_or(0),
             minute,
             recent,
             queues,
-            unmatched: filter.and_then(|filter| self.unmatched(filter, filter_reader)),
+            unmatched: filter
+                .and_then(|(subscription, matcher)| self.unmatched(subscription, matcher, filter_reader)),
         }
     }
 
@@ -321,7 +323,7 @@ impl<'a> SubscriptionView<'a> {
         let QueueCursor { queue, min, max, offset, lag, ref popped, .. } = *position;
         let start = position.start();
         // A retry outlives its segment, and the messages that the group has acknowledged behind it were not lost.
-        let after_retry = || parts.pop.table.position_past_retry((self.group, name, queue), now_ms);
+        let after_retry = || parts.consume.pop.table.position_past_retry(self.group, name, queue, now_ms);
         let offset = if offset < min { after_retry().map_or(offset, |next| next.min(min)) } else { offset };
         let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
         let first_pending =
@@ -342,7 +344,7 @@ impl<'a> SubscriptionView<'a> {
             broker: (*parts.identity.broker).into(),
             queue: signed_id(queue),
         };
-        let owner = parts.locks.owner(self.group, &lock, parts.lock_runtime.unix_ms());
+        let owner = parts.consume.locks.owner(self.group, &lock, parts.env.lock_runtime.unix_ms());
         QueueLag {
             queue,
             offset,
@@ -361,7 +363,7 @@ impl<'a> SubscriptionView<'a> {
             is_ordered: owner.is_some() || popped.as_ref().is_some_and(|popped| popped.is_ordered),
             reached_limit: popped.as_ref().filter(|popped| popped.is_full).map(|_| UNACKED_MAX as u64),
             used_share: popped.as_ref().and_then(|popped| popped.used_share).map(|open| open as u64),
-            holder: owner.or_else(|| open?.owner_client_id(&parts.clients, self.group)),
+            holder: owner.or_else(|| open?.owner_client_id(&parts.clients.connected, self.group)),
             attempt: open.map(|open| open.attempts),
         }
     }
@@ -378,7 +380,7 @@ impl<'a> SubscriptionView<'a> {
         let found = if matcher.reads_messages() {
             let name = self.topic.name();
             (from..end).find(|offset| {
-                reader.read((name, queue, *offset), |message| matcher.matches_message(message.bytes))
+                reader.read(name, queue, *offset, |message| matcher.matches_message(message.bytes))
                     != Some(false)
             })
         } else {
@@ -395,7 +397,8 @@ impl<'a> SubscriptionView<'a> {
     /// Tries the filter on the latest local messages of each queue; `None` if any matches, or there are none.
     fn unmatched(
         &self,
-        (subscription, matcher): (&Subscription, &SubscriptionFilter),
+        subscription: &Subscription,
+        matcher: &SubscriptionFilter,
         reader: &mut BudgetedReader<'_>,
     ) -> Option<UnmatchedFilter> {
         let name = self.topic.name();
@@ -419,7 +422,7 @@ impl<'a> SubscriptionView<'a> {
             message.tags().unwrap_or("").chars().take(64).collect()
         };
         let tags: BTreeSet<String> =
-            latest.take(8).filter_map(|(queue, offset)| reader.read((name, queue, offset), tag)).collect();
+            latest.take(8).filter_map(|(queue, offset)| reader.read(name, queue, offset, tag)).collect();
         let filter = filter_text(subscription.data.is_tag(), &subscription.data.sub_string);
         (sampled > 0).then_some(UnmatchedFilter { filter, sampled, tags })
     }
@@ -435,9 +438,9 @@ impl<'a> SubscriptionView<'a> {
         retries.extend(worst.into_iter().filter_map(|(queue, open)| {
             Some(RetriedMessage {
                 group: self.group.to_owned(),
-                message: reader.message((self.topic.name(), queue, open.offset))?,
+                message: reader.message(self.topic.name(), queue, open.offset)?,
                 failures: open.failures,
-                holder: open.owner_client_id(&self.parts.clients, self.group),
+                holder: open.owner_client_id(&self.parts.clients.connected, self.group),
             })
         }));
     }

@@ -58,10 +58,10 @@ fn sent_back_retries(
 ) -> Vec<RetriedMessage> {
     let mut pending = Vec::new();
     // Later attempts have higher levels.
-    for level in (1..=parts.writer.delay_levels.max()).rev() {
+    for level in (1..=parts.produce.writer.delay_levels.max()).rev() {
         let queue = DelayLevels::queue(level);
         let end = signed(parts.store.max_offset(topic::SCHEDULE, queue));
-        let delivered = parts.delays.get(level).unwrap_or(0);
+        let delivered = parts.scheduled.delay_progress.get(level).unwrap_or(0);
         pending.extend(
             (delivered.max(end - LEVEL_READS_MAX)..end).map(|offset| (topic::SCHEDULE, queue, offset)),
         );
@@ -73,7 +73,9 @@ fn sent_back_retries(
         }
     }
     let mut groups = BTreeMap::<String, Vec<(RetriedMessage, String)>>::new();
-    for (retry, origin) in pending.into_iter().filter_map(|at| reader.read(at, as_retry)?) {
+    for (retry, origin) in
+        pending.into_iter().filter_map(|(name, queue, offset)| reader.read(name, queue, offset, as_retry)?)
+    {
         groups.entry(retry.group.clone()).or_default().push((retry, origin));
     }
     let mut all = Vec::new();
@@ -108,10 +110,10 @@ pub(super) fn parked_summary(
     now_ms: i64,
 ) -> Option<ParkedMessages> {
     let Range { start: min, end: max } = open_offsets(parts, name, 0);
-    let last = (min < max).then_some((name, 0, max - 1))?;
+    let last = (min < max).then_some(max - 1)?;
     if parts.store.find_queue(name, 0).is_some_and(|queue| signed(queue.min_offset()) >= max) {
         // Diagnostics download no messages. The index of the object has the message's time, but not its id.
-        let stored_ms = parts.store.store_time(name, 0, unsigned(max - 1)).ok()??;
+        let stored_ms = parts.store.store_time(name, 0, unsigned(last)).ok()??;
         return Some(ParkedMessages {
             count: max - min,
             latest: MessageSummary { topic: name.to_owned(), ..MessageSummary::default() },
@@ -119,7 +121,10 @@ pub(super) fn parked_summary(
             ..ParkedMessages::default()
         });
     }
-    reader.read(last, |message| ParkedMessages { count: max - min, ..describe_latest(message, now_ms) })
+    reader.read(name, 0, last, |message| ParkedMessages {
+        count: max - min,
+        ..describe_latest(message, now_ms)
+    })
 }
 
 /// Describes the latest of some messages that wait for an operator.
@@ -134,8 +139,8 @@ pub(super) fn describe_latest(message: &MessageView<'_>, now_ms: i64) -> ParkedM
 
 fn transactions(parts: &BrokerParts, reader: &mut BudgetedReader<'_>, now_ms: i64) -> Vec<OpenTransactions> {
     let mut all = BTreeMap::<(String, String), OpenTransactions>::new();
-    for offset in parts.transaction_table.open_from(0, TRANSACTIONS_MAX) {
-        let half = reader.read((topic::TRANSACTION_HALF, 0, signed(offset)), |half| OpenTransactions {
+    for offset in parts.transaction.table.open_from(0, TRANSACTIONS_MAX) {
+        let half = reader.read(topic::TRANSACTION_HALF, 0, signed(offset), |half| OpenTransactions {
             producer_group: half.property(properties::PRODUCER_GROUP).unwrap_or_default().to_owned(),
             count: 0,
             oldest: describe(half),

@@ -26,12 +26,12 @@ const TIMERS_READ_MAX: u64 = 10_000;
 /// The request names the groups that consume each topic on other broker names: one that is offline may have no offsets here.
 pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let remote_groups = groups_by_topic(&request)?;
-    let timers_loaded_until = parts.timers.scanned_until();
-    let timers = parts.timers.snapshot().await?;
+    let timers_loaded_until = parts.scheduled.timer_progress.scanned_until();
+    let timers = parts.scheduled.timer_progress.snapshot().await?;
     let task_parts = Arc::clone(&parts);
     let count = move || count(&task_parts, &remote_groups, timers, timers_loaded_until);
     let counted =
-        parts.scans.run(request.caller.connection_id(), 0, count).await.map_err(|_| LogError::Busy)?;
+        parts.pools.scans.run(request.caller.connection_id(), 0, count).await.map_err(|_| LogError::Busy)?;
     Ok(success().with_body(crate::state::encode(&counted)))
 }
 
@@ -57,8 +57,8 @@ fn count(
         delayed: count_in_levels(parts),
         timers: timers.as_ref().map_or(0, |(pending, _)| *pending) + timers_unread,
         last_due_in_ms: last_due_ms(parts, timers).map(|due_ms| due_ms.saturating_sub(now_ms)),
-        transactions: parts.transaction_table.open_count()
-            + parts.transaction_table.count_recent_rollbacks(slow_sender_grace),
+        transactions: parts.transaction.table.open_count()
+            + parts.transaction.table.count_recent_rollbacks(slow_sender_grace),
         expired_transactions: parked.map_or(0, |parked| unsigned(parked.count)),
         ..UndeliveredMessages::default()
     };
@@ -68,7 +68,7 @@ fn count(
     let read: BTreeSet<&str> = lags.iter().map(|lag| lag.topic.as_str()).collect();
     for name in store.topics() {
         let messages = messages_in(parts, &name);
-        if messages == 0 || topic::is_system(&name) || parts.topics.get(&name).is_none() {
+        if messages == 0 || topic::is_system(&name) || parts.metadata.topics.get(&name).is_none() {
             continue;
         }
         if let Some(group) = name.strip_prefix(topic::DLQ_PREFIX) {
@@ -102,13 +102,13 @@ fn messages_in(parts: &BrokerParts, name: &str) -> u64 {
 }
 
 fn lag(parts: &BrokerParts, group: &str, topic: &str, messages: u64) -> GroupLag {
-    let is_online = parts.clients.read().consumer_group(group).is_some();
+    let is_online = parts.clients.connected.read().consumer_group(group).is_some();
     GroupLag { group: group.to_owned(), topic: topic.to_owned(), messages, is_online }
 }
 
 /// The groups that pull or pop.
 fn lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
-    let (names, mut groups) = (parts.groups.read().names(), remote_groups.clone());
+    let (names, mut groups) = (parts.metadata.groups.read().names(), remote_groups.clone());
     for group in names {
         for name in topics_of(parts, &group) {
             groups.entry(name).or_default().insert(group.clone());
@@ -116,12 +116,13 @@ fn lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
     }
     let mut lags = Vec::new();
     for (name, groups) in groups.iter().filter(|(name, _)| !topic::is_internal(name)) {
-        let Some(topic) = parts.topics.get(name) else { continue };
-        let is_lite = |group: &str| parts.groups.get(group).is_some_and(|config| config.lite().is_some());
+        let Some(topic) = parts.metadata.topics.get(name) else { continue };
+        let is_lite =
+            |group: &str| parts.metadata.groups.get(group).is_some_and(|config| config.lite().is_some());
         let groups = groups.iter().filter(|group| !is_lite(group));
         lags.extend(groups.map(|group| {
             let has_offsets = remote_groups.get(name).is_some_and(|groups| groups.contains(group))
-                || !parts.offsets.queue_offsets(group, name).is_empty();
+                || !parts.metadata.offsets.queue_offsets(group, name).is_empty();
             lag(parts, group, name, unconsumed(parts, group, Arc::clone(&topic), has_offsets))
         }));
     }
@@ -133,7 +134,8 @@ fn light_lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLa
     let remote = remote_groups
         .iter()
         .flat_map(|(name, groups)| groups.iter().map(move |group| ((group.clone(), name.clone()), None)));
-    let local = parts.offsets.all().into_iter().map(|(key, offsets)| (key, offsets.get(&0).copied()));
+    let local =
+        parts.metadata.offsets.all().into_iter().map(|(key, offsets)| (key, offsets.get(&0).copied()));
     let offsets: BTreeMap<_, _> =
         remote.chain(local).filter(|((_, name), _)| light_queue::is_light(name)).collect();
     let lags = offsets.into_iter().map(|((group, name), offset)| {
@@ -154,7 +156,7 @@ fn lite_lags(parts: &BrokerParts) -> Vec<GroupLag> {
         lite_lag::fresh_lags(parts)
     };
     let lags = lags.iter().map(|(group, lite)| GroupLag {
-        is_online: parts.lite.table.clients_of(group) > 0,
+        is_online: parts.consume.lite.table.clients_of(group) > 0,
         ..lag(parts, group, &lite.parent, lite.messages + lite.unclaimed)
     });
     lags.collect()
@@ -165,7 +167,7 @@ fn revive_lags(parts: &BrokerParts) -> Vec<GroupLag> {
     let names = parts.store.topics().into_iter().filter(|name| name.starts_with(topic::REVIVE_PREFIX));
     let lags = names.map(|name| {
         let remaining = parts.store.queues_of(&name).into_iter().map(|queue| {
-            let done = parts.offsets.get(topic::REVIVE_GROUP, &name, queue.queue_id());
+            let done = parts.metadata.offsets.get(topic::REVIVE_GROUP, &name, queue.queue_id());
             let next = done.map_or(0, |done| unsigned(done.saturating_add(1)));
             queue.max_offset().saturating_sub(next.max(queue.min_offset()))
         });

@@ -22,7 +22,7 @@ pub(super) fn compare(
     let ComparedBrokers { trireme, rocketmq } = brokers;
     let keys = trireme.config.get().auth.clone();
     let path = keys.plain_acl_path().display().to_string();
-    if let Some(files) = &trireme.accounts {
+    if let Some(files) = &trireme.auth.accounts {
         let local = files.current().to_response_body();
         compare_files(rocketmq.accounts.as_ref(), &local, "accounts and the white list", &path, result);
         return Ok(());
@@ -48,13 +48,13 @@ pub(super) fn compare(
         compare_files(listed.as_ref(), &local, "accounts that become users", &path, result);
     } else if let Some(listed) = listed {
         let names = listed.plain_access_configs.iter().map(|account| account.access_key.as_str());
-        let missing: Vec<&str> = names.filter(|name| trireme.users.get(name).is_none()).collect();
+        let missing: Vec<&str> = names.filter(|name| trireme.auth.users.get(name).is_none()).collect();
         if !missing.is_empty() {
             result
                 .lost
                 .push(format!("these accounts would be refused: {}. {MIGRATE_HINT}", missing.join(", ")));
         }
-    } else if trireme.users.compare(&rocketmq.users)?.0 == 0 {
+    } else if trireme.auth.users.compare(&rocketmq.users)?.0 == 0 {
         result.lost.push(format!("every account of RocketMQ would be refused. {MIGRATE_HINT}"));
     }
     result.warnings.extend(white_listed.iter().map(|client| format!("{client} {NO_WHITE_LIST_WARNING}")));

@@ -22,7 +22,7 @@ pub(super) fn compare(
         // RocketMQ keeps the offsets of deleted topics. Those of transactions have a comparison of their own.
         let is_system = topic::is_system(name);
         if name.starts_with("RMQ_SYS_TRANS_")
-            || (trireme.topics.get(name).is_none() && !is_system && !topic::is_retry(name))
+            || (trireme.metadata.topics.get(name).is_none() && !is_system && !topic::is_retry(name))
         {
             continue;
         }
@@ -31,7 +31,7 @@ pub(super) fn compare(
         {
             let queue_id = queue_id.cast_unsigned();
             // A group without an offset may begin at the end.
-            let local_offset = trireme.offsets.get(group, name, queue_id).map_or(u64::MAX, unsigned);
+            let local_offset = trireme.metadata.offsets.get(group, name, queue_id).map_or(u64::MAX, unsigned);
             let lag = brokers.compare_lag(name, queue_id, unsigned(offset), local_offset)?;
             if lag.skipped > 0 {
                 result.lost.push(format!(
@@ -47,7 +47,7 @@ pub(super) fn compare(
         }
         if !is_system
             && rocketmq.uses_pop(name, group)
-            && !trireme.pop.modes.pops(&trireme.config.get(), name, group)
+            && !trireme.consume.pop.modes.pops(&trireme.config.get(), name, group)
         {
             result.lost.push(format!(
                 "group {group} pops topic {name} at RocketMQ and would be told to pull, so its retries would never come. Set \

@@ -18,10 +18,10 @@ use import::{Rehearsal, RehearsalResult};
 use self::compared_brokers::ComparedBrokers;
 use crate::config::{BrokerRole, Config};
 use crate::error::BrokerError;
-use crate::feature::clock_advance::ClockAdvance;
 use crate::log::LogPorts;
 use crate::parts::BrokerParts;
 use crate::parts::start_params::StartParams;
+use crate::parts::start_params::TestOverrides;
 
 /// Compares the two sides. `config` is that of the RocketMQ broker.
 pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> RehearsalResult {
@@ -33,9 +33,9 @@ pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> Rehea
                 rehearsal,
                 &mut comparison,
             );
-            parts.workers.stop();
-            parts.cold_reads.stop();
-            parts.scans.stop();
+            parts.pools.workers.stop();
+            parts.pools.cold_reads.stop();
+            parts.pools.scans.stop();
             if let Err(error) = compared.and(parts.log.close().await.map_err(BrokerError::from)) {
                 comparison.lost.push(format!("the comparison failed: {error}. Repeat the command"));
             }
@@ -66,8 +66,7 @@ async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerPa
             .bind(address)
             .map_err(|error| BrokerError::Bind { address, source: Arc::new(error) })?;
     }
-    BrokerParts::open(start, identity, LogPorts::default(), Arc::default(), (ClockAdvance::default(), None))
-        .await
+    BrokerParts::open(start, identity, LogPorts::default(), Arc::default(), TestOverrides::default()).await
 }
 
 fn compare_all(
@@ -84,8 +83,8 @@ fn compare_all(
     accounts::compare(brokers, rehearsal, result)?;
     let ComparedBrokers { trireme, rocketmq } = brokers;
     for (what, (count, differing)) in [
-        ("users", trireme.users.compare(&rocketmq.users)?),
-        ("ACLs", trireme.policies.compare(&rocketmq.acls)?),
+        ("users", trireme.auth.users.compare(&rocketmq.users)?),
+        ("ACLs", trireme.auth.policies.compare(&rocketmq.acls)?),
     ] {
         result.preserved.push(format!("{} {what}", count - differing.len()));
         if let Some(first) = differing.first() {

@@ -24,7 +24,7 @@ pub(super) fn compare_progress(
             topic::SCHEDULE,
             queue.queue_id(),
             offset,
-            trireme.delays.get(level).map_or(0, unsigned),
+            trireme.scheduled.delay_progress.get(level).map_or(0, unsigned),
         )?;
         pending += lag.pending;
         if lag.skipped > 0 {
@@ -36,7 +36,7 @@ pub(super) fn compare_progress(
     }
     result.preserved.push(format!("{pending} delayed messages and retries wait for their delay level"));
     let skipped = brokers
-        .compare_lag(topic::TIMER, 0, rocketmq.timer_offset, trireme.timer.rocketmq_read_offset())?
+        .compare_lag(topic::TIMER, 0, rocketmq.timer_offset, trireme.scheduled.timer.rocketmq_read_offset())?
         .skipped;
     if skipped > 0 {
         result.lost.push(format!("at least {skipped} timer messages could count as delivered. {DRAIN_HINT}"));
@@ -51,20 +51,15 @@ pub(super) fn compare_pops(
     let (trireme, mut window, mut pending) = (brokers.trireme, ReviveWindow::default(), 0);
     let mut unknown = 0;
     let mut add = |record: &MessageView<'_>| unknown += u64::from(window.add(record).is_err());
-    trireme.timer.for_each_pending(
-        &trireme.store,
-        trireme.runtime.unix_ms(),
-        &mut |message| match message
-            .property(names::REAL_TOPIC)
-            .is_some_and(|name| name.starts_with(topic::REVIVE_PREFIX))
-        {
+    trireme.scheduled.timer.for_each_pending(&trireme.store, trireme.runtime.unix_ms(), &mut |message| {
+        match message.property(names::REAL_TOPIC).is_some_and(|name| name.starts_with(topic::REVIVE_PREFIX)) {
             true => add(message),
             false => pending += 1,
-        },
-    )?;
+        }
+    })?;
     for name in trireme.store.topics().iter().filter(|name| name.starts_with(topic::REVIVE_PREFIX)) {
         for queue in trireme.store.queues_of(name) {
-            let done = trireme.offsets.get(topic::REVIVE_GROUP, name, queue.queue_id());
+            let done = trireme.metadata.offsets.get(topic::REVIVE_GROUP, name, queue.queue_id());
             for queue_offset in
                 done.map_or(0, |done| unsigned(done + 1)).max(queue.min_offset())..queue.max_offset()
             {
@@ -80,8 +75,9 @@ pub(super) fn compare_pops(
             "{unknown} records of RocketMQ's revive log are unknown. Let POP consumers finish at RocketMQ"
         ));
     }
-    let exists =
-        |name: &GroupQueue| trireme.groups.get(&name.group).is_some() && trireme.store.has_topic(&name.topic);
+    let exists = |name: &GroupQueue| {
+        trireme.metadata.groups.get(&name.group).is_some() && trireme.store.has_topic(&name.topic)
+    };
     let popped: Vec<_> = window.unacknowledged(u64::MAX).filter(|(name, ..)| exists(name)).collect();
     let redelivered: BTreeSet<_> =
         logical_offsets(&trireme.store, popped.iter().cloned())?.into_iter().collect();

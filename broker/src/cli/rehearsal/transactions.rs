@@ -11,7 +11,7 @@ use store::TimeBoundary;
 use super::compared_brokers::ComparedBrokers;
 use crate::error::BrokerError;
 use crate::request::unsigned;
-use crate::transaction::{JAVA_CHECK_WINDOW_MS, JAVA_GROUP, identity, is_copy, listed_halves};
+use crate::transaction::{JAVA_CHECK_WINDOW_MS, JAVA_GROUP, identity, is_copy, listed_offsets};
 
 /// Half messages that this broker takes for ended. A half message and RocketMQ's copies of it have the same key.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl UnconfirmedEnds {
 
     /// Drops the transactions that this record ends. RocketMQ lists the offsets that half messages bear.
     fn confirm(&mut self, record: &MessageView<'_>) {
-        let listed = listed_halves(if record.topic == TRANSACTION_OP_HALF { record.body } else { &[] });
+        let listed = listed_offsets(if record.topic == TRANSACTION_OP_HALF { record.body } else { &[] });
         let committed = record.committed_half_offset().and_then(|position| self.by_position.get(&position));
         for key in listed.filter_map(|offset| self.by_offset.get(&offset)).flatten().chain(committed) {
             self.keys.remove(key);
@@ -48,7 +48,7 @@ pub(super) fn compare(
     brokers: &ComparedBrokers<'_>,
     result: &mut RehearsalResult,
 ) -> Result<(), BrokerError> {
-    let (store, table) = (&brokers.trireme.store, &brokers.trireme.transaction_table);
+    let (store, table) = (&brokers.trireme.store, &brokers.trireme.transaction.table);
     let offset = brokers
         .rocketmq
         .offsets

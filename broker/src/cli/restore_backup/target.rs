@@ -20,7 +20,8 @@ pub(super) struct RestoreTarget {
     pub(super) root: PathBuf,
     pub(super) log: PathBuf,
     /// The user and group of the root directory, or of its nearest parent: those of the broker.
-    owner: (u32, u32),
+    uid: u32,
+    gid: u32,
 }
 
 impl RestoreTarget {
@@ -33,7 +34,7 @@ impl RestoreTarget {
         let absolute = |path: PathBuf| std::path::absolute(&path).map_err(io_error("resolve", &path));
         let (root, log) = (absolute(config.root_dir())?, absolute(config.commit_log_dir())?);
         let owner = fs::metadata(nearest_existing(&root)).map_err(io_error("read", &root))?;
-        let target = Self { root, log, owner: (owner.uid(), owner.gid()) };
+        let target = Self { root, log, uid: owner.uid(), gid: owner.gid() };
         // Nothing shows whose log another directory holds while its broker is stopped: a rehearsal that changes
         // `storePathRootDir` alone names that of the real broker.
         check_link(&RealDisk, &target.log)?;
@@ -148,7 +149,7 @@ impl RestoreTarget {
     }
 
     fn set_owner(&self, path: &Path) -> io::Result<()> {
-        match lchown(path, Some(self.owner.0), Some(self.owner.1)) {
+        match lchown(path, Some(self.uid), Some(self.gid)) {
             // Only root may do that. Any other user is the one that runs the broker.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
             result => result,

@@ -90,6 +90,13 @@ pub(in crate::clients) enum RequesterFilter<'a> {
     Unknown,
 }
 
+/// A member that has left without giving up its filters, and when it was last seen.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::clients) struct SeenMember<'a> {
+    pub(in crate::clients) client_id: &'a str,
+    pub(in crate::clients) at: Instant,
+}
+
 impl TopicFilters {
     /// Whether a connected member has this filter.
     pub(in crate::clients) fn is_live(&self, text: &str) -> bool {
@@ -164,13 +171,13 @@ impl TopicFilters {
         known.version = known.version.max(data.sub_version);
     }
 
-    /// Counts one member less with this filter. `silent` has its id, and when it was last seen, unless it has given the filter up.
-    pub(in crate::clients) fn remove(&mut self, text: &str, last_seen: Option<(&str, Instant)>) {
+    /// Counts one member less with this filter. `last_seen` is `None` if it has given the filter up.
+    pub(in crate::clients) fn remove(&mut self, text: &str, last_seen: Option<SeenMember<'_>>) {
         let Some(known) = self.known.iter_mut().find(|known| *known.text == *text) else { return };
         known.members -= 1;
-        last_seen
-            .into_iter()
-            .for_each(|(client, at)| known.record_seen(client, LastSeen { at, is_receiving: false }));
+        if let Some(SeenMember { client_id, at }) = last_seen {
+            known.record_seen(client_id, LastSeen { at, is_receiving: false });
+        }
     }
 
     /// Records that a client's receive has carried this filter, in place of its earlier one.

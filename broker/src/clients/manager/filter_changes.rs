@@ -86,13 +86,6 @@ struct SkipRecord {
     last_at: Instant,
 }
 
-impl ClientRegistry {
-    /// The filter that the heartbeats on a connection name.
-    fn own_filter(&self, group: &str, topic: &str, connection_id: u64) -> Option<&str> {
-        self.consumer_group(group)?.member_info.get(&connection_id)?.filters.0.get(topic).map(String::as_str)
-    }
-}
-
 /// How a request names its filter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FilterSource<'a> {

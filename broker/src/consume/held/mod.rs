@@ -24,7 +24,8 @@ const DISCARD_CLOSED_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn spawn_expiry_tasks<T: Send + Sync + 'static>(
     held: &Arc<T>,
     name: &str,
-    (tasks, runtime): (&Tasks, &Runtime),
+    tasks: &Tasks,
+    runtime: &Runtime,
     activity: &Activity,
     expire: fn(&T, Instant) -> Option<Duration>,
     discard_closed: fn(&T),

@@ -1,17 +1,25 @@
 //! Lite groups as a feature of the broker.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use progress::{AckAction, GroupQueue};
 use protocol::light_queue;
 use runtime::Runtime;
-use store::{LightArrival, LightQueue, MessageStore, QueuePositions, SPACER};
+use store::{AdmissionClass, LightArrival, LightQueue, MessageStore, QueuePositions, SPACER};
 
-use super::change::LiteOperation;
+use super::change::{BoundGroup, LiteOperation};
+use super::dispatch::RetentionPause;
 use super::service::LiteService;
+use super::service::acknowledge::delivered_message;
 use super::session::{LiteSession, progress_at};
 use super::table::LiteTable;
+use super::table::retention_pin::PendingRetry;
+use crate::consume::pop::{self, DeliveryOwner};
+use crate::error::BrokerError;
 use crate::feature::Feature;
+use crate::log::LogError;
 use crate::metadata::consumer_group::GroupTable;
 use crate::state::{Change, Table, split_into_changes};
 
@@ -69,6 +77,63 @@ impl LiteFeature {
         }
         changes
     }
+
+    /// Calls `found` with the position and the size of each waiting message before a position.
+    pub(crate) fn for_each_pending_before(
+        &self,
+        store: &MessageStore,
+        before: u64,
+        visit: &mut dyn FnMut(u64, u32),
+    ) {
+        for PendingRetry { position, .. } in self.table.retries_before(store.queue_positions(), before) {
+            // Its dead letter reports the error of a message that cannot be read.
+            if let Ok(Some(record)) = store.any_message_at(position) {
+                visit(position, record.len() as u32);
+            }
+        }
+    }
+
+    /// Dead-letters the waiting messages before a position. Their groups get no more of that part of the log, or they could have a
+    /// new retry there at each check of retention.
+    pub(crate) async fn dead_letter_before(&self, before: u64) -> Result<(), BrokerError> {
+        let service = self.service.get().and_then(Weak::upgrade).ok_or(LogError::Busy)?;
+        let (table, writer) = (Arc::clone(&self.table), &service.parts.writer);
+        let store = Arc::clone(&writer.store);
+        let find = move || table.retries_before(store.queue_positions(), before).collect::<Vec<_>>();
+        let retries = writer.runtime.run_blocking(find).await;
+        let now = self.table.now();
+        let pause = RetentionPause { before, until: now.at + pop::pause_max(&service.parts.config) };
+        let mut to_dead_letter = BTreeMap::<GroupQueue, BTreeMap<Arc<str>, Vec<PendingRetry>>>::new();
+        for retry in retries {
+            let bound = BoundGroup { parent: &retry.parent, group: &retry.group };
+            let is_dead = pop::may_dead_letter(&retry.last, &writer.store, now.ms);
+            let mut groups = self.table.lock();
+            let dispatch = &mut groups.get_or_add(bound).dispatch;
+            if dispatch.pause.replace(pause).is_some_and(|earlier| earlier.until != pause.until) {
+                dispatch.blocked_until_ms.retain(|_, until_ms| *until_ms > now.ms);
+            }
+            if is_dead {
+                if retry.is_with_consumer {
+                    dispatch.blocked_until_ms.insert(Arc::clone(&retry.lite_topic), retry.last.visible_ms);
+                }
+                let name = GroupQueue { group: bound.group.into(), topic: bound.parent.into(), queue: 0 };
+                to_dead_letter
+                    .entry(name)
+                    .or_default()
+                    .entry(Arc::clone(&retry.lite_topic))
+                    .or_default()
+                    .push(retry);
+            }
+        }
+        for (name, sessions) in to_dead_letter {
+            pop::report_dead_letters(&name, sessions.values().map(Vec::len).sum(), "they are in lite topics");
+            pop::for_each_concurrent(sessions.into_values().collect(), |retries| {
+                dead_letter(&service, retries)
+            })
+            .await?;
+        }
+        Ok(())
+    }
 }
 
 impl Feature for LiteFeature {
@@ -105,4 +170,23 @@ impl Feature for LiteFeature {
         self.is_closed.store(true, Ordering::Release);
         self.table.reset_leader_state();
     }
+}
+
+/// Dead-letters messages of one session in their order. Each is done only when the log has its dead letter.
+async fn dead_letter(service: &Arc<LiteService>, retries: Vec<PendingRetry>) -> Result<(), BrokerError> {
+    for PendingRetry { parent, group, lite_topic, offset, last, .. } in retries {
+        let message = delivered_message(&parent, &lite_topic, last.popped_ms, offset);
+        let (store, queue) =
+            (Arc::clone(&service.parts.writer.store), light_queue::queue_of(&parent, &lite_topic));
+        // A message that is damaged beyond repair has no record, and must not keep the disk full.
+        let read = move || store.message_in_queue(&queue, 0, offset);
+        if let Some(record) = service.parts.writer.runtime.run_blocking(read).await?
+            && let Some(group) = service.find_group(&group)
+        {
+            let record = pop::with_reconsume_times(&record, last.attempts().saturating_sub(1));
+            service.parts.dead_letters.to_dead_letter_queue(&group, &record, AdmissionClass::Move).await?;
+        }
+        pop::ack_and_wait(service, message.in_group(&group), AckAction::Done).await?;
+    }
+    Ok(())
 }

@@ -3,27 +3,18 @@
 //! A lite topic is a light queue of the store. What a group has consumed, which clients subscribe to it, and which one holds its
 //! messages is all in the log (docs/adr/0051-lite-groups.md).
 
-mod acknowledge;
 mod change;
 mod claim;
 mod dispatch;
 mod encoding;
-mod expiry;
 mod feature;
 mod group_state;
-mod inspection;
-mod reading;
-mod receive;
-mod replay;
-mod reset;
-mod retention_pin;
 mod service;
 mod session;
-mod subscribe;
 mod table;
 
-pub(crate) use acknowledge::share_handler;
-pub(crate) use expiry::delete_lite_topics;
 pub(crate) use feature::LiteFeature;
-pub(crate) use receive::{TAGS, undo};
+pub(crate) use service::acknowledge::share_handler;
+pub(crate) use service::expiry::delete_lite_topics;
+pub(crate) use service::receive::{TAGS, undo};
 pub(crate) use service::{LiteParts, LiteService};

@@ -4,11 +4,9 @@
 
 use std::sync::Arc;
 
-use progress::{AckAction, AckResult, DeliveryId, ReceiptHandle, revive_queue};
-use protocol::header::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-};
-use protocol::{RemotingCommand, RequestCode, light_queue, trireme_fields};
+use progress::{AckAction, AckResult, DeliveryId, revive_queue};
+use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeResponseHeader};
+use protocol::{light_queue, trireme_fields};
 use store::AdmissionClass;
 use tokio::sync::oneshot;
 
@@ -18,7 +16,7 @@ use crate::error::BrokerError;
 use crate::log::{LogError, UnknownCause};
 use crate::metadata::consumer_group::Group;
 use crate::produce::SendBackService;
-use crate::request::{self, Reply, Request, read_in_pool, signed, signed_id, success};
+use crate::request::{self, Reply, Request, read_in_pool, signed, success};
 
 /// In CHANGE_MESSAGE_INVISIBLETIME, if `true`: the delivery does not count as an attempt. Source: RocketMQ 5.5.0
 /// `ChangeInvisibleTimeRequestHeader`.
@@ -164,29 +162,6 @@ fn to_response(ack_result: AckResult, id: DeliveryId) -> request::HandlerResult 
         AckResult::Accepted => Ok(success()),
         AckResult::Expired | AckResult::UnknownDelivery => {
             Ok(success().with_ext(trireme_fields::WITHOUT_EFFECT, "true"))
-        }
-    }
-}
-
-impl DeliveredMessage {
-    /// The request that takes back this message, which has reached no client.
-    pub(crate) fn return_request(&self, group: &str) -> RemotingCommand {
-        let receipt = ReceiptHandle { id: self.id, broker: "-", ..ReceiptHandle::default() };
-        let header = ChangeInvisibleTimeRequestHeader {
-            consumer_group: group.into(),
-            topic: self.topic.clone(),
-            queue_id: signed_id(self.id.queue),
-            extra_info: receipt.to_string().into(),
-            offset: signed(self.id.offset),
-            invisible_time: 0,
-        };
-        let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header)
-            .with_ext(SUSPEND, "true")
-            .with_ext(UNWRITTEN, "true");
-        if self.lite_topic.is_empty() {
-            request
-        } else {
-            request.with_ext(light_queue::LITE_TOPIC_FIELD, &self.lite_topic)
         }
     }
 }

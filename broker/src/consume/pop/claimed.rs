@@ -18,6 +18,7 @@ use super::service::PopService;
 use super::table::fifo_change;
 use crate::consume::pull::QueueRead;
 use crate::error::BrokerError;
+use crate::request::pending_download;
 use crate::state::Change;
 
 /// A message for redelivery.
@@ -215,9 +216,9 @@ impl QueueClaim {
         }
         let was_unacked = |offset: &u64| fifo.last.find(*offset).is_some_and(|message| !message.is_done);
         let is_uncounted =
-            |offset: &u64| fifo.last.next_count((*offset, 0), fifo.is_same_attempt(attempt)) == 0;
+            |offset: &u64| fifo.last.next_count(*offset, 0, fifo.is_same_attempt(attempt)) == 0;
         delivered.has_uncounted |= offsets.iter().any(|offset| was_unacked(offset) && is_uncounted(offset));
-        fifo.deliver((attempt, delivered.owner), &offsets, delivered.popped_ms, visible_ms);
+        fifo.deliver(attempt, delivered.owner, &offsets, delivered.popped_ms, visible_ms);
         let counts = fifo.last.messages.iter().map(|message| message.count);
         for (ClaimedMessage { record, .. }, count) in self.fresh.drain(..).zip(counts) {
             delivered.add(if count == 0 { record } else { with_reconsume_times(&record, count) }, count);
@@ -307,7 +308,7 @@ impl FetchResult {
         &mut self,
         read: Result<T, BrokerError>,
     ) -> Result<T, BrokerError> {
-        let download = read.as_ref().err().and_then(BrokerError::download);
+        let download = read.as_ref().err().and_then(pending_download);
         match read {
             Err(_) if download.is_some() => self.download = download,
             Err(error @ BrokerError::Store(StoreError::Remote { .. })) => self.failure = Some(error),

@@ -5,16 +5,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use progress::{AckAction, AckResult, AttemptCache, DeliveryId, LatestReceives, LeaseOwner, Leases};
-use protocol::Text;
-use protocol::header::AckMessageRequestHeader;
+use progress::{
+    AckAction, AckResult, AttemptCache, DeliveryId, LatestReceives, LeaseOwner, Leases, ORDER_REVIVE_QUEUE,
+    ReceiptHandle, revive_queue,
+};
+use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader};
+use protocol::{RemotingCommand, RequestCode, Text, light_queue};
 
+use super::ack_requests::{SUSPEND, UNWRITTEN};
 use super::forwards::DeadLetterForwards;
 use super::shutdown_returns::ShutdownReturns;
 use crate::error::BrokerError;
 use crate::metadata::consumer_group::Group;
 use crate::produce::SendBackService;
-use crate::request::Request;
+use crate::request::{Request, signed, signed_id};
 
 /// What a leader remembers of the consumers of all kinds of groups. None of it is replicated.
 #[derive(Debug, Default)]
@@ -59,6 +63,54 @@ pub(crate) struct DeliveredMessage {
 impl DeliveredMessage {
     pub(crate) fn in_group<'a>(&'a self, group: &'a Text) -> AckTarget<'a> {
         AckTarget { group, topic: &self.topic, lite_topic: &self.lite_topic, id: self.id, expires: false }
+    }
+
+    /// The delivery that a receipt handle names.
+    pub(crate) fn from_handle(topic: &str, handle: &str) -> Option<Self> {
+        let ReceiptHandle { id, lite_topic, .. } = ReceiptHandle::parse(handle)?;
+        Some(Self { topic: topic.into(), lite_topic: lite_topic.unwrap_or_default().into(), id })
+    }
+
+    /// The body of HELD_MESSAGES for these deliveries. It has a line for each: `popTime reviveQueue queueId queueOffset commitLogOffset
+    /// topic`. The offset in the commit log is not used.
+    pub(crate) fn encode_all(messages: &[Self]) -> String {
+        let line = |Self { topic, id, .. }: &Self| {
+            format!("{} {} {} {} 0 {topic}\n", id.popped_ms, revive_queue(id.is_ordered), id.queue, id.offset)
+        };
+        messages.iter().map(line).collect()
+    }
+
+    /// The deliveries in a body of HELD_MESSAGES. Malformed lines are skipped.
+    pub(crate) fn parse_all(body: &[u8]) -> impl Iterator<Item = Self> {
+        std::str::from_utf8(body).unwrap_or_default().lines().filter_map(|line| {
+            let mut words = line.split(' ');
+            let popped_ms = words.next()?.parse().ok()?;
+            let is_ordered = words.next()?.parse::<i32>().ok()? == ORDER_REVIVE_QUEUE;
+            let (queue, offset) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            let id = DeliveryId { popped_ms, is_ordered, queue, offset };
+            Some(Self { topic: words.nth(1)?.into(), lite_topic: Box::default(), id })
+        })
+    }
+
+    /// The request that takes back this message, which has reached no client.
+    pub(crate) fn return_request(&self, group: &str) -> RemotingCommand {
+        let receipt = ReceiptHandle { id: self.id, broker: "-", ..ReceiptHandle::default() };
+        let header = ChangeInvisibleTimeRequestHeader {
+            consumer_group: group.into(),
+            topic: self.topic.clone(),
+            queue_id: signed_id(self.id.queue),
+            extra_info: receipt.to_string().into(),
+            offset: signed(self.id.offset),
+            invisible_time: 0,
+        };
+        let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header)
+            .with_ext(SUSPEND, "true")
+            .with_ext(UNWRITTEN, "true");
+        if self.lite_topic.is_empty() {
+            request
+        } else {
+            request.with_ext(light_queue::LITE_TOPIC_FIELD, &self.lite_topic)
+        }
     }
 }
 

@@ -9,10 +9,7 @@
 use std::sync::Arc;
 
 use disk::{Bug, planted};
-use progress::{
-    AckAction, DeliveryId, LEASE_MS, LEASES_MAX, LeaseOwner, ORDER_REVIVE_QUEUE, RENEW_MS_MAX,
-    RETURN_DELAY_MS, ReceiptHandle, revive_queue,
-};
+use progress::{AckAction, LEASE_MS, LEASES_MAX, LeaseOwner, RENEW_MS_MAX, RETURN_DELAY_MS};
 use protocol::Text;
 use protocol::header::HeldMessagesRequestHeader;
 
@@ -35,7 +32,7 @@ pub(crate) enum LeaseAction {
     Renew,
     /// Its connection to a proxy has broken, so its latest deliveries may not have reached it. They are not renewed again.
     Revoke,
-    /// The consumer has shut down. It may have fetched its messages only ahead, so most deliveries are no attempts (`returns.rs`).
+    /// The consumer has shut down. It may have fetched its messages only ahead, so most deliveries are no attempts (`shutdown_returns.rs`).
     Release,
     /// The deliveries in the body did not reach the consumer, which may be of any kind.
     Return,
@@ -87,7 +84,7 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
         let via = request.command.ext_fields.get(VIA).and_then(|via| via.parse().ok());
         let lease = |mut messages: Vec<DeliveredMessage>, ms, via| {
             messages.retain(|message| owner.renew(message.in_group(group), ms, lease_owner));
-            in_flight.leases.lock().add((group, lease_owner), via, messages, runtime.now());
+            in_flight.leases.lock().add(group, lease_owner, via, messages, runtime.now());
         };
         let ack = |message: DeliveredMessage, ack| owner.apply_ack(message.in_group(group), ack, drop);
         let started_at = in_flight.returns.lock().touch(group, lease_owner, runtime.now());
@@ -102,7 +99,7 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
             LeaseAction::Confirm => lease(listed.collect(), LEASE_MS, via),
             LeaseAction::Renew => {
                 for via in via.map(Some).into_iter().chain([None]) {
-                    let leased = in_flight.leases.lock().take((group, lease_owner), via, runtime.now());
+                    let leased = in_flight.leases.lock().take(group, lease_owner, via, runtime.now());
                     lease(leased, LEASE_MS, via);
                 }
             }
@@ -111,7 +108,7 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
                 in_flight
                     .leases
                     .lock()
-                    .revoke((group, lease_owner), |message| message.id.popped_ms >= since_ms);
+                    .revoke(group, lease_owner, |message| message.id.popped_ms >= since_ms);
             }
             LeaseAction::Release => {
                 let leased = owner.leased_to(group, client)?;
@@ -123,36 +120,6 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
                 .for_each(|message| ack(message, AckAction::Suspend(RETURN_DELAY_MS))),
         }
         Ok(success())
-    }
-}
-
-/// A body of HELD_MESSAGES has a line for each delivery: `popTime reviveQueue queueId queueOffset commitLogOffset topic`. The offset
-/// in the commit log is not used.
-impl DeliveredMessage {
-    /// The delivery that a receipt handle names.
-    pub(crate) fn from_handle(topic: &str, handle: &str) -> Option<Self> {
-        let ReceiptHandle { id, lite_topic, .. } = ReceiptHandle::parse(handle)?;
-        Some(Self { topic: topic.into(), lite_topic: lite_topic.unwrap_or_default().into(), id })
-    }
-
-    /// The body for these deliveries.
-    pub(crate) fn encode_all(messages: &[Self]) -> String {
-        let line = |Self { topic, id, .. }: &Self| {
-            format!("{} {} {} {} 0 {topic}\n", id.popped_ms, revive_queue(id.is_ordered), id.queue, id.offset)
-        };
-        messages.iter().map(line).collect()
-    }
-
-    /// The deliveries in a body. Malformed lines are skipped.
-    pub(crate) fn parse_all(body: &[u8]) -> impl Iterator<Item = Self> {
-        std::str::from_utf8(body).unwrap_or_default().lines().filter_map(|line| {
-            let mut words = line.split(' ');
-            let popped_ms = words.next()?.parse().ok()?;
-            let is_ordered = words.next()?.parse::<i32>().ok()? == ORDER_REVIVE_QUEUE;
-            let (queue, offset) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-            let id = DeliveryId { popped_ms, is_ordered, queue, offset };
-            Some(Self { topic: words.nth(1)?.into(), lite_topic: Box::default(), id })
-        })
     }
 }
 

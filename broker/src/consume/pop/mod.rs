@@ -3,53 +3,32 @@
 //! A message that is not acknowledged in time is delivered again from where it is stored. So there are no retry topics, and
 //! nothing is written for a message that is acknowledged quickly (docs/adr/0020).
 
-mod ack;
 mod ack_requests;
 mod alarms;
 mod assignment;
 mod batch_ack;
-mod budget;
 mod claimed;
-mod clock_jump;
 mod copies;
-mod dead_letters;
 mod delivery_owner;
 mod feature;
-mod fetch;
-mod first_pop;
 mod forwards;
-mod handle_check;
 mod in_progress;
-mod inspection;
 mod leases;
-mod light_queues;
-mod message_state;
 mod modes;
-mod moves;
-mod peek;
 mod pending_pops;
 mod pop_result;
-mod position;
-mod progress;
 mod proxied;
 mod queue;
 mod receipt_fields;
-mod redelivery;
-mod replay;
 mod reply;
 mod requests;
-mod resets;
-mod retention_pin;
 mod revive;
 mod revive_log;
 mod service;
 mod shutdown_returns;
-mod start;
-mod substitute;
 mod table;
 mod tag_set;
 
-pub(crate) use ::progress::GroupQueue;
 pub(crate) use ack_requests::{
     LEFT_OUT, SUSPEND, UNWRITTEN, ack_and_wait, acknowledge, change_invisible, forward_to_dead_letters,
     lite_topic_of, store_dead_letter,
@@ -60,20 +39,21 @@ pub(crate) use delivery_owner::{
     AckTarget, DeliveredMessage, DeliveryOwner, InFlightState, UnackedRecord, malformed_handle,
 };
 pub(crate) use feature::PopFeature;
+pub(crate) use feature::inspection::PopQueueView;
+pub(crate) use feature::moves::{for_each_concurrent, may_dead_letter, pause_max, report_dead_letters};
 pub(crate) use in_progress::{is_in_progress, is_with_consumer, mark_retry};
-pub(crate) use inspection::PopQueueView;
 pub(crate) use leases::{LeaseAction, LeaseRequest, VIA};
-pub(crate) use moves::{for_each_concurrent, may_dead_letter, pause_max, report_dead_letters};
-pub(crate) use position::PopPosition;
+pub(crate) use progress::GroupQueue;
 pub(crate) use proxied::{ProxiedCall, ProxiedReceive, SUPERSEDED};
-pub(crate) use redelivery::ORIGIN_TOPIC;
 pub(crate) use reply::attempt_finished;
 pub(crate) use requests::undo;
-pub(crate) use retention_pin::is_pinned;
 pub(crate) use revive::{logical_offsets, start_reviver};
 pub(crate) use revive_log::ReviveWindow;
+pub(crate) use service::redelivery::ORIGIN_TOPIC;
+pub(crate) use service::start::HOLD_MAX;
 pub(crate) use service::{PopParts, PopService};
-pub(crate) use start::HOLD_MAX;
+pub(crate) use table::position::PopPosition;
+pub(crate) use table::retention_pin::is_pinned;
 pub(crate) use tag_set::TagSet;
 #[cfg(test)]
 pub(crate) use {modes::RequestModes, table::PopTable};
@@ -88,8 +68,8 @@ pub(crate) fn handlers(
     assignments: &Arc<AssignmentRequests>,
 ) -> Vec<HandlerSpec> {
     let mut specs = requests::handlers(pop_service);
-    specs.append(&mut peek::handlers(pop_service));
+    specs.append(&mut service::peek::handlers(pop_service));
     specs.append(&mut assignment::handlers(assignments));
-    specs.push(redelivery::handler(pop_service));
+    specs.push(service::redelivery::handler(pop_service));
     specs
 }

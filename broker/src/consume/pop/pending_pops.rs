@@ -53,14 +53,15 @@ impl PendingPops {
     /// Holds a pop until this time. At the limit, and while the broker stops, it is returned.
     pub(super) fn hold(
         &self,
-        (topic, group): (&str, &str),
+        topic: &str,
+        group: &str,
         until: Instant,
         pop: PopRequest,
     ) -> Result<HeldId, Box<PopRequest>> {
         self.held.hold(topic, group.into(), Arc::clone(&pop.filter), until, pop).map_err(Box::new)
     }
 
-    pub(super) fn take(&self, (topic, group): (&str, &str), id: HeldId) -> Option<PopRequest> {
+    pub(super) fn take(&self, topic: &str, group: &str, id: HeldId) -> Option<PopRequest> {
         self.held.take(topic, group, id)
     }
 

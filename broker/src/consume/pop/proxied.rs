@@ -49,11 +49,13 @@ impl ProxiedReceive {
     pub(crate) fn register(
         in_flight: &Arc<InFlightState>,
         pop: &RemotingCommand,
-        (group, topic, client): (&str, &str, &str),
+        group: &str,
+        topic: &str,
+        client: &str,
         now: Instant,
     ) -> Option<Self> {
         let ProxiedCall { assignment, number, started_at } = ProxiedCall::from_request(pop, now)?;
-        let id = ReceiveId::new((group, topic), LeaseOwner::from_client_id(Some(client)), assignment, number);
+        let id = ReceiveId::new(group, topic, LeaseOwner::from_client_id(Some(client)), assignment, number);
         in_flight.receives.lock().add(id, started_at);
         Some(Self { in_flight: Arc::clone(in_flight), id })
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use progress::{GroupQueue, PopQueueState};
 
-use super::budget::BudgetCharge;
+use super::table::budget::BudgetCharge;
 use crate::clients::SubscriptionFilter;
 
 /// The leader's state of a queue.

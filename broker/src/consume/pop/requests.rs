@@ -15,11 +15,11 @@ use protocol::{RemotingCommand, RequestCode, Text};
 use super::ack_requests::{acknowledge, change_invisible, forward_to_dead_letters};
 use super::batch_ack;
 use super::delivery_owner::{AckTarget, DeliveredMessage, DeliveryOwner};
-use super::first_pop::InitMode;
 use super::leases::held_messages;
 use super::proxied::ProxiedReceive;
 use super::reply::{respond_notification, respond_pop, responder};
 use super::service::PopService;
+use super::service::first_pop::InitMode;
 use crate::clients::relay;
 use crate::log::LogError;
 use crate::metadata::initial_offset::GROUP_START_STEP;
@@ -77,11 +77,12 @@ fn pop(pop_service: &Arc<PopService>, request: Request, reply: Reply) {
             }
             let init_mode = InitMode::from_header(header.init_mode);
             let receive = header.held_by.as_deref().and_then(|client| {
-                let names = (header.consumer_group.as_str(), header.topic.as_str(), client);
                 ProxiedReceive::register(
                     &pop_service.parts.in_flight,
                     &request.command,
-                    names,
+                    &header.consumer_group,
+                    &header.topic,
+                    client,
                     pop_service.parts.runtime.now(),
                 )
             });

@@ -52,7 +52,8 @@ impl LongPolling {
         held::spawn_expiry_tasks(
             self,
             "pulls",
-            (tasks, runtime),
+            tasks,
+            runtime,
             self.held.activity(),
             Self::expire,
             Self::discard_closed,

@@ -39,7 +39,7 @@ use crate::metadata::consumer_group::{Group, GroupWriter};
 use crate::metadata::consumer_offset::{OffsetChange, OffsetTable, QueueConsumer};
 use crate::metadata::initial_offset::InitialOffsets;
 use crate::metadata::topic::{Topic, TopicTable};
-use crate::request::{Caller, DOWNLOADS_MAX, ReplicaClient, Responder, unsigned};
+use crate::request::{Caller, DOWNLOADS_MAX, ReplicaClient, Responder, pending_download, unsigned};
 use crate::state::Change;
 use crate::stats::Stats;
 use check::MATCH_ALL;
@@ -389,7 +389,7 @@ impl PullService {
 
     /// Answers with the error of a read, or runs the pull again when the messages have come from the object store.
     fn fail_or_download(self: &Arc<Self>, mut pull: PullRequest, error: BrokerError) {
-        let Some(download) = error.download().filter(|_| pull.downloads < DOWNLOADS_MAX) else {
+        let Some(download) = pending_download(&error).filter(|_| pull.downloads < DOWNLOADS_MAX) else {
             return pull.reply.respond(Err(error));
         };
         pull.downloads += 1;

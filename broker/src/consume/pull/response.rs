@@ -43,9 +43,15 @@ impl PullService {
         self.record_pulled(&pull, signed(read.next_begin_offset));
         if code == ResponseCode::Success {
             let counters = pull.subscription.as_ref().map(|subscription| &subscription.counters);
-            let stat_names = (pull.topic.stats_name(), pull.group.stats_name());
-            let counted = (read.count as u64, read.bytes as u64);
-            self.parts.stats.count_read(counters, stat_names, counted, read.is_slow);
+            let (topic, group) = (pull.topic.stats_name(), pull.group.stats_name());
+            self.parts.stats.count_read(
+                counters,
+                topic,
+                group,
+                read.count as u64,
+                read.bytes as u64,
+                read.is_slow,
+            );
         }
         let header = PullMessageResponseHeader {
             suggest_which_broker_id: self.suggested_broker(&pull, read.is_slow),

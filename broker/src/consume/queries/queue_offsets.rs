@@ -50,9 +50,15 @@ fn resolve_queue(
 }
 
 /// A consumer asks for the end, or for a time, in order to begin there. It must not pass a message that it is owed.
-fn adjust_for_client(queries: &MessageQueries, request: &Request, queue: (&str, u32), offset: i64) -> i64 {
-    let offset = queries.initial_offsets.clamp_queried_offset(&request.caller, queue, offset);
-    queries.offsets.record_offset_query(&queries.store, &request.caller, queue, offset)
+fn adjust_for_client(
+    queries: &MessageQueries,
+    request: &Request,
+    topic: &str,
+    queue: u32,
+    offset: i64,
+) -> i64 {
+    let offset = queries.initial_offsets.clamp_queried_offset(&request.caller, topic, queue, offset);
+    queries.offsets.record_offset_query(&queries.store, &request.caller, topic, queue, offset)
 }
 
 /// GET_MAX_OFFSET.
@@ -60,7 +66,7 @@ fn get_max_offset(queries: &Arc<MessageQueries>, request: &Request) -> HandlerRe
     let header: GetMaxOffsetRequestHeader = request.header()?;
     let queue = resolve_queue(queries, request, &header.topic, header.queue_id)?;
     let offset = signed(queries.store.expose_max_offset(&header.topic, queue)?);
-    let offset = adjust_for_client(queries, request, (header.topic.as_str(), queue), offset);
+    let offset = adjust_for_client(queries, request, header.topic.as_str(), queue, offset);
     Ok(success().with_header(&GetMaxOffsetResponseHeader { offset }))
 }
 
@@ -88,7 +94,7 @@ fn search_offset_by_time(queries: &Arc<MessageQueries>, request: &Request) -> Ha
     let queue = resolve_queue(queries, request, &header.topic, header.queue_id)?;
     let offset = queries.store.offset_by_time(&header.topic, queue, header.timestamp, boundary)?;
     let offset = signed(offset.min(queries.store.expose_max_offset(&header.topic, queue)?));
-    let offset = adjust_for_client(queries, request, (header.topic.as_str(), queue), offset);
+    let offset = adjust_for_client(queries, request, header.topic.as_str(), queue, offset);
     Ok(success().with_header(&SearchOffsetResponseHeader { offset }))
 }
 

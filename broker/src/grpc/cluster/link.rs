@@ -21,7 +21,8 @@ use tokio::sync::oneshot;
 
 use super::super::status::CallResult;
 use crate::config::Config;
-use crate::request::endpoint_link::{self, HandshakeResult};
+use crate::request::endpoint_link;
+use crate::request::endpoint_link::HandshakeResult;
 use crate::request::{Caller, ClientChannel, Request};
 
 /// How long a connection may take.

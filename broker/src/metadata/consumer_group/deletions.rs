@@ -6,9 +6,6 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use protocol::light_queue;
-
-use super::table::GroupTable;
 
 /// With more names than this, those of finished deletions are forgotten.
 const NAMES_MAX: usize = 1_024;
@@ -32,6 +29,11 @@ impl GroupDeletions {
         *groups.entry(group.to_owned()).or_default() += 1;
         DeletionGuard { deletions: self, group }
     }
+
+    /// The number of a group's deletions in flight; `None` if no deletion of it is known.
+    pub(super) fn in_flight(&self, group: &str) -> Option<usize> {
+        self.0.lock().get(group).copied()
+    }
 }
 
 impl Drop for DeletionGuard<'_> {
@@ -39,15 +41,5 @@ impl Drop for DeletionGuard<'_> {
         if let Some(in_flight) = self.deletions.0.lock().get_mut(self.group) {
             *in_flight -= 1;
         }
-    }
-}
-
-impl GroupTable {
-    /// Whether offsets of this group may go into the log. A light group exists again as soon as its deletion has ended.
-    pub(crate) fn accepts_offsets(&self, group: &str) -> bool {
-        let in_flight = self.deletions.0.lock().get(group).copied();
-        in_flight.is_none_or(|in_flight| {
-            in_flight == 0 && (self.get(group).is_some() || light_queue::is_light(group))
-        })
     }
 }

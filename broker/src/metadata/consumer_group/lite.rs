@@ -1,12 +1,10 @@
-//! Lite groups, whose attributes bind them to a parent topic, and light groups, which need no creation.
+//! Lite groups, whose attributes bind them to a parent topic.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use protocol::{light_queue, topic};
 
-use super::table::{Group, GroupTable};
-use crate::config::{Config, LiveConfig};
+use crate::config::Config;
 use crate::error::BrokerError;
 
 /// Source: RocketMQ 5.5.1 `SubscriptionGroupAttributes`.
@@ -92,18 +90,6 @@ pub(crate) fn require_light_queues(config: &Config) -> Result<(), BrokerError> {
         return Err(BrokerError::LightQueuesDisabled);
     }
     Ok(())
-}
-
-impl GroupTable {
-    /// A group of the table, or a light group: one named `%LMQ%…`, of which only its offsets are kept. MQTT has one for each client.
-    pub(crate) fn get_or_light(&self, name: &str, config: &LiveConfig) -> Option<Arc<Group>> {
-        self.get(name).or_else(|| {
-            let is_light = light_queue::is_light(name)
-                && light_queue::validate(name).is_ok()
-                && require_light_queues(&config.get()).is_ok();
-            is_light.then(|| Arc::new(Group::light(name)))
-        })
-    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,9 @@ use protocol::json::Json;
 use protocol::{RequestCode, light_queue, topic};
 use serde::{Deserialize, Serialize};
 
-use super::LiteGroup;
 use super::deletions::GroupDeletions;
+use super::lite::{LiteGroup, require_light_queues};
+use crate::config::LiveConfig;
 use crate::state::{
     Change, ChangeStamp, Effect, Persistence, StateError, Table, TableFile, TableId, as_text, decode,
     next_version, pretty, read_file,
@@ -72,7 +73,7 @@ impl Group {
         Self { lite: LiteGroup::from_attributes(&config.attributes).map(Box::new), config, is_light: false }
     }
 
-    pub(super) fn light(name: &str) -> Self {
+    fn light(name: &str) -> Self {
         Self { config: SubscriptionGroupConfig::new(name), lite: None, is_light: true }
     }
 
@@ -296,6 +297,24 @@ impl GroupTable {
         let differs = groups.version != body.data_version;
         *groups = body.into();
         Ok(differs)
+    }
+
+    /// A group of the table, or a light group: one named `%LMQ%…`, of which only its offsets are kept. MQTT has one for each client.
+    pub(crate) fn get_or_light(&self, name: &str, config: &LiveConfig) -> Option<Arc<Group>> {
+        self.get(name).or_else(|| {
+            let is_light = light_queue::is_light(name)
+                && light_queue::validate(name).is_ok()
+                && require_light_queues(&config.get()).is_ok();
+            is_light.then(|| Arc::new(Group::light(name)))
+        })
+    }
+
+    /// Whether offsets of this group may go into the log. A light group exists again as soon as its deletion has ended.
+    pub(crate) fn accepts_offsets(&self, group: &str) -> bool {
+        let in_flight = self.deletions.in_flight(group);
+        in_flight.is_none_or(|in_flight| {
+            in_flight == 0 && (self.get(group).is_some() || light_queue::is_light(group))
+        })
     }
 }
 

@@ -122,13 +122,13 @@ impl InitialOffsets {
         if end <= min {
             return Some(signed(min));
         }
-        self.marks.lock().add_end(caller.address(), (topic, queue), signed(end), runtime.now());
+        self.marks.lock().add_end(caller.address(), topic, queue, signed(end), runtime.now());
         None
     }
 
     /// The response to a client that requests the end of a queue, or a time, where the queue has `offset`.
-    pub(crate) fn clamp_queried_offset(&self, caller: &Caller, queue: (&str, u32), offset: i64) -> i64 {
-        let end = self.marks.lock().take_end(caller.address(), queue, self.topics.runtime.now());
+    pub(crate) fn clamp_queried_offset(&self, caller: &Caller, topic: &str, queue: u32, offset: i64) -> i64 {
+        let end = self.marks.lock().take_end(caller.address(), topic, queue, self.topics.runtime.now());
         end.map_or(offset, |end| end.min(offset))
     }
 

@@ -86,13 +86,19 @@ impl StartMarks {
     }
 
     /// Remembers what a client gets if it next requests the end of a queue.
-    pub(super) fn add_end(&mut self, client: SocketAddr, queue: (&str, u32), end: i64, now: Instant) {
-        self.ends.insert(hash_of((client, queue)), end, now);
+    pub(super) fn add_end(&mut self, client: SocketAddr, topic: &str, queue: u32, end: i64, now: Instant) {
+        self.ends.insert(hash_of((client, topic, queue)), end, now);
     }
 
     /// Returns the end of [`Self::add_end`] once.
-    pub(super) fn take_end(&mut self, client: SocketAddr, queue: (&str, u32), now: Instant) -> Option<i64> {
-        let (end, at) = self.ends.0.remove(&hash_of((client, queue)))?;
+    pub(super) fn take_end(
+        &mut self,
+        client: SocketAddr,
+        topic: &str,
+        queue: u32,
+        now: Instant,
+    ) -> Option<i64> {
+        let (end, at) = self.ends.0.remove(&hash_of((client, topic, queue)))?;
         (now < at + FRESH_TTL).then_some(end)
     }
 }

@@ -305,7 +305,7 @@ impl Registrar {
             None => None,
         };
         if let Some(body) = changes
-            && let Some(revision) = self.send((server, address), state, body, true).await?
+            && let Some(revision) = self.send(server, address, state, body, true).await?
             && let Some(last) = last
         {
             return Ok(Some(LastRegistration { revision, ..last }));
@@ -315,7 +315,7 @@ impl Registrar {
             Some(full) => full,
             None => self.body.full(state, runtime).await,
         };
-        let revision = self.send((server, address), state, full, false).await?;
+        let revision = self.send(server, address, state, full, false).await?;
         Ok(revision.map(|revision| LastRegistration {
             state,
             revision,
@@ -332,7 +332,8 @@ impl Registrar {
     /// Sends one registration. Returns the body's revision if the name server has taken it, and takes changes of it.
     async fn send(
         &self,
-        (server, address): (&str, &str),
+        server: &str,
+        address: &str,
         state: RegistrationState,
         body: EncodedBody,
         is_incremental: bool,

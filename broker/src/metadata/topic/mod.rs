@@ -2,7 +2,6 @@
 
 pub(crate) mod attributes;
 mod auto_create;
-mod light;
 mod mapping_file;
 mod registration_barrier;
 mod system_topics;
@@ -10,10 +9,9 @@ pub(crate) mod table;
 mod writer;
 
 pub(crate) use auto_create::inherit;
-pub(crate) use light::lite_queue_of;
 pub(crate) use mapping_file::MappingFile;
 pub(crate) use registration_barrier::RegistrationBarrier;
 pub(crate) use system_topics::{SystemTopicNames, system_topics};
-pub(crate) use table::TopicChange;
 pub use table::{Topic, TopicTable};
+pub(crate) use table::{TopicChange, lite_queue_of};
 pub(crate) use writer::TopicWriter;

@@ -2,6 +2,9 @@
 //!
 //! Always true: each change gives the table another version. A replaced topic is a new `Arc`, so that a holder of the old one sees
 //! one consistent configuration. An automatically created topic never replaces an existing one.
+//!
+//! Light queues need no creation, and have neither a row in the table nor a route. An ordinary topic named `%LMQ%…`, which could be
+//! created while light queues were disabled, stays an ordinary one.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -15,12 +18,15 @@ use protocol::json::Json;
 use protocol::topic::MESSAGE_TYPE;
 use protocol::{RemotingCommand, RequestCode, light_queue, perm, topic};
 use serde::{Deserialize, Serialize};
+use store::MessageStore;
 
 use super::attributes::dedup_window_ms;
-use crate::config::json_file;
 use crate::config::queue_mapping::{QueueMapping, reads_logical_queue};
 use crate::config::topic_attributes::expiration_minutes;
+use crate::config::{LiveConfig, json_file};
 use crate::error::BrokerError;
+use crate::metadata::consumer_group::require_light_queues;
+use crate::metadata::consumer_offset::LIGHT_GROUP_SEPARATOR;
 use crate::state::{
     Change, ChangeStamp, Effect, Persistence, StateError, Table, TableFile, TableId, as_text, decode,
     next_version, pretty, read_file,
@@ -93,7 +99,7 @@ impl Topic {
     }
 
     /// A light queue as consumers see it: a topic with one queue.
-    pub(super) fn light(name: &str, perm: i32) -> Self {
+    fn light(name: &str, perm: i32) -> Self {
         Self { is_light: true, ..Self::new(TopicConfig::new(name, 1, 1, perm)) }
     }
 
@@ -362,6 +368,51 @@ impl TopicTable {
         *topics = TopicMap { revision: topics.revision + 1, ..body.into() };
         differs
     }
+
+    /// A topic of the table, or a light queue. A light queue that has messages can be read even if light queues are disabled. A lite
+    /// topic has the permissions of its parent.
+    pub(crate) fn get_or_light(
+        &self,
+        name: &str,
+        store: &MessageStore,
+        config: &LiveConfig,
+    ) -> Option<Arc<Topic>> {
+        let known = self.get(name);
+        if known.is_some() || !light_queue::is_light(name) || self.check_light_name(name, store).is_err() {
+            return known;
+        }
+        if require_light_queues(&config.get()).is_err() && store.light().get(name).is_none() {
+            return None;
+        }
+        let perm = match light_queue::lite_topic_of(name) {
+            Some((parent, _)) => self.get(parent)?.config.perm,
+            None => perm::READ,
+        };
+        Some(Arc::new(Topic::light(name, perm)))
+    }
+
+    /// Checks that consumers could read a light queue of this name, and keep offsets in it.
+    pub(crate) fn check_light_name(&self, name: &str, store: &MessageStore) -> Result<(), BrokerError> {
+        light_queue::validate(name)?;
+        let allowed = if name.contains(LIGHT_GROUP_SEPARATOR) {
+            "a name without @%LMQ%"
+        } else if self.get(name).is_some() || store.find_queue(name, 0).is_some() {
+            "a name that no ordinary topic has; delete that topic first"
+        } else {
+            return Ok(());
+        };
+        Err(BrokerError::Parameter { name: "light queue", value: name.to_owned(), allowed })
+    }
+}
+
+/// The light queue that a request means, if it has the field `liteTopic` beside its topic.
+pub(crate) fn lite_queue_of(request: &RemotingCommand, parent: &str) -> Result<Option<String>, BrokerError> {
+    let name = request.ext_fields.get(light_queue::LITE_TOPIC_FIELD).filter(|name| !name.is_empty());
+    let Some(name) = name else { return Ok(None) };
+    // The guard has checked the parent, so it must not be able to name another one.
+    topic::validate(parent)?;
+    light_queue::validate_lite_topic(name)?;
+    Ok(Some(light_queue::queue_of(parent, name)))
 }
 
 impl Table for TopicTable {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use diagnostics::GroupsByTopic;
 use disk::{Bug, planted};
 use protocol::body::TopicConfig;
-use protocol::topic;
+use protocol::{light_queue, topic};
 use runtime::Runtime;
 use store::MessageStore;
 
@@ -323,5 +323,19 @@ impl TopicWriter {
             true => BrokerError::LimitReached { what: "topics", max },
             false => BrokerError::TopicUnknown { topic: topic.to_owned() },
         }
+    }
+
+    /// A topic of the table, or a light queue.
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<Topic>> {
+        self.table.get_or_light(name, &self.store, &self.config)
+    }
+
+    /// Refuses to create a topic that would hide a light queue, or to delete a lite topic.
+    fn check_not_light(&self, name: &str) -> Result<(), BrokerError> {
+        if light_queue::is_light(name) && self.find(name).is_some_and(|topic| topic.is_light()) {
+            let allowed = "a name without %LMQ%: a light queue needs no creation, and a lite topic expires";
+            return Err(BrokerError::Parameter { name: "topic", value: name.to_owned(), allowed });
+        }
+        Ok(())
     }
 }

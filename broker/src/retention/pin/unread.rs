@@ -56,7 +56,8 @@ impl UnreadTracker {
         topics: &Arc<TopicTable>,
         groups: &Arc<GroupTable>,
         offsets: &Arc<OffsetTable>,
-        (lite, pop): (&Arc<LiteFeature>, &Arc<PopFeature>),
+        lite: &Arc<LiteFeature>,
+        pop: &Arc<PopFeature>,
         runtime: &Runtime,
     ) -> Self {
         Self {

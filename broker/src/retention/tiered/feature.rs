@@ -5,14 +5,16 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use bucket::Bucket;
-use disk::Disk;
+use disk::{Disk, DiskError, OpenMode};
 use parking_lot::Mutex;
+use protocol::light_queue;
 use runtime::Runtime;
-use store::{MessageStore, StoreError};
+use store::{LightQueue, MessageStore, StoreError, StoredRecord};
 use store_dir::OwnedStore;
+use tiered::restore::{RestoredLightQueue, RestoredState};
 use tiered::{CatalogChange, ObjectStore, TieredExecutor, TieredMode, TieredReader, TieredReaderConfig};
 
-use super::clock::describe_clock_ahead;
+use super::leader::clock::describe_clock_ahead;
 use super::origin::{CopyProvenance, StoreOriginMarker};
 use super::table::{TieredTable, change};
 use crate::config::{BrokerRole, Identity, LiveConfig};
@@ -23,6 +25,8 @@ use crate::state::{Change, Table};
 
 /// The directory in the store that has the local copies of indexes.
 const INDEX_DIRECTORY: &str = "tiered";
+/// The file that marks a store whose light queues may lack uploaded messages.
+const LIGHT_MARKER_FILE: &str = "light-incomplete";
 /// Diagnostics have so many of the settings that ask for a shorter retention.
 const SHORTER_SETTINGS_MAX: usize = 10;
 
@@ -50,7 +54,8 @@ pub(crate) struct TieredFeature {
 impl TieredFeature {
     /// `handed` replaces the configured bucket.
     pub(crate) fn open(
-        (live, identity): (&Arc<LiveConfig>, &Identity),
+        live: &Arc<LiveConfig>,
+        identity: &Identity,
         injected: Option<Arc<dyn Bucket>>,
         directory: &Arc<OwnedStore>,
         runtime: &Runtime,
@@ -143,6 +148,55 @@ impl TieredFeature {
                 .collect(),
         })
     }
+
+    /// Gives a promoted slave the light queues of the objects. Called at a start, before the store takes messages.
+    ///
+    /// A slave knows a light queue only from the first message that it copied. As a master it would hide the earlier ones, or begin the
+    /// queue again. So it leaves a file, also before tiered storage is on, and its first start as a master reads the directories of all objects.
+    pub(crate) async fn complete_light_queues(&self, store: &MessageStore) -> Result<(), BrokerError> {
+        let (config, disk) = (self.config.get(), &self.disk);
+        let (root, marker) = (config.root_dir(), config.root_dir().join(LIGHT_MARKER_FILE));
+        let failed = |action, error| BrokerError::Disk(Arc::new(DiskError::io(action, &marker, error)));
+        if config.is_slave() && config.broker.lmq && !disk.exists(&marker) {
+            let created = disk.open(&marker, OpenMode::Create).and_then(|_| disk.sync_dir(&root));
+            return created.map_err(|error| failed("create", error));
+        }
+        let Some((objects, executor)) = self.reader().bucket() else { return Ok(()) };
+        if config.is_slave() || config.raft.enabled || config.tiered.is_disabled() || !disk.exists(&marker) {
+            return Ok(());
+        }
+        let (objects, chosen) = (Arc::clone(objects), self.reader().catalog().objects.clone());
+        let read = async move {
+            let mut restored = RestoredState::default();
+            restored.add_objects(&objects, &chosen).await.map(|()| restored.light)
+        };
+        let (mut uploaded, local) = (executor.run(read).await?, store.light().snapshot());
+        // A queue that has later messages in the log and no end has expired. It must not go on at offsets that these have.
+        let end = self.reader().catalog().end;
+        store.messages_since(end, &mut |record| {
+            let queue_offsets = StoredRecord::parse(record)
+                .and_then(|record| light_queue::queue_offsets(record.properties, record.physical_offset));
+            for (name, _) in queue_offsets.into_iter().flatten().filter(|(name, _)| local.get(name).is_none())
+            {
+                uploaded.remove(name);
+            }
+        })?;
+        let known = local.iter().map(|(name, queue)| (name, extended(*queue, uploaded.get(name))));
+        let unknown = uploaded.iter().filter(|(name, _)| local.get(name).is_none());
+        store.set_light_ends(known.chain(unknown.map(|(name, queue)| (&**name, queue.queue()))).collect())?;
+        store.checkpoint()?;
+        disk.remove(&marker).map_err(|error| failed("remove", error))
+    }
+}
+
+/// A queue whose first offset is not 0 has begun earlier.
+fn extended(mut queue: LightQueue, uploaded: Option<&RestoredLightQueue>) -> LightQueue {
+    if let Some(uploaded) = uploaded
+        .filter(|uploaded| uploaded.first < queue.first && uploaded.start_position < queue.first_position)
+    {
+        (queue.first, queue.first_position) = (uploaded.first, uploaded.start_position);
+    }
+    queue
 }
 
 /// The end of the last segment that is finished at a position.

@@ -15,7 +15,7 @@ use protocol::topic;
 use runtime::{NextStep, Wake, Work};
 use store::{AdmissionClass, GetStatus, ReadRequest, ReadResult};
 
-use super::delivery_batch::{BatchOutcome as Outcome, DelayedMessage, DeliveryBatch};
+use super::delivery_batch::{BatchOutcome, DelayedMessage, DeliveryBatch};
 use super::feature::DelayFeature;
 use super::progress::DelayProgressChange;
 use crate::config::{DelayLevels, LiveConfig};
@@ -198,7 +198,7 @@ impl DelayWorker {
     }
 
     fn complete_batch(&mut self, level: &mut LevelState, now: Instant) {
-        let Some(Outcome { next, error, moved_until }) =
+        let Some(BatchOutcome { next, error, moved_until }) =
             level.batch.as_ref().and_then(DeliveryBatch::outcome)
         else {
             return;

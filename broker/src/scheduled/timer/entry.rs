@@ -58,9 +58,9 @@ pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TimerEntry {
     /// A message that waits.
-    Waits { due_ms: i64, key: String },
+    Pending { due_ms: i64, key: String },
     /// A newer copy of a waiting message, written by RocketMQ: it replaces one equal message that was rolled once less.
-    Again { due_ms: i64, key: String },
+    Rolled { due_ms: i64, key: String },
     /// A newer copy of a waiting message, written by us. `origin` is the position of the first one.
     Copy { origin: u64, due_ms: i64, key: String },
     /// Deletes the messages with this key that wait for this time.
@@ -127,8 +127,8 @@ impl TimerEntry {
         let key = message.property(names::UNIQ_KEY).map(|key| timer_key(topic, key)).unwrap_or_default();
         Some(match u64::try_from(message.prepared_transaction_offset) {
             Ok(origin @ 1..) => Self::Copy { origin, due_ms, key },
-            _ if message.property(names::TIMER_ROLL_TIMES).is_some() => Self::Again { due_ms, key },
-            _ => Self::Waits { due_ms, key },
+            _ if message.property(names::TIMER_ROLL_TIMES).is_some() => Self::Rolled { due_ms, key },
+            _ => Self::Pending { due_ms, key },
         })
     }
 }
@@ -155,10 +155,10 @@ mod tests {
     #[test]
     fn every_kind_of_entry_is_distinguished() {
         let pending = "REAL_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}K\u{2}TIMER_OUT_MS\u{1}12000\u{2}";
-        assert_eq!(read(0, pending, b""), r#"Some(Waits { due_ms: 13000, key: "T+K" })"#);
+        assert_eq!(read(0, pending, b""), r#"Some(Pending { due_ms: 13000, key: "T+K" })"#);
         assert_eq!(read(7, pending, b""), r#"Some(Copy { origin: 7, due_ms: 13000, key: "T+K" })"#);
         let rolled = format!("{pending}TIMER_ROLL_TIMES\u{1}1\u{2}");
-        assert_eq!(read(0, &rolled, b""), r#"Some(Again { due_ms: 13000, key: "T+K" })"#);
+        assert_eq!(read(0, &rolled, b""), r#"Some(Rolled { due_ms: 13000, key: "T+K" })"#);
         for deleted in ["L", "T+L"] {
             let deletes = format!("{pending}TIMER_DEL_UNIQKEY\u{1}{deleted}\u{2}");
             assert_eq!(read(0, &deletes, b""), r#"Some(Recall { due_ms: 13000, key: "T+L" })"#);

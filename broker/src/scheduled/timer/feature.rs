@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
+use protocol::message::MessageView;
 use protocol::topic::TIMER;
-use store::{MessageStore, QueuePositions};
+use store::{MessageStore, QueuePositions, StoreError};
 
+use super::entry::TimerEntry;
+use super::pending::QueueScan;
 use super::progress::TimerProgress;
+use super::queue_reader::position_after;
 use super::rocketmq_checkpoint::RocketMqCheckpoint;
 use crate::feature::{Feature, OnArrival, notify_on_arrival};
 use crate::state::{Change, Table};
@@ -16,6 +20,36 @@ pub(crate) struct TimerFeature {
     /// The messages that a RocketMQ broker had delivered before this one took over the store.
     pub(crate) rocketmq: Arc<RocketMqCheckpoint>,
     pub(crate) progress: Arc<TimerProgress>,
+}
+
+impl TimerFeature {
+    /// The place from which on no message counts as delivered by the RocketMQ broker that wrote the store.
+    pub(crate) fn rocketmq_read_offset(&self) -> u64 {
+        self.rocketmq.delivered(i64::MAX).map_or(0, |delivered| delivered.added_through / position_after(0))
+    }
+
+    /// Calls `found` with each message that this RocketMQ broker had not delivered. It reads the whole queue.
+    pub(crate) fn for_each_pending(
+        &self,
+        store: &MessageStore,
+        now_ms: i64,
+        visit: &mut dyn FnMut(&MessageView<'_>),
+    ) -> Result<(), StoreError> {
+        let delivered = self.rocketmq.delivered(now_ms);
+        let mut scan =
+            QueueScan { next: store.min_offset(TIMER, 0), end: store.max_offset(TIMER, 0), before: u64::MAX };
+        while !scan.is_done() {
+            scan.advance(store, &mut |position, message| {
+                if let Some(TimerEntry::Pending { due_ms, .. } | TimerEntry::Rolled { due_ms, .. }) =
+                    TimerEntry::parse(message)
+                    && delivered.is_none_or(|known| due_ms > known.due_ms || position > known.added_through)
+                {
+                    visit(message);
+                }
+            })?;
+        }
+        Ok(())
+    }
 }
 
 impl Feature for TimerFeature {

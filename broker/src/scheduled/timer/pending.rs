@@ -7,7 +7,6 @@ use store::{MessageStore, StoreError};
 use timer::TimerSnapshot;
 
 use super::entry::TimerEntry;
-use super::feature::TimerFeature;
 use super::progress::TimerProgress;
 use super::queue_reader::{READ_MAX, position_after, read_queue};
 
@@ -42,36 +41,6 @@ impl PendingTimers {
     }
 }
 
-impl TimerFeature {
-    /// The place from which on no message counts as delivered by the RocketMQ broker that wrote the store.
-    pub(crate) fn rocketmq_read_offset(&self) -> u64 {
-        self.rocketmq.delivered(i64::MAX).map_or(0, |delivered| delivered.added_through / position_after(0))
-    }
-
-    /// Calls `found` with each message that this RocketMQ broker had not delivered. It reads the whole queue.
-    pub(crate) fn for_each_pending(
-        &self,
-        store: &MessageStore,
-        now_ms: i64,
-        visit: &mut dyn FnMut(&MessageView<'_>),
-    ) -> Result<(), StoreError> {
-        let delivered = self.rocketmq.delivered(now_ms);
-        let mut scan =
-            QueueScan { next: store.min_offset(TIMER, 0), end: store.max_offset(TIMER, 0), before: u64::MAX };
-        while !scan.is_done() {
-            scan.advance(store, &mut |position, message| {
-                if let Some(TimerEntry::Waits { due_ms, .. } | TimerEntry::Again { due_ms, .. }) =
-                    TimerEntry::parse(message)
-                    && delivered.is_none_or(|known| due_ms > known.due_ms || position > known.added_through)
-                {
-                    visit(message);
-                }
-            })?;
-        }
-        Ok(())
-    }
-}
-
 /// A walk over the queue, up to an offset or a position of the log, whichever comes first.
 #[derive(Debug)]
 pub(super) struct QueueScan {
@@ -99,7 +68,7 @@ impl QueueScan {
                 break;
             }
             match TimerEntry::parse(&message) {
-                Some(TimerEntry::Waits { .. } | TimerEntry::Again { .. }) => {
+                Some(TimerEntry::Pending { .. } | TimerEntry::Rolled { .. }) => {
                     visit(position_after(message.queue_offset), &message);
                 }
                 Some(TimerEntry::Copy { origin, .. }) => visit(origin, &message),

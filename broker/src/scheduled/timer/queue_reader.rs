@@ -216,12 +216,12 @@ impl TimerQueueReader {
                 .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_through)
         };
         match TimerEntry::parse(message) {
-            Some(TimerEntry::Waits { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
-            Some(TimerEntry::Waits { due_ms, key }) => {
+            Some(TimerEntry::Pending { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
+            Some(TimerEntry::Pending { due_ms, key }) => {
                 self.progress.count_enqueued();
                 timers.add(position, due_ms, key.as_bytes(), message.bytes)
             }
-            Some(TimerEntry::Again { due_ms, key }) => {
+            Some(TimerEntry::Rolled { due_ms, key }) => {
                 timers.cancel_one(
                     position - 1,
                     due_ms,

@@ -32,10 +32,10 @@ async fn run(parts: Arc<BrokerParts>) {
         {
             tracing::debug!(%error, "failed to record the group's zone; will retry");
         }
-        let zone = parts.shared_config.group_zone().map(|zone| zone.name);
+        let zone = parts.metadata.shared_config.group_zone().map(|zone| zone.name);
         if zone != registered {
             registered = zone;
-            parts.registration.request();
+            parts.metadata.registration.request();
         }
         let grid = parts.runtime.grid();
         tokio::select! {
@@ -48,7 +48,7 @@ async fn run(parts: Arc<BrokerParts>) {
 
 /// This replica's zone, if it is the home and has changed it.
 pub(super) fn zone_to_announce(parts: &BrokerParts) -> Option<String> {
-    let (recorded, config) = (parts.shared_config.group_zone()?, parts.config.get());
+    let (recorded, config) = (parts.metadata.shared_config.group_zone()?, parts.config.get());
     let own_zone = config.broker.zone.trim();
     (recorded.name != own_zone && recorded.home == parts.log.replica()?.node_name())
         .then(|| own_zone.to_owned())
@@ -58,7 +58,7 @@ pub(super) fn zone_to_announce(parts: &BrokerParts) -> Option<String> {
 fn zone_to_record(parts: &BrokerParts) -> Option<GroupZone> {
     let (replica, config) = (parts.log.replica().filter(|_| parts.log.is_leader())?, parts.config.get());
     let own_zone = GroupZone::from_config(&config, replica.node_name());
-    let Some(recorded) = parts.shared_config.group_zone() else {
+    let Some(recorded) = parts.metadata.shared_config.group_zone() else {
         return (!own_zone.name.is_empty()).then_some(own_zone);
     };
     // A home that was removed, or became a standby, gives way to the leader.

@@ -39,7 +39,10 @@ async fn run(parts: &BrokerParts) {
     let replica = parts.log.replica().expect("only a replica starts this");
     let warm_up_end = parts.runtime.now() + WARM_UP_DURATION;
     loop {
-        replica.other_raft_addresses().iter().for_each(|member| parts.network.resolver().prefetch(member));
+        replica
+            .other_raft_addresses()
+            .iter()
+            .for_each(|member| parts.env.network.resolver().prefetch(member));
         if is_host_name(&parts.identity.advertised) {
             let age_max = if parts.runtime.now() < warm_up_end { Duration::ZERO } else { LOOKUP_INTERVAL };
             refresh_own_address(parts, replica, age_max).await;
@@ -51,7 +54,7 @@ async fn run(parts: &BrokerParts) {
 async fn refresh_own_address(parts: &BrokerParts, replica: &RaftReplica, age_max: Duration) {
     let name = &*parts.identity.advertised;
     let bound = parse_ip(&parts.config.get().broker.bind_address).filter(|ip| !ip.is_unspecified());
-    let resolved = parts.network.resolver().addresses(name, age_max).await;
+    let resolved = parts.env.network.resolver().addresses(name, age_max).await;
     let mut resolved: Vec<IpAddr> = resolved.iter().map(SocketAddr::ip).collect();
     // Debian's /etc/hosts gives a machine's own name the address 127.0.1.1, which leads each other member to itself.
     if resolved.iter().any(IpAddr::is_loopback)
@@ -59,7 +62,7 @@ async fn refresh_own_address(parts: &BrokerParts, replica: &RaftReplica, age_max
     {
         resolved.iter_mut().filter(|ip| ip.is_loopback()).for_each(|ip| *ip = external);
     }
-    let is_own = |ip| bound.map_or_else(|| parts.network.has_ip(ip), |bound| bound == ip);
+    let is_own = |ip| bound.map_or_else(|| parts.env.network.has_ip(ip), |bound| bound == ip);
     let former = replica.address();
     let address = SocketAddr::new(choose_ip(former.ip(), &resolved, is_own), former.port());
     if address != former {
@@ -82,11 +85,11 @@ async fn external_ip(parts: &BrokerParts, replica: &RaftReplica, bound: Option<I
     }
     let mut members = Vec::new();
     for member in replica.other_raft_addresses() {
-        members.extend(parts.network.resolver().addresses(&member, LOOKUP_INTERVAL).await);
+        members.extend(parts.env.network.resolver().addresses(&member, LOOKUP_INTERVAL).await);
     }
     members.retain(|member| !member.ip().is_loopback());
     members.sort_by_key(SocketAddr::is_ipv6);
-    members.iter().find_map(|member| parts.network.ip_towards(member.ip()))
+    members.iter().find_map(|member| parts.env.network.ip_towards(member.ip()))
 }
 
 /// Chooses among the current address and those of the name. An address of this machine comes first, so that a stale answer cannot

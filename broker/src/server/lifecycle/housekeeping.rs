@@ -26,17 +26,17 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     tasks.spawn_until_stopped("noted offsets", run_offset_proposals(Arc::clone(parts)));
     tasks.spawn_until_stopped("light queues", run_light_queue_cleanup(Arc::clone(parts)));
     let recorder = FilterRecorder {
-        clients: Arc::clone(&parts.clients),
-        shared_config: Arc::clone(&parts.shared_config),
+        clients: Arc::clone(&parts.clients.connected),
+        shared_config: Arc::clone(&parts.metadata.shared_config),
         log: Arc::clone(&parts.log),
-        disk: Arc::clone(&parts.disk),
+        disk: Arc::clone(&parts.env.disk),
         path: parts.config.get().root_dir().join("config").join(FILTER_FILE),
         runtime: parts.runtime.clone(),
     };
     tasks.spawn_until_stopped("differing filters", recorder.start());
-    every("silent clients", CLIENT_EXPIRY_INTERVAL, |parts| parts.clients.expire());
+    every("silent clients", CLIENT_EXPIRY_INTERVAL, |parts| parts.clients.connected.expire());
     every("relayed clients", CLIENT_EXPIRY_INTERVAL, |parts| {
-        parts.relayed_clients.expire(parts.log.is_leader())
+        parts.clients.relayed.expire(parts.log.is_leader())
     });
     let (task_parts, mut level) = (Arc::clone(parts), store::DiskLevel::default());
     tasks.spawn_periodic("disk", parts.config.get().store.clean_interval.duration(), move || {
@@ -59,7 +59,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
 async fn run_offset_proposals(parts: Arc<BrokerParts>) {
     loop {
         let idle_until = parts.runtime.grid().deadline_after(parts.runtime.now(), SECOND);
-        parts.offsets.activity.pause(OFFSET_PROPOSAL_INTERVAL, idle_until).await;
+        parts.metadata.offsets.activity.pause(OFFSET_PROPOSAL_INTERVAL, idle_until).await;
         parts.log.flush_buffered();
     }
 }
@@ -72,7 +72,7 @@ async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
         let is_near_limit = queues.len() > light_queues_max(&parts.config.get()) / 2 || queues.is_full();
         if is_near_limit
             && parts.log.is_leader()
-            && let Err(error) = parts.writer.delete_empty_light_queues().await
+            && let Err(error) = parts.produce.writer.delete_empty_light_queues().await
         {
             tracing::warn!(%error, "failed to delete light queues without messages; will retry");
         }

@@ -25,9 +25,9 @@ pub(crate) async fn probe(parts: &Arc<BrokerParts>) {
     }
     let task_parts = Arc::clone(parts);
     let take_locks = move || {
-        drop(task_parts.topics.read());
-        drop(task_parts.groups.read());
-        drop(task_parts.clients.read());
+        drop(task_parts.metadata.topics.read());
+        drop(task_parts.metadata.groups.read());
+        drop(task_parts.clients.connected.read());
     };
     parts.runtime.run_blocking(take_locks).await;
     while parts.store.append_stalled() > APPEND_STALL_MAX {

@@ -65,11 +65,11 @@ async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners, grpc: Op
         return;
     }
     // After the move no close reaches a client. It would keep its idle connection, and fail a send when its route has the address again.
-    if parts.network.has_ip(ip) {
+    if parts.env.network.has_ip(ip) {
         listeners.reset_connections_to(ip);
     }
     let deadline = parts.runtime.now() + VIRTUAL_IP_TIMEOUT.min(config.raft.hand_over_wait.duration());
-    while parts.runtime.now() < deadline && parts.network.has_ip(ip) {
+    while parts.runtime.now() < deadline && parts.env.network.has_ip(ip) {
         grpc.into_iter().for_each(GrpcEndpoint::refuse_receives_unless_ready);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -79,7 +79,7 @@ async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
     let wait = parts.config.get().raft.hand_over_wait.duration();
     let deadline = parts.runtime.now() + wait;
     let withdrawn_at = parts.config.get().has_group_address().then(|| {
-        parts.registration.withdraw_group_address();
+        parts.metadata.registration.withdraw_group_address();
         parts.runtime.now()
     });
     // A replica that becomes the leader again while it waits transfers the leadership again.
@@ -88,7 +88,7 @@ async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
         if !replica.transfer_before_stop().await {
             return;
         }
-        wait_for_clients(parts, forwarder, (wait, deadline), withdrawn_at).await;
+        wait_for_clients(parts, forwarder, wait, deadline, withdrawn_at).await;
         if !parts.log.is_leader() || parts.runtime.now() >= deadline {
             return;
         }
@@ -98,7 +98,7 @@ async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
 /// Explains the wait to the operator, who sees nothing else for half a minute. A producer that has sent no heartbeat yet is not
 /// counted.
 fn log_wait(parts: &BrokerParts, wait: Duration) {
-    let producers = parts.clients.read().producer_count();
+    let producers = parts.clients.connected.read().producer_count();
     let seconds = wait.as_secs();
     tracing::info!(
         producers,
@@ -110,7 +110,8 @@ fn log_wait(parts: &BrokerParts, wait: Duration) {
 async fn wait_for_clients(
     parts: &BrokerParts,
     forwarder: &Forwarder,
-    (wait, deadline): (Duration, Instant),
+    wait: Duration,
+    deadline: Instant,
     withdrawn_at: Option<Instant>,
 ) {
     let started = parts.runtime.now();
@@ -133,7 +134,7 @@ async fn wait_for_clients(
             last_forwarded = (forwarded, now);
         }
         // A producer keeps its connection when it moves to the new leader, so its move cannot be detected.
-        let has_producers = parts.clients.read().has_producers();
+        let has_producers = parts.clients.connected.read().has_producers();
         if !is_logged && followed_since.is_some() && (has_producers || last_forwarded.1 > started) {
             log_wait(parts, wait);
             is_logged = true;

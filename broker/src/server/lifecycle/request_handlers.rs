@@ -33,16 +33,20 @@ use crate::transaction;
 /// the handlers' state end with `tasks`.
 pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestTable {
     let send_backs = send_back(parts);
-    let topics = || Arc::clone(&parts.topic_writer);
-    let other_brokers = PeerBrokers::new(topics(), Arc::clone(&parts.identity.broker), &parts.network);
-    let initial_offsets =
-        InitialOffsets::start(topics(), Arc::clone(&parts.groups), Arc::clone(&other_brokers), tasks);
+    let topics = || Arc::clone(&parts.metadata.topic_writer);
+    let other_brokers = PeerBrokers::new(topics(), Arc::clone(&parts.identity.broker), &parts.env.network);
+    let initial_offsets = InitialOffsets::start(
+        topics(),
+        Arc::clone(&parts.metadata.groups),
+        Arc::clone(&other_brokers),
+        tasks,
+    );
     let popper = popper(parts, Arc::clone(&send_backs), &initial_offsets);
     let lite = LiteService::start(lite_parts(parts, Arc::clone(&send_backs)), tasks);
-    let timers = Arc::clone(&parts.timers);
-    pop::start_reviver(tasks, &popper, &parts.writer, move || timers.stats().delivered_before_ms);
+    let timers = Arc::clone(&parts.scheduled.timer_progress);
+    pop::start_reviver(tasks, &popper, &parts.produce.writer, move || timers.stats().delivered_before_ms);
     let start_offsets =
-        StartOffsetSeeder::start(topics(), Arc::clone(&parts.group_writer), other_brokers, tasks);
+        StartOffsetSeeder::start(topics(), Arc::clone(&parts.metadata.group_writer), other_brokers, tasks);
     let (puller, queries) = (puller(parts, &initial_offsets), queries(parts, &initial_offsets));
     let by_subject = [
         admin::handlers(parts, &start_offsets),
@@ -57,7 +61,7 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
             .collect(),
         lite.handlers(),
         timer::handlers(&recalls(parts)),
-        transaction::handlers(&parts.transaction_checker),
+        transaction::handlers(&parts.transaction.checker),
         TieredService::start(tiered_parts(parts), tasks),
         auth::handlers(&auth_requests(parts)),
     ];
@@ -72,47 +76,48 @@ fn client_handlers(
     let heartbeats = HeartbeatRequests {
         initial_offsets: Arc::clone(initial_offsets),
         refusals: Arc::clone(&parts.refusals),
-        relayed: Arc::clone(&parts.relayed_clients),
-        clients: Arc::clone(&parts.clients),
-        groups: Arc::clone(&parts.group_writer),
-        topics: Arc::clone(&parts.topic_writer),
+        relayed: Arc::clone(&parts.clients.relayed),
+        clients: Arc::clone(&parts.clients.connected),
+        groups: Arc::clone(&parts.metadata.group_writer),
+        topics: Arc::clone(&parts.metadata.topic_writer),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
     };
     let locks = LockRequests {
-        locks: Arc::clone(&parts.locks),
+        locks: Arc::clone(&parts.consume.locks),
         log: Arc::clone(&parts.log),
         file: lock_file(parts, tasks),
-        runtime: parts.lock_runtime.clone(),
+        runtime: parts.env.lock_runtime.clone(),
     };
     let offsets = OffsetRequests {
         initial_offsets: Arc::clone(initial_offsets),
         tasks: Handle::current(),
-        clients: Arc::clone(&parts.clients),
-        topics: Arc::clone(&parts.topics),
-        groups: Arc::clone(&parts.group_writer),
-        offsets: Arc::clone(&parts.offsets),
+        clients: Arc::clone(&parts.clients.connected),
+        topics: Arc::clone(&parts.metadata.topics),
+        groups: Arc::clone(&parts.metadata.group_writer),
+        offsets: Arc::clone(&parts.metadata.offsets),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
     };
-    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network);
+    let replicas = ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network);
     let replicas = Arc::new(replicas);
     let peers = Arc::new(PeerConsumers {
-        clients: Arc::clone(&parts.clients),
-        groups: Arc::clone(&parts.groups),
+        clients: Arc::clone(&parts.clients.connected),
+        groups: Arc::clone(&parts.metadata.groups),
         replicas: Arc::clone(&replicas),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
         former_leader: Default::default(),
     });
     tasks.spawn_until_stopped("consumers of peers", Arc::clone(&peers).run());
-    let lists = ClientLists { peers, clients: Arc::clone(&parts.clients), replicas: Arc::clone(&replicas) };
+    let lists =
+        ClientLists { peers, clients: Arc::clone(&parts.clients.connected), replicas: Arc::clone(&replicas) };
     let forwarded = ForwardedRequests {
         replicas,
-        clients: Arc::clone(&parts.clients),
+        clients: Arc::clone(&parts.clients.connected),
         store: Arc::clone(&parts.store),
-        workers: Arc::clone(&parts.workers),
+        workers: Arc::clone(&parts.pools.workers),
         identity: parts.identity.clone(),
     };
     let mut specs = clients::handlers(&Arc::new(heartbeats), &Arc::new(forwarded), &Arc::new(lists));
@@ -128,75 +133,75 @@ fn lock_file(parts: &BrokerParts, tasks: &daemon::Tasks) -> Option<Arc<LockFile>
     }
     let path = parts.config.get().root_dir().join("config").join(LOCK_FILE);
     Some(LockFile::start(
-        Arc::clone(&parts.locks),
-        Arc::clone(&parts.disk),
+        Arc::clone(&parts.consume.locks),
+        Arc::clone(&parts.env.disk),
         path,
-        parts.lock_runtime.clone(),
+        parts.env.lock_runtime.clone(),
         tasks,
     ))
 }
 
 fn recalls(parts: &BrokerParts) -> Arc<RecallService> {
     Arc::new(RecallService {
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
         config: Arc::clone(&parts.config),
-        progress: Arc::clone(&parts.timers),
+        progress: Arc::clone(&parts.scheduled.timer_progress),
     })
 }
 
 fn send_requests(parts: &BrokerParts, start_offsets: &Arc<StartOffsetSeeder>) -> Arc<SendRequests> {
     let sender = SendService {
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
-        registration: Arc::clone(&parts.registration),
-        groups: Arc::clone(&parts.groups),
-        locks: Arc::clone(&parts.locks),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
+        registration: Arc::clone(&parts.metadata.registration),
+        groups: Arc::clone(&parts.metadata.groups),
+        locks: Arc::clone(&parts.consume.locks),
         stats: Arc::clone(&parts.stats),
         config: Arc::clone(&parts.config),
-        retries: Arc::clone(&parts.repeated_sends.retries),
-        dedup_window: Arc::clone(&parts.transactions.dedup_window),
-        transactions: Arc::clone(&parts.transaction_table) as _,
-        lock_runtime: parts.lock_runtime.clone(),
+        retries: Arc::clone(&parts.produce.repeated_sends.retries),
+        dedup_window: Arc::clone(&parts.transaction.service.dedup_window),
+        transactions: Arc::clone(&parts.transaction.table) as _,
+        lock_runtime: parts.env.lock_runtime.clone(),
         next_queue: AtomicU32::new(0),
     };
     Arc::new(SendRequests {
         sender: Arc::new(sender),
         start_offsets: Arc::clone(start_offsets),
-        topics: Arc::clone(&parts.topic_writer),
-        clients: Arc::clone(&parts.clients),
-        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        topics: Arc::clone(&parts.metadata.topic_writer),
+        clients: Arc::clone(&parts.clients.connected),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
         dedup_queue: DedupSendQueue::default(),
-        limiter: Arc::clone(&parts.send_limiter),
+        limiter: Arc::clone(&parts.produce.send_limiter),
         tasks: Handle::current(),
     })
 }
 
 fn send_back(parts: &BrokerParts) -> Arc<SendBackService> {
     Arc::new(SendBackService {
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topic_writer),
-        groups: Arc::clone(&parts.groups),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topic_writer),
+        groups: Arc::clone(&parts.metadata.groups),
         stats: Arc::clone(&parts.stats),
-        workers: Arc::clone(&parts.workers),
+        workers: Arc::clone(&parts.pools.workers),
     })
 }
 
 fn puller(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<PullService> {
     PullService::new(PullServiceParts {
         initial_offsets: Arc::clone(initial_offsets),
-        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
-        backlog_reads: Arc::clone(&parts.backlog_reads),
-        topics: Arc::clone(&parts.topics),
-        groups: Arc::clone(&parts.group_writer),
-        offsets: Arc::clone(&parts.offsets),
-        clients: Arc::clone(&parts.clients),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
+        backlog_reads: Arc::clone(&parts.consume.backlog_reads),
+        topics: Arc::clone(&parts.metadata.topics),
+        groups: Arc::clone(&parts.metadata.group_writer),
+        offsets: Arc::clone(&parts.metadata.offsets),
+        clients: Arc::clone(&parts.clients.connected),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
         stats: Arc::clone(&parts.stats),
-        long_polling: Arc::clone(&parts.long_polling),
-        cold_reads: Arc::clone(&parts.cold_reads),
+        long_polling: Arc::clone(&parts.consume.long_polling),
+        cold_reads: Arc::clone(&parts.pools.cold_reads),
         runtime: parts.runtime.clone(),
         tasks: Handle::current(),
     })
@@ -205,34 +210,34 @@ fn puller(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<Pul
 fn queries(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<MessageQueries> {
     Arc::new(MessageQueries {
         initial_offsets: Arc::clone(initial_offsets),
-        offsets: Arc::clone(&parts.offsets),
-        topics: Arc::clone(&parts.topics),
+        offsets: Arc::clone(&parts.metadata.offsets),
+        topics: Arc::clone(&parts.metadata.topics),
         store: Arc::clone(&parts.store),
-        clients: Arc::clone(&parts.clients),
+        clients: Arc::clone(&parts.clients.connected),
         config: Arc::clone(&parts.config),
-        tiered: Arc::clone(parts.tiered.reader()),
-        purges: Arc::clone(&parts.writer.purges),
-        workers: Arc::clone(&parts.workers),
+        tiered: Arc::clone(parts.retention.tiered.reader()),
+        purges: Arc::clone(&parts.produce.writer.purges),
+        workers: Arc::clone(&parts.pools.workers),
     })
 }
 
 fn tiered_parts(parts: &BrokerParts) -> TieredParts {
     let mut saved: Vec<Arc<dyn Table>> = vec![
-        Arc::clone(&parts.topics) as _,
-        Arc::clone(&parts.groups) as _,
-        Arc::clone(&parts.offsets) as _,
-        Arc::clone(&parts.pop.modes) as _,
+        Arc::clone(&parts.metadata.topics) as _,
+        Arc::clone(&parts.metadata.groups) as _,
+        Arc::clone(&parts.metadata.offsets) as _,
+        Arc::clone(&parts.consume.pop.modes) as _,
     ];
-    saved.extend(parts.lite.tables());
+    saved.extend(parts.consume.lite.tables());
     TieredParts {
-        feature: Arc::clone(&parts.tiered),
+        feature: Arc::clone(&parts.retention.tiered),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
-        retention_pin: Arc::clone(&parts.retention_pin),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
+        retention_pin: Arc::clone(&parts.retention.pin),
         manifest_tables: saved,
-        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
         own_address: parts.identity.address.to_string(),
     }
 }
@@ -244,68 +249,72 @@ fn popper(
 ) -> Arc<PopService> {
     PopService::new(PopParts {
         initial_offsets: Arc::clone(initial_offsets),
-        backlog_reads: Arc::clone(&parts.backlog_reads),
-        clients: Arc::clone(&parts.clients),
+        backlog_reads: Arc::clone(&parts.consume.backlog_reads),
+        clients: Arc::clone(&parts.clients.connected),
         broker: Arc::clone(&parts.identity.broker),
-        topics: Arc::clone(&parts.topics),
-        groups: Arc::clone(&parts.group_writer),
-        offsets: Arc::clone(&parts.offsets),
-        table: Arc::clone(&parts.pop.table),
-        pending_pops: Arc::clone(&parts.pop.pending_pops),
-        in_flight: Arc::clone(&parts.pop.in_flight),
-        redeliveries: Arc::clone(&parts.pop.redeliveries),
+        topics: Arc::clone(&parts.metadata.topics),
+        groups: Arc::clone(&parts.metadata.group_writer),
+        offsets: Arc::clone(&parts.metadata.offsets),
+        table: Arc::clone(&parts.consume.pop.table),
+        pending_pops: Arc::clone(&parts.consume.pop.pending_pops),
+        in_flight: Arc::clone(&parts.consume.pop.in_flight),
+        redeliveries: Arc::clone(&parts.consume.pop.redeliveries),
         store: Arc::clone(&parts.store),
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
         stats: Arc::clone(&parts.stats),
         dead_letters,
-        readers: Arc::clone(&parts.cold_reads),
-        workers: Arc::clone(&parts.workers),
+        readers: Arc::clone(&parts.pools.cold_reads),
+        workers: Arc::clone(&parts.pools.workers),
         runtime: parts.runtime.clone(),
-        advance: parts.clock_advance.clone(),
+        advance: parts.env.clock_advance.clone(),
         tasks: Handle::current(),
     })
 }
 
 fn lite_parts(parts: &BrokerParts, dead_letters: Arc<SendBackService>) -> LiteParts {
     LiteParts {
-        feature: Arc::clone(&parts.lite),
-        in_flight: Arc::clone(&parts.pop.in_flight),
+        feature: Arc::clone(&parts.consume.lite),
+        in_flight: Arc::clone(&parts.consume.pop.in_flight),
         features: Arc::clone(&parts.features),
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
-        offsets: Arc::clone(&parts.offsets),
-        clients: Arc::clone(&parts.clients),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
+        offsets: Arc::clone(&parts.metadata.offsets),
+        clients: Arc::clone(&parts.clients.connected),
         config: Arc::clone(&parts.config),
         stats: Arc::clone(&parts.stats),
         dead_letters,
-        readers: Arc::clone(&parts.cold_reads),
+        readers: Arc::clone(&parts.pools.cold_reads),
         tasks: Handle::current(),
     }
 }
 
 fn assignments(parts: &BrokerParts) -> Arc<AssignmentRequests> {
     Arc::new(AssignmentRequests {
-        modes: Arc::clone(&parts.pop.modes),
+        modes: Arc::clone(&parts.consume.pop.modes),
         config: Arc::clone(&parts.config),
-        clients: Arc::clone(&parts.clients),
-        routes: TopicRouteCache::new(Arc::clone(&parts.config), parts.network.clone(), parts.runtime.clone()),
+        clients: Arc::clone(&parts.clients.connected),
+        routes: TopicRouteCache::new(
+            Arc::clone(&parts.config),
+            parts.env.network.clone(),
+            parts.runtime.clone(),
+        ),
         log: Arc::clone(&parts.log),
     })
 }
 
 fn auth_requests(parts: &BrokerParts) -> Arc<AuthRequests> {
     Arc::new(AuthRequests {
-        users: Arc::clone(&parts.users),
-        policies: Arc::clone(&parts.policies),
+        users: Arc::clone(&parts.auth.users),
+        policies: Arc::clone(&parts.auth.policies),
         log: Arc::clone(&parts.log),
-        accounts: parts.accounts.clone(),
+        accounts: parts.auth.accounts.clone(),
         is_authenticated: parts.config.get().auth.authentication_enabled,
-        guard: parts.guard.clone(),
+        guard: parts.auth.guard.clone(),
         identity: parts.identity.clone(),
-        configured: Arc::clone(&parts.configured_users),
-        name_servers: auth::NameServerRelay::new(Arc::clone(&parts.config), parts.network.clone()),
-        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.network),
+        configured: Arc::clone(&parts.auth.configured_users),
+        name_servers: auth::NameServerRelay::new(Arc::clone(&parts.config), parts.env.network.clone()),
+        replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
         runtime: parts.runtime.clone(),
     })
 }

@@ -28,40 +28,45 @@ pub(crate) fn start(
 ) -> Result<Vec<Box<dyn BackgroundService>>, BrokerError> {
     // Before the services begin, so that they miss no change.
     let mut leadership = parts.log.leadership();
-    parts.long_polling.start(tasks, &parts.runtime);
-    parts.repeated_sends.start(tasks, Arc::clone(&parts.topics), Arc::clone(&parts.store));
-    parts.pop.start(tasks);
+    parts.consume.long_polling.start(tasks, &parts.runtime);
+    parts.produce.repeated_sends.start(tasks, Arc::clone(&parts.metadata.topics), Arc::clone(&parts.store));
+    parts.consume.pop.start(tasks);
     let delays = delay::start(DelayServiceParts {
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
-        feature: Arc::clone(&parts.delay),
-        timers: Arc::clone(&parts.timers),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
+        feature: Arc::clone(&parts.scheduled.delay),
+        timers: Arc::clone(&parts.scheduled.timer_progress),
         config: Arc::clone(&parts.config),
     })?;
     let timers = timer::start(TimerParts {
-        writer: Arc::clone(&parts.writer),
-        topics: Arc::clone(&parts.topics),
+        writer: Arc::clone(&parts.produce.writer),
+        topics: Arc::clone(&parts.metadata.topics),
         config: Arc::clone(&parts.config),
-        disk: Arc::clone(&parts.disk),
-        progress: Arc::clone(&parts.timers),
-        rocketmq: Arc::clone(&parts.timer.rocketmq),
+        disk: Arc::clone(&parts.env.disk),
+        progress: Arc::clone(&parts.scheduled.timer_progress),
+        rocketmq: Arc::clone(&parts.scheduled.timer.rocketmq),
     })?;
-    transaction::start_check_relay(tasks, &parts.transaction_checker, forwarder);
-    let transaction_checks = CheckService::start(&parts.transaction_checker, &parts.offsets, &parts.config)?;
+    transaction::start_check_relay(tasks, &parts.transaction.checker, forwarder);
+    let transaction_checks =
+        CheckService::start(&parts.transaction.checker, &parts.metadata.offsets, &parts.config)?;
     pin::start(
         tasks,
         MoverParts {
-            retention_pin: Arc::clone(&parts.retention_pin),
-            writer: Arc::clone(&parts.writer),
-            delays: Arc::clone(&parts.delay),
-            timers: Arc::clone(&parts.timers),
-            transactions: Arc::clone(&parts.transactions),
-            pop: Arc::clone(&parts.pop),
-            lite: Arc::clone(&parts.lite),
+            retention_pin: Arc::clone(&parts.retention.pin),
+            writer: Arc::clone(&parts.produce.writer),
+            delays: Arc::clone(&parts.scheduled.delay),
+            timers: Arc::clone(&parts.scheduled.timer_progress),
+            transactions: Arc::clone(&parts.transaction.service),
+            pop: Arc::clone(&parts.consume.pop),
+            lite: Arc::clone(&parts.consume.lite),
         },
     );
-    let activities = [&parts.delay.activity, &parts.timers.activity, &parts.transaction_table.activity]
-        .map(Activity::clone);
+    let activities = [
+        &parts.scheduled.delay.activity,
+        &parts.scheduled.timer_progress.activity,
+        &parts.transaction.table.activity,
+    ]
+    .map(Activity::clone);
     tasks.spawn_until_stopped("leadership of services", async move {
         while leadership.changed().await.is_ok() {
             activities.iter().for_each(Activity::signal);
@@ -71,8 +76,8 @@ pub(crate) fn start(
     group_zone::start(tasks, parts);
     tasks.spawn_until_stopped(
         "expired passwords",
-        run_password_expiry(Arc::clone(&parts.users), Arc::clone(&parts.log), parts.runtime.clone()),
+        run_password_expiry(Arc::clone(&parts.auth.users), Arc::clone(&parts.log), parts.runtime.clone()),
     );
-    parts.accounts.iter().for_each(|accounts| accounts.watch(tasks));
+    parts.auth.accounts.iter().for_each(|accounts| accounts.watch(tasks));
     Ok(vec![Box::new(delays), Box::new(timers), Box::new(transaction_checks)])
 }

@@ -19,7 +19,7 @@ pub(crate) struct StoreWatch(Arc<dyn Disk>);
 impl StoreWatch {
     /// Watches the store of a broker until the result is dropped.
     pub(crate) fn start(parts: &BrokerParts) -> Result<Worker, BrokerError> {
-        let worker = parts.runtime.spawn("store-watch", &Wake::default(), Self(Arc::clone(&parts.disk)));
+        let worker = parts.runtime.spawn("store-watch", &Wake::default(), Self(Arc::clone(&parts.env.disk)));
         worker.map_err(|source| BrokerError::Threads { what: "the store", source: Arc::new(source) })
     }
 }

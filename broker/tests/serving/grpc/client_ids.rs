@@ -188,7 +188,9 @@ async fn tools_know_a_consumer_that_uses_only_followers_until_its_stream_ends() 
     sleep_secs(3).await;
     assert_eq!(world.client(heartbeating, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);
     // Tools find the brokers of a group by this topic.
-    assert!(replicas[usize::from(leader) - 1].parts().topics.get(&topic::retry_topic(GROUP)).is_some());
+    assert!(
+        replicas[usize::from(leader) - 1].parts().metadata.topics.get(&topic::retry_topic(GROUP)).is_some()
+    );
     let listed = consumers(&world, leader).await;
     assert_eq!((listed.connection_set.len(), listed.subscription_table["T"].sub_string.as_str()), (1, "a"));
     let header = GetConsumerRunningInfoRequestHeader {

@@ -51,7 +51,10 @@ async fn a_follower_that_does_not_have_an_ordered_group_yet_keeps_its_order() {
         client.send(message("T", body, |system| system.message_group = Some("g".to_owned()))).await;
     }
     world.create_group(leader, |group| group.consume_message_orderly = true).await;
-    assert!(replicas[usize::from(follower) - 1].parts().groups.get(GROUP).is_none(), "it is on its way");
+    assert!(
+        replicas[usize::from(follower) - 1].parts().metadata.groups.get(GROUP).is_none(),
+        "it is on its way"
+    );
     let receive = async || client.receive_with("T", Some(30_000), |request| request.batch_size = 1).await.1;
     let subscription = Subscription { group: Some(Resource::named(GROUP)), ..Subscription::default() };
     let settle = async {

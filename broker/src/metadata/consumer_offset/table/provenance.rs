@@ -140,7 +140,7 @@ impl VerifiedReaders {
         *rewound = RewoundConsumer { lost_max: offset.max(rewound.lost_max), resumed_by: None };
     }
 
-    fn query_entry(&mut self, caller: &Caller, (topic, queue): (&str, u32)) -> &mut OffsetQuery {
+    fn query_entry(&mut self, caller: &Caller, topic: &str, queue: u32) -> &mut OffsetQuery {
         if self.queries.len() >= READERS_MAX {
             self.queries.clear();
         }
@@ -167,7 +167,7 @@ impl OffsetTable {
         let provenance = self.classify(store, consumer, || message_model, offset, false)?;
         let mut readers = self.readers(restored_at);
         if let (OffsetProvenance::Lost(to), true) = (&provenance, keeps_offsets) {
-            readers.query_entry(caller, (topic, queue)).rewound_to.insert(group.to_owned(), *to);
+            readers.query_entry(caller, topic, queue).rewound_to.insert(group.to_owned(), *to);
         } else if let Some(query) =
             readers.queries.get_mut(&(caller.connection_id(), caller.address(), topic.into(), queue))
         {
@@ -238,13 +238,14 @@ impl OffsetTable {
         &self,
         store: &MessageStore,
         caller: &Caller,
-        (topic, queue): (&str, u32),
+        topic: &str,
+        queue: u32,
         offset: i64,
     ) -> i64 {
         // No epoch begins before offset 0, and a request may name any topic.
         let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return offset };
         let mut readers = self.readers(restored_at);
-        let query = readers.query_entry(caller, (topic, queue));
+        let query = readers.query_entry(caller, topic, queue);
         let offset = query.rewound_to.values().copied().fold(offset, i64::min);
         query.offset = Some(offset);
         offset
@@ -264,11 +265,11 @@ impl OffsetTable {
     }
 
     /// Records that a client has asked for the offset of a group that has none in this queue. It may have been lost with the log.
-    pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, (topic, queue): (&str, u32)) {
+    pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, topic: &str, queue: u32) {
         let Some(restored_at) = self.restored_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
             return;
         };
-        self.readers(restored_at).query_entry(caller, (topic, queue)).has_no_group_offset = true;
+        self.readers(restored_at).query_entry(caller, topic, queue).has_no_group_offset = true;
     }
 
     /// Records the owner of a pull's [`OffsetProvenance::Unrecorded`] offset. Returns the change that has to be in force first, if any.

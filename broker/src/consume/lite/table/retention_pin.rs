@@ -1,0 +1,96 @@
+//! The open messages of lite groups, which retention keeps for their redelivery (docs/adr/0056).
+//!
+//! They are consumed in order, so they cannot move. When a disk needs their segments, they become dead letters.
+
+use std::sync::Arc;
+
+use progress::Delivery;
+use protocol::{Text, light_queue};
+use store::QueuePositions;
+
+use super::{GroupEntry, LiteTable};
+use crate::consume::lite::change::BoundGroup;
+use crate::consume::pop;
+
+/// A message that one group gets again unless it is acknowledged.
+pub(in crate::consume::lite) struct PendingRetry {
+    pub(in crate::consume::lite) parent: Text,
+    pub(in crate::consume::lite) group: Text,
+    pub(in crate::consume::lite) lite_topic: Arc<str>,
+    pub(in crate::consume::lite) offset: u64,
+    pub(in crate::consume::lite) position: u64,
+    pub(in crate::consume::lite) last: Delivery,
+    pub(in crate::consume::lite) is_with_consumer: bool,
+}
+
+impl PendingRetry {
+    /// The lite topic may have expired, and the message may be deleted or in tiered storage.
+    fn is_in_log(&self, queues: &dyn QueuePositions) -> bool {
+        queues.needed_from(&light_queue::queue_of(&self.parent, &self.lite_topic), 0, self.offset)
+            <= self.position
+    }
+}
+
+impl LiteTable {
+    /// The position of the first retry; `u64::MAX` without any.
+    pub(in crate::consume::lite) fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
+        let mut lowest = u64::MAX;
+        let is_lowest = |position: u64| {
+            lowest = lowest.min(position);
+            position == lowest
+        };
+        // All retries are copied only if the first one is no longer in the log.
+        let first = match self.retries(is_lowest).pop() {
+            Some(first) if !first.is_in_log(queues) => self.retries_before(queues, u64::MAX).next(),
+            first => first,
+        };
+        first.map_or(u64::MAX, |retry| retry.position)
+    }
+
+    /// The retries before a position, in the order of the log. Each step may read the disk.
+    pub(in crate::consume::lite) fn retries_before(
+        &self,
+        queues: &dyn QueuePositions,
+        before: u64,
+    ) -> impl Iterator<Item = PendingRetry> {
+        let mut retries = self.retries(|position| position < before);
+        retries.sort_by_key(|retry| retry.position);
+        retries.into_iter().filter(move |retry| retry.is_in_log(queues))
+    }
+
+    /// Copies the retries whose positions are wanted.
+    fn retries(&self, mut is_selected: impl FnMut(u64) -> bool) -> Vec<PendingRetry> {
+        let (groups, now, mut retries) = (self.lock(), self.now(), Vec::new());
+        for (bound, GroupEntry { state, dispatch }) in groups.all() {
+            let (parent, group) = (Text::from(bound.parent), Text::from(bound.group));
+            for (name, delivery) in state.deliveries() {
+                if pop::is_in_progress(delivery.deliveries().map(|(_, last)| last), now.ms) {
+                    continue;
+                }
+                let visible_ms = dispatch.invisible_until_ms(name, delivery, groups.leader_since, now);
+                for (message, stored) in delivery.deliveries() {
+                    // The log has no time for a message that was returned or released.
+                    let last = Delivery { visible_ms: visible_ms.max(stored.popped_ms), ..stored };
+                    if pop::is_pinned(&last, now.ms) && is_selected(message.position) {
+                        retries.push(PendingRetry {
+                            parent: parent.clone(),
+                            group: group.clone(),
+                            lite_topic: Arc::clone(name),
+                            offset: message.offset,
+                            position: message.position,
+                            is_with_consumer: pop::is_with_consumer(&stored, now.ms),
+                            last,
+                        });
+                    }
+                }
+            }
+        }
+        retries
+    }
+
+    /// Whether a group has to leave the message at this position to retention.
+    pub(in crate::consume::lite) fn is_paused(&self, bound: BoundGroup<'_>, position: u64) -> bool {
+        let pause = self.lock().get(bound).and_then(|entry| entry.dispatch.pause);
+        pause.is_some_and(|pause| position < pause.before && self.now().at < pause.until)
+    }
+}

@@ -1,0 +1,68 @@
+//! The state of one message in a group that pops, for tools.
+
+use std::sync::Arc;
+
+use super::PopFeature;
+use super::inspection::client_id;
+use crate::clients::{Clients, SubscriptionFilter};
+
+/// What the POP table knows of a message.
+#[derive(Debug)]
+pub(crate) struct PopMessageState {
+    pub(crate) is_ordered: bool,
+    /// Whether it was acknowledged, filtered out or dead-lettered.
+    pub(crate) is_done: bool,
+    /// Its last delivery, while it is not done.
+    pub(crate) delivery: Option<UnackedDelivery>,
+    /// The filter of the group's last pop.
+    pub(crate) filter: Option<Arc<SubscriptionFilter>>,
+}
+
+/// A delivery that is not acknowledged.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct UnackedDelivery {
+    /// The number of deliveries that count; 0 while a redelivery waits.
+    pub(crate) attempts: u32,
+    popped_ms: i64,
+    visible_ms: i64,
+    /// Whether its consumer has set the time of the next delivery.
+    is_returned: bool,
+    /// The push consumer that holds it.
+    client: Option<String>,
+}
+
+impl PopFeature {
+    /// `None` if the group's consumer offset says everything.
+    pub(crate) fn state_of(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        offset: u64,
+        committed: Option<u64>,
+        clients: &Clients,
+    ) -> Option<PopMessageState> {
+        let (mut committed, mut filter) = (committed.unwrap_or(0), None);
+        if let Some(live) = self.table.find(group, topic, queue) {
+            let mut state = live.lock();
+            self.table.reconcile_offset(&live, &mut state);
+            // The leader's state has the committed offset now, or a redelivery has moved that back.
+            (committed, filter) = (0, state.filter.clone());
+        }
+        let (is_ordered, next, unacked) =
+            self.table.with_queue(group, topic, queue, |is_ordered, next, unacked| {
+                let delivery = unacked
+                    .take_while(|(at, _)| *at <= offset)
+                    .find(|(at, _)| *at == offset && offset >= committed);
+                (is_ordered, next.max(committed), delivery.map(|(_, last)| last))
+            })?;
+        let delivery = unacked.map(|last| UnackedDelivery {
+            attempts: last.attempts(),
+            popped_ms: last.popped_ms,
+            visible_ms: last.visible_ms,
+            is_returned: last.is_back,
+            client: client_id(last.held_by, clients, group),
+        });
+        Some(PopMessageState { is_ordered, is_done: delivery.is_none() && offset < next, delivery, filter })
+    }
+}

@@ -1,0 +1,453 @@
+//! Serves pops, from the queues to the client's answer.
+//!
+//! Always true: a pop is answered once, at its deadline at the latest. A delivered message is in its group's deliveries before a
+//! consumer can acknowledge it. A delivery to an ordered group is in the log before it is sent, so that no other leader gives the
+//! messages to another consumer. No queue is locked while messages are read.
+
+mod ack;
+mod dead_letters;
+mod fetch;
+pub(super) mod first_pop;
+mod handle_check;
+mod light_queues;
+pub(super) mod peek;
+pub(super) mod redelivery;
+mod replay;
+mod resets;
+pub(super) mod start;
+mod substitute;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
+
+use disk::{Bug, planted};
+use progress::{AttemptKey, LeaseOwner};
+use remoting::ResponseReservation;
+use runtime::{BlockingPool, Runtime, in_current_process};
+use store::MessageStore;
+
+use super::claimed::FetchResult;
+use super::delivery_owner::InFlightState;
+use super::pending_pops::PendingPops;
+use super::pop_result::{PopDelivery, PopResult};
+use super::table::PopTable;
+use super::tag_set::TagSet;
+use crate::clients::{Clients, FilterSource, SubscriptionFilter};
+use crate::config::LiveConfig;
+use crate::consume::pull::{BacklogReadThrottle, ThrottledResponse};
+use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
+use crate::log::{BrokerLog, LogError};
+use crate::metadata::consumer_group::{Group, GroupWriter};
+use crate::metadata::consumer_offset::OffsetTable;
+use crate::metadata::initial_offset::InitialOffsets;
+use crate::metadata::topic::{Topic, TopicTable};
+use crate::produce::SendBackService;
+use crate::request::Responder;
+use crate::state::Change;
+use crate::stats::Stats;
+use first_pop::InitMode;
+use redelivery::RedeliveryHistory;
+
+/// How long a pop that does not wait looks for a wanted message among others.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a pop waits for another one that reads the same queue, even if it does not wait for messages.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for the object store.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a waiting pop looks again while its group's filter changes. Nothing wakes it when a member leaves, or the wait ends.
+const MIXED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while its group has used up its share of the budget. Nothing wakes it when other groups or topics free some.
+const BUDGET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What popping needs.
+#[derive(Debug)]
+pub(crate) struct PopParts {
+    /// The broker's name.
+    pub(crate) broker: Arc<str>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) topics: Arc<TopicTable>,
+    pub(crate) groups: Arc<GroupWriter>,
+    pub(crate) offsets: Arc<OffsetTable>,
+    pub(crate) initial_offsets: Arc<InitialOffsets>,
+    pub(crate) table: Arc<PopTable>,
+    pub(crate) pending_pops: Arc<PendingPops>,
+    pub(crate) in_flight: Arc<InFlightState>,
+    pub(crate) redeliveries: Arc<RedeliveryHistory>,
+    pub(crate) store: Arc<MessageStore>,
+    pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    /// Stores messages that used up their attempts.
+    pub(crate) dead_letters: Arc<SendBackService>,
+    /// Threads that read messages.
+    pub(crate) readers: Arc<BlockingPool>,
+    /// Threads for the few acknowledgements that need their message read.
+    pub(crate) workers: Arc<BlockingPool>,
+    pub(crate) runtime: Runtime,
+    /// How far the wall clock of `runtime` is ahead of the clients' clocks.
+    pub(crate) advance: ClockAdvance,
+    /// Runs pops that wait for the creation of their group.
+    pub(crate) tasks: tokio::runtime::Handle,
+}
+
+/// Serves pops, and the requests that ask whether a pop would find something.
+#[derive(Debug)]
+pub(crate) struct PopService {
+    pub(super) parts: PopParts,
+    /// Rotates the queue at which a pop begins.
+    pub(super) rotation: AtomicUsize,
+}
+
+/// A pop that passed its checks.
+#[derive(Debug)]
+pub(crate) struct PopRequest {
+    pub(super) reply: Responder<PopResult>,
+    pub(super) topic: Arc<Topic>,
+    /// One queue, or any.
+    pub(super) queue: Option<u32>,
+    pub(super) group: Arc<Group>,
+    /// The most messages; 0 only asks whether there are any.
+    pub(super) count_max: usize,
+    /// How long no other consumer gets the messages.
+    pub(super) invisible_ms: i64,
+    /// The push consumer that will hold the messages.
+    pub(super) owner: LeaseOwner,
+    /// Where a new group begins.
+    pub(super) init_mode: InitMode,
+    pub(super) filter: Arc<SubscriptionFilter>,
+    pub(super) tags: TagSet,
+    /// Whether redeliveries are filtered too: clients that speak gRPC compare no tags themselves.
+    pub(super) filters_redeliveries: bool,
+    pub(super) is_ordered: bool,
+    /// A pop with the same id gets the same messages again.
+    pub(super) attempt_id: Option<Box<str>>,
+    /// Until when it waits for a message.
+    pub(super) deadline: Instant,
+    /// The time of its arrival.
+    pub(super) started_at: Instant,
+    /// Whether it has waited for the budget for bulk reads.
+    pub(super) has_read_budget: bool,
+    /// The room on its connection, if it has waited for that.
+    pub(super) reservation: Option<ResponseReservation>,
+}
+
+impl PopRequest {
+    /// Whether the client's connection is closed.
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.reply.caller().is_cancelled()
+    }
+
+    /// Whether a message of this queue is one that it looks for.
+    pub(super) fn waits_for(&self, queue: u32) -> bool {
+        self.queue.is_none_or(|requested| requested == queue)
+    }
+
+    /// Whether it takes messages, and does not only ask for them. A push consumer's pop for no messages takes only the
+    /// delivery that its attempt id repeats.
+    pub(super) fn takes_messages(&self) -> bool {
+        self.count_max > 0 || self.attempt_id().is_some() && self.owner.is_client()
+    }
+
+    pub(super) fn attempt_id(&self) -> Option<&str> {
+        self.attempt_id.as_deref()
+    }
+
+    fn attempt_key(&self) -> Option<AttemptKey> {
+        Some(AttemptKey::new(self.group_name(), self.topic.name(), self.owner, self.attempt_id()?))
+    }
+
+    pub(super) fn group_name(&self) -> &str {
+        &self.group.config.group_name
+    }
+
+    fn respond(self, result: Result<PopResult, BrokerError>) -> RunResult {
+        self.reply.respond(result);
+        RunResult::Served
+    }
+}
+
+/// Changes when a message arrives, or becomes visible early.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct WakeVersion {
+    /// The sum of the end offsets of the requested queues.
+    ends: u64,
+    wakes: u64,
+}
+
+/// The outcome of one run of a pop.
+enum RunResult {
+    /// It found nothing, and may wait until this time.
+    Hold(PopRequest, Instant),
+    /// It is answered, or will be.
+    Served,
+}
+
+impl PopService {
+    pub(crate) fn new(parts: PopParts) -> Arc<Self> {
+        let pop_service = Arc::new(Self { parts, rotation: AtomicUsize::new(0) });
+        pop_service.parts.pending_pops.attach(&pop_service);
+        pop_service
+    }
+
+    /// Runs a pop on a reader thread. When too many wait there, the client has to repeat it.
+    pub(super) fn submit(self: &Arc<Self>, pop: PopRequest) {
+        let this = Arc::clone(self);
+        let refused = self
+            .parts
+            .readers
+            .try_submit(pop.reply.caller().connection_id(), 0, pop, move |pop| this.run(pop));
+        if let Err(pop) = refused {
+            self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
+            pop.reply.respond(Err(LogError::Busy.into()));
+        }
+    }
+
+    fn run(self: &Arc<Self>, mut pop: PopRequest) {
+        loop {
+            if pop.is_cancelled() {
+                // The message that woke it is available to the others.
+                return self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
+            }
+            if !self.parts.log.has_lease() {
+                return pop.reply.respond(Err(LogError::NotLeader { leader: None }.into()));
+            }
+            let before = self.wake_version(&pop.topic, pop.queue);
+            let mut until = match self.try_serve(pop) {
+                RunResult::Hold(held, until) => {
+                    pop = held;
+                    until
+                }
+                RunResult::Served => return,
+            };
+            if until <= self.parts.runtime.now() {
+                return pop.reply.respond(Ok(PopResult::Empty));
+            }
+            if self.parts.table.budget.unacked_if_exhausted(pop.group_name()).is_some() {
+                until = until.min(self.parts.runtime.now() + BUDGET_RETRY_INTERVAL);
+            }
+            match self.hold(pop, until, before) {
+                Some(woken) => pop = woken,
+                None => return,
+            }
+        }
+    }
+
+    /// Looks for messages. If there are none, returns the pop with the time until which it may wait.
+    fn try_serve(self: &Arc<Self>, mut pop: PopRequest) -> RunResult {
+        // A pop that does not answer now must not keep other responses waiting.
+        let reservation = pop.reservation.take();
+        // Topic and group may have changed by now. If the topic is gone the pop waits, because a new one of that name may be
+        // created.
+        let Some(topic) = self.topic(pop.topic.name()) else {
+            let until = pop.deadline;
+            return RunResult::Hold(pop, until);
+        };
+        pop.topic = topic;
+        // A lease that began before a jump of the clock must be in the table by then.
+        let _no_jump = self.parts.advance.block_jumps();
+        let now_ms = self.parts.runtime.unix_ms();
+        if !pop.takes_messages() {
+            return match self.has_messages(&pop, now_ms) {
+                Ok(false) => {
+                    let until = pop.deadline;
+                    RunResult::Hold(pop, until)
+                }
+                Ok(true) => pop.respond(Ok(PopResult::Available)),
+                Err(error) => pop.respond(Err(error)),
+            };
+        }
+        let Some(group) = self.parts.groups.find(pop.group_name()) else {
+            return pop.respond(Ok(PopResult::Empty));
+        };
+        pop.group = group;
+        if self.is_past_expired_queue(&pop) {
+            self.restart_light_queue(pop);
+            return RunResult::Served;
+        }
+        let Some(pop) = self.prepare_group_start(pop) else { return RunResult::Served };
+        let Some(pop) = self.apply_resets(pop, now_ms) else { return RunResult::Served };
+        match self.replay(&pop, now_ms) {
+            Ok(None) => {}
+            Ok(Some((popped, changes))) => {
+                // The message that may have woken it is available to the others.
+                self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
+                self.respond_when_logged(pop.reply, popped, &changes, reservation);
+                return RunResult::Served;
+            }
+            Err(error) => return pop.respond(Err(error)),
+        }
+        let mixed =
+            self.parts.clients.mixed_read(pop.group_name(), pop.topic.name(), FilterSource::Pop(&pop.filter));
+        let mut fetched = match self.fetch(&pop, mixed.as_ref(), now_ms) {
+            Ok(fetched) => fetched,
+            Err(error) => return pop.respond(Err(error)),
+        };
+        if fetched.count > 0 {
+            match reservation.or_else(|| pop.reply.caller().channel().reserve(fetched.bytes)) {
+                Some(reservation) if reservation.must_wait() => {
+                    self.resubmit_when_reserved(pop, fetched, reservation)
+                }
+                reservation if self.is_within_budget(&pop, &fetched) => {
+                    self.deliver(PopRequest { reservation, ..pop }, fetched, now_ms);
+                }
+                _ => self.resubmit_when_budgeted(pop, fetched),
+            }
+            return RunResult::Served;
+        }
+        if fetched.has_more && self.parts.runtime.now() < pop.deadline.max(pop.started_at + SCAN_TIMEOUT) {
+            // Other pops get their turn on the reader threads, and this one then continues at the same offset.
+            fetched.release_quietly();
+            self.submit(pop);
+            return RunResult::Served;
+        }
+        if let Some(download) = fetched.download.take() {
+            let (this, topic, group) = (Arc::clone(self), Arc::clone(&pop.topic), Arc::clone(&pop.group));
+            self.parts.tasks.spawn(in_current_process(async move {
+                download.wait().await;
+                this.parts.pending_pops.wake_group(topic.name(), &group.config.group_name);
+            }));
+            let until = pop.deadline.max(pop.started_at + DOWNLOAD_TIMEOUT);
+            return RunResult::Hold(pop, until);
+        } else if let Some(error) = fetched.failure.take() {
+            return pop.respond(Err(error));
+        }
+        let mut until =
+            if fetched.is_busy { pop.deadline.max(pop.started_at + BUSY_TIMEOUT) } else { pop.deadline };
+        if mixed.is_some_and(|mixed| mixed.waits) {
+            until = until.min(self.parts.runtime.now() + MIXED_RETRY_INTERVAL);
+            let left_for_others = std::mem::take(&mut fetched.left_for_others);
+            // The other pops need the queues that this one has claimed.
+            drop(fetched);
+            left_for_others
+                .iter()
+                .for_each(|(queue, record)| self.parts.pending_pops.wake_other_member(&pop, *queue, record));
+        }
+        RunResult::Hold(pop, until)
+    }
+
+    fn is_within_budget(&self, pop: &PopRequest, fetched: &FetchResult) -> bool {
+        pop.has_read_budget
+            || !fetched.is_backlog()
+            || self.parts.backlog_reads.budget().try_acquire(fetched.bytes)
+    }
+
+    /// Runs a pop again when its congested connection has room. It keeps no message meanwhile, so no invisible time passes.
+    fn resubmit_when_reserved(
+        self: &Arc<Self>,
+        pop: PopRequest,
+        fetched: FetchResult,
+        mut reservation: ResponseReservation,
+    ) {
+        drop(fetched);
+        // A consumer on another connection can have the messages at once.
+        self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
+        let this = Arc::clone(self);
+        self.parts.tasks.spawn(in_current_process(async move {
+            let deadline = pop.deadline.max(pop.started_at + BUSY_TIMEOUT);
+            match tokio::time::timeout_at(deadline.into(), reservation.wait_until_granted()).await {
+                Ok(()) => this.submit(PopRequest { reservation: Some(reservation), ..pop }),
+                Err(_) => pop.reply.respond(Ok(PopResult::Empty)),
+            }
+        }));
+    }
+
+    /// Runs a pop again when the budget for bulk reads allows it. It keeps no message meanwhile, so no invisible time passes.
+    fn resubmit_when_budgeted(self: &Arc<Self>, pop: PopRequest, fetched: FetchResult) {
+        let delayed = ThrottledResponse {
+            caller: pop.reply.caller().clone(),
+            bytes: fetched.bytes,
+            deadline: Some(pop.deadline),
+            delay_max: fetched.delay_max(),
+        };
+        drop(fetched);
+        let this = Arc::clone(self);
+        let group = Arc::clone(&pop.group);
+        self.parts.tasks.spawn(in_current_process(async move {
+            this.parts.backlog_reads.wait(&group.config.group_name, delayed).await;
+            this.submit(PopRequest { has_read_budget: true, ..pop });
+        }));
+    }
+
+    /// Holds a pop. Returns it if something has happened since `before`.
+    fn hold(&self, mut pop: PopRequest, until: Instant, before: WakeVersion) -> Option<PopRequest> {
+        pop.reply.mark_held();
+        let (topic, group, queue) = (Arc::clone(&pop.topic), Arc::clone(&pop.group), pop.queue);
+        let group_name = group.config.group_name.as_str();
+        let id = match self.parts.pending_pops.hold(topic.name(), group_name, until, pop) {
+            Ok(id) => id,
+            Err(pop) => {
+                pop.reply.respond(Ok(PopResult::Full));
+                return None;
+            }
+        };
+        if self.wake_version(&topic, queue) == before {
+            None
+        } else {
+            self.parts.pending_pops.take(topic.name(), group_name, id)
+        }
+    }
+
+    fn wake_version(&self, topic: &Topic, queue: Option<u32>) -> WakeVersion {
+        let queues = requested_queues(topic, queue);
+        let ends = queues.map(|queue| self.parts.store.max_offset(topic.name(), queue)).sum();
+        WakeVersion { ends, wakes: self.parts.pending_pops.wakes() }
+    }
+
+    /// Answers with the messages; for an ordered group after the log has the delivery.
+    fn deliver(self: &Arc<Self>, pop: PopRequest, fetched: FetchResult, now_ms: i64) {
+        if pop.is_cancelled() {
+            // The messages that it found are returned to the others.
+            return;
+        }
+        let PopRequest { invisible_ms, owner, is_ordered, .. } = pop;
+        let popped_ms = fetched.popped_ms(now_ms);
+        let mut delivered =
+            PopDelivery { popped_ms, invisible_ms, owner, is_ordered, ..PopDelivery::default() };
+        let changes: Vec<Change> = fetched.deliver(pop.attempt_id(), &mut delivered);
+        if delivered.messages.is_empty() {
+            // All of them were acknowledged, or deleted, while they were read.
+            return self.submit(pop);
+        }
+        if pop.filters_redeliveries {
+            delivered.withhold_others(&pop.tags);
+        }
+        if delivered.messages.is_empty() {
+            return self.respond_when_logged(pop.reply, PopResult::Empty, &changes, None);
+        }
+        self.parts.stats.count_read(
+            None,
+            pop.topic.stats_name(),
+            pop.group.stats_name(),
+            delivered.messages.len() as u64,
+            delivered.bytes as u64,
+            false,
+        );
+        self.record_attempt(&pop, &delivered);
+        self.respond_when_logged(pop.reply, PopResult::Messages(delivered), &changes, pop.reservation);
+    }
+
+    fn respond_when_logged(
+        &self,
+        reply: Responder<PopResult>,
+        popped: PopResult,
+        changes: &[Change],
+        reservation: Option<ResponseReservation>,
+    ) {
+        if changes.is_empty() || planted(Bug::OrderUnlogged) {
+            return reply.respond(Ok(popped));
+        }
+        let done = Box::new(move |result: Result<(), LogError>| {
+            reply.respond(result.map(|()| popped).map_err(Into::into));
+            drop(reservation);
+        });
+        self.parts.log.propose(changes, done);
+    }
+}
+
+/// One queue, or all readable ones.
+pub(super) fn requested_queues(topic: &Topic, queue: Option<u32>) -> std::ops::Range<u32> {
+    queue.map_or_else(|| 0..topic.read_queues(), |queue| queue..queue + 1)
+}

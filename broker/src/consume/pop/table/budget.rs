@@ -1,0 +1,162 @@
+//! The budget for the open messages of all groups that pop, which keeps them within the broker's memory (docs/adr/0020).
+//!
+//! A group may hold three times what is left of the budget. So a single group gets three quarters of it, and each further group
+//! leaves some for the next. An equal part of a reserve is open to every group, even if the others exceed the budget.
+//!
+//! Always true: the budget holds back only the first delivery of a message to a group that does not consume in order.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use progress::{GroupQueue, PersistedQueue, PopQueueState};
+
+use super::PopTable;
+use crate::consume::pop::queue::{LiveQueueState, PopQueue};
+
+/// The leader's memory for one open message, with its copy in the log's state.
+const MESSAGE_BYTES: u64 = 400;
+/// The budget is the memory divided by this.
+const MEMORY_DIVISOR: u64 = 2;
+/// A group may hold this many times what is left of the budget.
+const FREE_FACTOR: usize = 3;
+/// The reserve is the budget divided by this.
+const RESERVE_DIVISOR: usize = 16;
+/// How often the queues that no consumer pops are counted.
+const DORMANT_COUNT_INTERVAL_MS: u64 = 1_000;
+
+/// Counts the open messages of all groups.
+#[derive(Debug)]
+pub(in crate::consume::pop) struct UnackedBudget {
+    messages_max: usize,
+    /// The open messages of the leader's queues.
+    live: Arc<AtomicUsize>,
+    /// Those of them that each group has.
+    groups: Mutex<HashMap<Box<str>, Weak<AtomicUsize>>>,
+    group_count: AtomicUsize,
+    /// The open messages of the queues that only the log's state has.
+    dormant: AtomicUsize,
+    dormant_ms: AtomicI64,
+}
+
+/// One queue's open messages in the budget. They count until the queue is dropped.
+#[derive(Debug)]
+pub(in crate::consume::pop) struct BudgetCharge {
+    messages: usize,
+    group_total: Arc<AtomicUsize>,
+    broker_total: Arc<AtomicUsize>,
+}
+
+impl BudgetCharge {
+    fn set(&mut self, messages: usize) {
+        let before = std::mem::replace(&mut self.messages, messages);
+        if messages != before {
+            // The addition wraps, so a smaller number subtracts.
+            self.group_total.fetch_add(messages.wrapping_sub(before), Relaxed);
+            self.broker_total.fetch_add(messages.wrapping_sub(before), Relaxed);
+        }
+    }
+}
+
+impl Drop for BudgetCharge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl UnackedBudget {
+    /// The budget of a broker that has this much memory.
+    pub(super) fn new(memory_bytes: u64) -> Self {
+        Self {
+            messages_max: usize::try_from(memory_bytes / MEMORY_DIVISOR / MESSAGE_BYTES)
+                .unwrap_or(usize::MAX),
+            live: Arc::default(),
+            groups: Mutex::default(),
+            group_count: AtomicUsize::new(0),
+            dormant: AtomicUsize::new(0),
+            dormant_ms: AtomicI64::new(0),
+        }
+    }
+
+    /// Updates the count of a queue, and returns the open messages of its group.
+    pub(super) fn count(&self, queue: &PopQueue, state: &mut LiveQueueState) -> usize {
+        let charge = state.charge.get_or_insert_with(|| self.new_charge(&queue.name.group));
+        charge.set(match &state.pop_state {
+            PopQueueState::Ordinary(deliveries) => deliveries.unacked_count(),
+            PopQueueState::Ordered(fifo) => fifo.last.messages.len(),
+        });
+        charge.group_total.load(Relaxed)
+    }
+
+    /// Whether the group of this queue has used up its share.
+    pub(in crate::consume::pop) fn is_throttled(&self, queue: &PopQueue, state: &mut LiveQueueState) -> bool {
+        matches!(state.pop_state, PopQueueState::Ordinary(_)) && self.count(queue, state) >= self.share()
+    }
+
+    /// The end of a queue as pops see it: without new messages while the group has used up its share.
+    pub(in crate::consume::pop) fn visible_end(
+        &self,
+        queue: &PopQueue,
+        state: &mut LiveQueueState,
+        end: u64,
+    ) -> u64 {
+        if self.is_throttled(queue, state) { end.min(state.pop_state.delivered_end()) } else { end }
+    }
+
+    /// The open messages of a group, if it has used up its share.
+    pub(in crate::consume::pop) fn unacked_if_exhausted(&self, group: &str) -> Option<usize> {
+        let share = self.share();
+        // Usually all groups together have less, and no lock is needed.
+        if self.live.load(Relaxed) < share {
+            return None;
+        }
+        let unacked = self.groups.lock().get(group)?.upgrade()?.load(Relaxed);
+        (unacked >= share).then_some(unacked)
+    }
+
+    /// A group gets no new message while it has this many open ones.
+    fn share(&self) -> usize {
+        let free = self.messages_max.saturating_sub(self.live.load(Relaxed) + self.dormant.load(Relaxed));
+        let reserved = self.messages_max / RESERVE_DIVISOR / self.group_count.load(Relaxed).max(1);
+        free.saturating_mul(FREE_FACTOR).max(reserved).max(1)
+    }
+
+    fn new_charge(&self, group: &str) -> BudgetCharge {
+        let mut groups = self.groups.lock();
+        let group_total = groups.get(group).and_then(Weak::upgrade).unwrap_or_default();
+        groups.insert(group.into(), Arc::downgrade(&group_total));
+        self.group_count.store(groups.len(), Relaxed);
+        BudgetCharge { messages: 0, group_total, broker_total: Arc::clone(&self.live) }
+    }
+
+    fn prune_groups(&self) {
+        let mut groups = self.groups.lock();
+        groups.retain(|_, unacked| unacked.strong_count() > 0);
+        self.group_count.store(groups.len(), Relaxed);
+    }
+}
+
+impl PopTable {
+    /// Counts the open messages that an earlier leader has left in queues which no consumer has popped since. They take the
+    /// leader's full memory as soon as one does.
+    pub(in crate::consume::pop) fn count_dormant(&self, now_ms: i64) {
+        let budget = &self.budget;
+        if now_ms.abs_diff(budget.dormant_ms.load(Relaxed)) < DORMANT_COUNT_INTERVAL_MS {
+            return;
+        }
+        budget.dormant_ms.store(now_ms, Relaxed);
+        budget.prune_groups();
+        let unacked_count = |(name, persisted): (&GroupQueue, &PersistedQueue)| match persisted {
+            PersistedQueue::Ordinary(persisted) if !persisted.open.is_empty() => {
+                Some((name.clone(), persisted.open.len()))
+            }
+            PersistedQueue::Ordinary(_) | PersistedQueue::Ordered(_) => None,
+        };
+        // The lock of the log's state comes last in the order of locks, so it is released before the queues are looked up.
+        let mut logged: Vec<(GroupQueue, usize)> =
+            self.persisted.lock().0.iter().filter_map(unacked_count).collect();
+        logged.retain(|(name, _)| self.find(&name.group, &name.topic, name.queue).is_none());
+        budget.dormant.store(logged.iter().map(|(_, count)| count).sum(), Relaxed);
+    }
+}

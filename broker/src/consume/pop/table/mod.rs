@@ -1,0 +1,541 @@
+//! The messages that POP consumers hold, of every queue and group.
+//!
+//! The leader has the whole state in memory. Consumer offsets get into the log as those of pulls do. The log also gets the
+//! messages that are open for longer than a second, so a message that is acknowledged at once costs the log nothing.
+//!
+//! Always true: a group's consumer offset is its first message that is not done, and only an operator moves it back. The state of a
+//! topic or group is deleted with it, in the same change.
+//!
+//! Locks are taken in this order: queues by name, one queue, the log's state.
+
+pub(super) mod budget;
+pub(super) mod position;
+pub(super) mod retention_pin;
+
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use disk::{Bug, planted};
+use parking_lot::{Mutex, RwLock};
+use progress::{
+    AckAction, Delivery, FifoQueue, GroupQueue, ITEMS_PER_CHANGE, PersistedQueue, PersistedQueues, PopChange,
+    PopChangeBatch, PopQueueState,
+};
+use protocol::RequestCode;
+
+use super::alarms::VisibilityAlarms;
+use super::copies::CopyIndex;
+use super::queue::{LiveQueueState, PopQueue};
+use crate::config::Config;
+use crate::error::BrokerError;
+use crate::metadata::consumer_offset::{OffsetTable, is_deleted_with};
+use crate::request::{signed, unsigned};
+use crate::state::{
+    Change, DeletedObject, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode,
+};
+use budget::UnackedBudget;
+
+/// The table's number in the log.
+const TABLE: TableId = TableId::Pops;
+/// The most queues of groups that consumers pop from.
+const QUEUES_MAX: usize = 1_000_000;
+/// How often the log gets the messages that are open for longer.
+const LOG_INTERVAL_MS: i64 = 1_000;
+/// A message that is acknowledged within this time costs the log nothing.
+const LOG_DELAY_MS: i64 = 1_000;
+/// How often the table looks for queues that are no longer popped.
+const SWEEP_INTERVAL_MS: i64 = 60_000;
+/// How long a queue must not have been popped for that.
+const IDLE_TIMEOUT_MS: i64 = 60_000;
+
+type Queues = HashMap<u32, Arc<PopQueue>>;
+type Topics = HashMap<Box<str>, Queues>;
+
+#[derive(Debug, Default)]
+struct LiveQueues {
+    groups: HashMap<Box<str>, Topics>,
+    count: usize,
+    /// Increases whenever something is deleted, or the leader changes. What was read from the log before is then outdated.
+    generation: u64,
+}
+
+impl LiveQueues {
+    fn remove(&mut self, mut should_remove: impl FnMut(&Arc<PopQueue>) -> bool) {
+        for topics in self.groups.values_mut() {
+            for queues in topics.values_mut() {
+                queues.retain(|_, queue| !should_remove(queue));
+            }
+            topics.retain(|_, queues| !queues.is_empty());
+        }
+        self.groups.retain(|_, topics| !topics.is_empty());
+        self.count = self.groups.values().flat_map(HashMap::values).map(HashMap::len).sum();
+    }
+}
+
+/// The messages that POP consumers hold.
+#[derive(Debug)]
+pub(crate) struct PopTable {
+    pub(super) offsets: Arc<OffsetTable>,
+    /// The leader's state.
+    live: RwLock<LiveQueues>,
+    /// The log's state.
+    pub(super) persisted: Mutex<PersistedQueues>,
+    /// Queues that have changed.
+    pub(super) dirty: Mutex<Vec<Arc<PopQueue>>>,
+    /// Queues with changes that the log may still need.
+    pub(super) watched: Mutex<Vec<Arc<PopQueue>>>,
+    pub(super) alarms: VisibilityAlarms,
+    pub(super) budget: UnackedBudget,
+    pub(super) copies: CopyIndex,
+    logged_ms: AtomicI64,
+    swept_ms: AtomicI64,
+    revision: AtomicU64,
+    is_stopping: AtomicBool,
+    is_transferring: AtomicBool,
+}
+
+/// Identifies a state of the table. A queue that was built from an older state is not added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TableGeneration(u64);
+
+impl PopTable {
+    /// An empty table, which notes the consumer offsets of its groups in `offsets`, for a broker with this much memory.
+    pub(crate) fn new(offsets: &Arc<OffsetTable>, memory_bytes: u64) -> Self {
+        Self {
+            offsets: Arc::clone(offsets),
+            live: RwLock::default(),
+            persisted: Mutex::default(),
+            dirty: Mutex::default(),
+            watched: Mutex::default(),
+            alarms: VisibilityAlarms::default(),
+            budget: UnackedBudget::new(memory_bytes),
+            copies: CopyIndex::default(),
+            logged_ms: AtomicI64::new(0),
+            swept_ms: AtomicI64::new(0),
+            revision: AtomicU64::new(0),
+            is_stopping: AtomicBool::new(false),
+            is_transferring: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn generation(&self) -> TableGeneration {
+        TableGeneration(self.live.read().generation)
+    }
+
+    /// A queue that consumers have popped since this broker leads.
+    pub(super) fn find(&self, group: &str, topic: &str, queue: u32) -> Option<Arc<PopQueue>> {
+        self.live.read().groups.get(group)?.get(topic)?.get(&queue).cloned()
+    }
+
+    /// Whether the group has popped from the topic since this broker leads.
+    pub(crate) fn is_popped(&self, group: &str, topic: &str) -> bool {
+        self.live.read().groups.get(group).is_some_and(|topics| topics.contains_key(topic))
+    }
+
+    /// The queues from which a group pops: topics and numbers.
+    pub(super) fn queues_of(&self, group: &str) -> BTreeSet<(Box<str>, u32)> {
+        let mut queues: BTreeSet<(Box<str>, u32)> = BTreeSet::new();
+        if let Some(topics) = self.live.read().groups.get(group) {
+            let live = topics.iter().flat_map(|(topic, ids)| ids.keys().map(|id| (topic.clone(), *id)));
+            queues.extend(live);
+        }
+        let first = GroupQueue { group: group.into(), topic: "".into(), queue: 0 };
+        let persisted = self.persisted.lock();
+        let persisted = persisted.0.range(first..).take_while(|(name, _)| &*name.group == group);
+        queues.extend(persisted.map(|(name, _)| (name.topic.clone(), name.queue)));
+        queues
+    }
+
+    /// The log's state of a queue.
+    pub(super) fn persisted_queue(&self, name: &GroupQueue) -> Option<PersistedQueue> {
+        self.persisted.lock().0.get(name).cloned()
+    }
+
+    /// Adds a queue, or returns the one that another thread has added; `None` when the table has changed since `era`.
+    pub(super) fn add(
+        &self,
+        generation: TableGeneration,
+        name: GroupQueue,
+        pop_state: PopQueueState,
+        now_ms: i64,
+    ) -> Result<Option<Arc<PopQueue>>, BrokerError> {
+        let mut live = self.live.write();
+        if live.generation != generation.0 {
+            return Ok(None);
+        }
+        if live.count >= QUEUES_MAX {
+            return Err(BrokerError::LimitReached {
+                what: "queues that consumers pop from",
+                max: QUEUES_MAX,
+            });
+        }
+        let topics = live.groups.entry(name.group.clone()).or_default();
+        let queues = topics.entry(name.topic.clone()).or_default();
+        if let Some(queue) = queues.get(&name.queue) {
+            return Ok(Some(Arc::clone(queue)));
+        }
+        let queue = Arc::new(PopQueue::new(name, pop_state, now_ms));
+        queues.insert(queue.name.queue, Arc::clone(&queue));
+        live.count += 1;
+        Ok(Some(queue))
+    }
+
+    /// Replaces the state of a queue whose group's offset is reset. No pop takes messages from it until the
+    /// caller allows that. `None` when another pop is doing the same.
+    pub(super) fn restart_queue(
+        &self,
+        name: GroupQueue,
+        pop_state: PopQueueState,
+        now_ms: i64,
+    ) -> Option<Arc<PopQueue>> {
+        let mut live = self.live.write();
+        let topics = live.groups.entry(name.group.clone()).or_default();
+        let queues = topics.entry(name.topic.clone()).or_default();
+        if let Some(before) = queues.get(&name.queue) {
+            let mut before = before.lock();
+            if before.is_resetting {
+                return None;
+            }
+            before.is_detached = true;
+        }
+        let queue = Arc::new(PopQueue::new(name, pop_state, now_ms));
+        let mut state = queue.lock();
+        (state.is_claimed, state.is_resetting) = (true, true);
+        drop(state);
+        let is_new = queues.insert(queue.name.queue, Arc::clone(&queue)).is_none();
+        live.count += usize::from(is_new);
+        Some(queue)
+    }
+
+    /// Compares with the committed offset: a consumer that pulls, or a tool, may have committed another one. The larger counts.
+    pub(super) fn reconcile_offset(&self, queue: &Arc<PopQueue>, state: &mut LiveQueueState) {
+        let GroupQueue { group, topic, queue: id } = &queue.name;
+        let Some(committed) = self.offsets.get(group, topic, *id).map(unsigned) else { return };
+        let first_unacked = state.pop_state.first_unacked();
+        match committed.cmp(&first_unacked) {
+            Ordering::Greater if committed <= state.rewound_from => {
+                self.offsets.buffer(group, topic, *id, signed(first_unacked));
+            }
+            Ordering::Greater => state.pop_state.ack_before(committed),
+            Ordering::Less => self.mark_dirty(queue, state),
+            Ordering::Equal => {}
+        }
+    }
+
+    /// Notes a change of a queue, whose state the caller has locked.
+    pub(super) fn mark_dirty(&self, queue: &Arc<PopQueue>, state: &mut LiveQueueState) {
+        self.budget.count(queue, state);
+        if let Some(due_ms) = state.pop_state.next_due() {
+            self.wake_at(queue, state, due_ms);
+        }
+        if !std::mem::replace(&mut state.is_dirty, true) {
+            self.dirty.lock().push(Arc::clone(queue));
+            self.offsets.activity.signal();
+        }
+    }
+
+    /// Schedules a check of a queue for this time, unless an earlier one is scheduled.
+    fn wake_at(&self, queue: &Arc<PopQueue>, state: &mut LiveQueueState, due_ms: i64) {
+        if due_ms < state.alarm_ms {
+            state.alarm_ms = due_ms;
+            self.alarms.set(queue, due_ms);
+        }
+    }
+
+    /// Takes the queues in which a message may have become visible.
+    pub(super) fn take_due(&self, now_ms: i64) -> Vec<Arc<PopQueue>> {
+        let mut due = self.alarms.take_due(now_ms);
+        due.retain(|queue| {
+            let mut state = queue.lock();
+            state.alarm_ms = i64::MAX;
+            if let PopQueueState::Ordinary(deliveries) = &mut state.pop_state {
+                deliveries.available(now_ms, 0);
+            }
+            if let Some(next_ms) = state.pop_state.next_due().filter(|next_ms| *next_ms > now_ms) {
+                self.wake_at(queue, &mut state, next_ms);
+            }
+            !state.is_detached
+        });
+        due
+    }
+
+    /// The changes for the log, of limited size. Notes the consumer offsets, which are taken after this.
+    pub(crate) fn take_buffered(&self, now_ms: i64) -> Vec<Change> {
+        // Callers of `note` hold the lock of a queue while they take this one, so this one is released before the queues are
+        // locked.
+        let dirty = std::mem::take(&mut *self.dirty.lock());
+        let mut watched = self.watched.lock();
+        for queue in dirty {
+            let mut state = queue.lock();
+            state.is_dirty = false;
+            if !state.is_detached {
+                let GroupQueue { group, topic, queue: id } = &queue.name;
+                let is_bug_planted = planted(Bug::PoppedIsDone);
+                let done = if is_bug_planted {
+                    state.pop_state.delivered_end()
+                } else {
+                    state.pop_state.first_unacked()
+                };
+                self.offsets.buffer_if_greater(group, topic, *id, signed(done));
+                if !std::mem::replace(&mut state.is_watched, true) {
+                    watched.push(Arc::clone(&queue));
+                }
+            }
+        }
+        if !watched.is_empty() {
+            self.offsets.activity.signal();
+        }
+        let is_stopping = self.is_transferring.swap(false, Relaxed) || self.is_stopping.load(Relaxed);
+        if now_ms.abs_diff(self.logged_ms.load(Relaxed)) < LOG_INTERVAL_MS.unsigned_abs() && !is_stopping {
+            return Vec::new();
+        }
+        self.logged_ms.store(now_ms, Relaxed);
+        if now_ms.abs_diff(self.swept_ms.load(Relaxed)) >= SWEEP_INTERVAL_MS.unsigned_abs() {
+            self.swept_ms.store(now_ms, Relaxed);
+            self.sweep(now_ms);
+        }
+        let mut batch = PopChangeBatch::new(if is_stopping { 0 } else { LOG_DELAY_MS });
+        watched.retain(|queue| {
+            let (mut state, name) = (queue.lock(), &queue.name);
+            // After a reset, the next pop replaces this state.
+            let is_finished = state.is_detached
+                || self.offsets.pending_reset(&name.group, &name.topic, name.queue).is_some();
+            let is_unused = now_ms - state.used_ms >= IDLE_TIMEOUT_MS;
+            state.is_watched = !is_finished
+                && !batch.add(name, &mut state.pop_state, &self.persisted.lock(), is_unused, now_ms);
+            state.is_watched
+        });
+        changes_of(batch)
+    }
+
+    /// Removes queues that were not popped for a while, if the consumer offset is all that is left of their state.
+    fn sweep(&self, now_ms: i64) {
+        let is_finished = |queue: &Arc<PopQueue>| {
+            let mut state = queue.lock();
+            let is_idle = state.pop_state.is_idle();
+            if now_ms - state.used_ms < IDLE_TIMEOUT_MS || !is_idle || state.is_claimed || state.is_dirty {
+                return false;
+            }
+            let GroupQueue { group, topic, queue: id } = &queue.name;
+            let committed = self.offsets.get(group, topic, *id).map(unsigned);
+            let is_committed = committed == Some(state.pop_state.first_unacked())
+                && self.persisted_queue(&queue.name).is_none();
+            if !is_committed {
+                // A consumer or a tool has committed an older offset since, or the log still has receipts that are no longer used.
+                state.is_dirty = true;
+                self.dirty.lock().push(Arc::clone(queue));
+            }
+            state.is_detached = is_committed;
+            is_committed
+        };
+        self.live.write().remove(is_finished);
+    }
+
+    /// Called when this broker stops: from now on the log gets every change at once, so that the next leader repeats nothing.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+    }
+
+    /// The same for the next changes only, before a leadership transfer.
+    pub(crate) fn log_all_next(&self) {
+        self.is_transferring.store(true, Relaxed);
+    }
+
+    /// Drops the leader's state when the leadership changes.
+    pub(crate) fn leadership_changed(&self) {
+        self.dirty.lock().clear();
+        self.watched.lock().clear();
+        self.alarms.clear();
+        self.remove(|_| true);
+    }
+
+    pub(super) fn remove(&self, should_remove: impl Fn(&GroupQueue) -> bool) {
+        let mut live = self.live.write();
+        live.generation += 1;
+        live.remove(|queue| {
+            let should_remove = should_remove(&queue.name);
+            if should_remove {
+                queue.lock().is_detached = true;
+            }
+            should_remove
+        });
+    }
+
+    /// Looks at a queue as the leader has it, or else as the log has it. `look` gets whether it is ordered, the offset after the last
+    /// delivered message, and the messages that are not done.
+    pub(super) fn with_queue<T>(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        f: impl FnOnce(bool, u64, Box<dyn Iterator<Item = (u64, Delivery)> + '_>) -> T,
+    ) -> Option<T> {
+        if let Some(live) = self.find(group, topic, queue) {
+            let pop_state = &live.lock().pop_state;
+            let is_ordered = matches!(pop_state, PopQueueState::Ordered(_));
+            return Some(f(is_ordered, pop_state.delivered_end(), pop_state.all_unacked()));
+        }
+        let all = self.persisted.lock();
+        let persisted = all.0.get(&GroupQueue { group: group.into(), topic: topic.into(), queue })?;
+        Some(f(
+            matches!(persisted, PersistedQueue::Ordered(_)),
+            persisted.delivered_end(),
+            persisted.unacked(),
+        ))
+    }
+
+    /// Changes that remove the log's state of these queues.
+    pub(super) fn removals(&self, should_remove: impl Fn(&GroupQueue) -> bool) -> Vec<Change> {
+        let mut batch = PopChangeBatch::default();
+        self.persisted
+            .lock()
+            .0
+            .keys()
+            .filter(|name| should_remove(name))
+            .for_each(|name| batch.add_replacement(name, None));
+        changes_of(batch)
+    }
+
+    /// Changes that truncate the state of each queue to the queue's end.
+    pub(crate) fn truncation_changes(&self, end: impl Fn(&str, u32) -> i64) -> Vec<Change> {
+        let beyond_end = |(name, persisted): (&GroupQueue, &PersistedQueue)| {
+            let end = u64::try_from(end(&name.topic, name.queue)).unwrap_or(0);
+            // A lite topic may have expired, and begun again.
+            let is_lite = name.topic.starts_with(protocol::light_queue::LITE_PREFIX);
+            (persisted.delivered_end() > end).then(|| (name.clone(), if is_lite { 0 } else { end }))
+        };
+        let beyond_end: Vec<(GroupQueue, u64)> =
+            self.persisted.lock().0.iter().filter_map(beyond_end).collect();
+        beyond_end
+            .chunks(ITEMS_PER_CHANGE)
+            .map(|queues| change_of(&PopChange::Cut { queues: queues.to_vec() }))
+            .collect()
+    }
+
+    /// Lets the leases of a group last `ms` longer: its consumer would have renewed it during that time. For tests that
+    /// advance the clock.
+    pub(crate) fn extend_leases(&self, group: &str, ms: i64) {
+        for (topic, id) in self.queues_of(group) {
+            let Some(queue) = self.find(group, &topic, id) else { continue };
+            let mut state = queue.lock();
+            let leased = state.pop_state.all_unacked().filter(|(_, last)| last.held_by.is_client());
+            for (offset, last) in leased.collect::<Vec<_>>() {
+                state.pop_state.apply_ack(
+                    offset,
+                    last.popped_ms,
+                    AckAction::Renew(ms, last.held_by),
+                    last.visible_ms,
+                );
+                self.mark_dirty(&queue, &mut state);
+            }
+        }
+    }
+}
+
+/// A change as the log takes it.
+pub(super) fn change_of(change: &PopChange) -> Change {
+    Change::new(TABLE, change)
+}
+
+/// The change that logs the last delivery of a FIFO queue, and with it the group's consumer offset.
+pub(super) fn fifo_change(name: &GroupQueue, queue: &FifoQueue) -> Change {
+    change_of(&PopChange::Keep { queues: vec![(name.clone(), Some(PersistedQueue::Ordered(queue.clone())))] })
+}
+
+/// The changes of a batch.
+pub(super) fn changes_of(batch: PopChangeBatch) -> Vec<Change> {
+    batch.into_changes().iter().map(change_of).collect()
+}
+
+impl Table for PopTable {
+    fn id(&self) -> TableId {
+        TABLE
+    }
+
+    fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
+        self.persisted.lock().apply(decode(TABLE, change)?);
+        self.revision.fetch_add(1, Relaxed);
+        Ok(Vec::new())
+    }
+
+    fn remove_deleted(&self, deleted: DeletedObject<'_>) {
+        if planted(Bug::PopsOutliveTopics) {
+            return;
+        }
+        let should_remove = |name: &GroupQueue| match deleted {
+            DeletedObject::Topic(topic) | DeletedObject::Offsets(topic) => {
+                is_deleted_with(&name.topic, topic)
+            }
+            DeletedObject::Group(group) => &*name.group == group,
+        };
+        self.remove(should_remove);
+        let persisted = &mut self.persisted.lock().0;
+        let before = persisted.len();
+        persisted.retain(|name, _| !should_remove(name));
+        self.revision.fetch_add(u64::from(persisted.len() != before), Relaxed);
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        encode(&self.persisted.lock().0.iter().collect::<Vec<_>>())
+    }
+
+    fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
+        let persisted: Vec<(GroupQueue, PersistedQueue)> = decode(TABLE, snapshot)?;
+        self.persisted.lock().0 = persisted.into_iter().collect();
+        self.revision.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    fn new_copy(&self) -> Option<Arc<dyn Table>> {
+        // Changes and snapshots of this table use neither consumer offsets nor the budget.
+        Some(Arc::new(Self::new(&Arc::new(OffsetTable::new(0)), 0)))
+    }
+
+    fn file(&self) -> Option<&dyn TableFile> {
+        Some(self)
+    }
+}
+
+/// This file is ours alone: RocketMQ keeps this state in a topic.
+impl TableFile for PopTable {
+    fn name(&self) -> &'static str {
+        "popDeliveries.json"
+    }
+
+    fn sync_code(&self) -> Option<RequestCode> {
+        None
+    }
+
+    fn is_optional(&self) -> bool {
+        true
+    }
+
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
+    }
+
+    /// Short, so that a crash repeats few acknowledged messages.
+    fn flush_interval(&self, _: &Config) -> Duration {
+        Duration::from_secs(2)
+    }
+
+    fn text(&self) -> Vec<u8> {
+        self.snapshot()
+    }
+
+    fn revision(&self) -> u64 {
+        self.revision.load(Relaxed)
+    }
+
+    fn load(&self, text: &[u8]) -> Result<bool, StateError> {
+        self.restore(text)?;
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+#[path = "table_tests.rs"]
+mod tests;

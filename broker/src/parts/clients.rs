@@ -1,0 +1,33 @@
+//! The parts from `crate::clients`.
+
+use std::sync::Arc;
+
+use super::base::BaseParts;
+use crate::clients::{Clients, RelayedClients};
+use crate::stats::Stats;
+
+/// Producers and consumers.
+#[derive(Debug)]
+pub(crate) struct ClientParts {
+    /// The connected clients.
+    pub(crate) connected: Arc<Clients>,
+    /// Those that gRPC endpoints report.
+    pub(crate) relayed: Arc<RelayedClients>,
+}
+
+impl ClientParts {
+    pub(super) fn new(base: &BaseParts, connected: Arc<Clients>) -> Self {
+        let relayed = Arc::new(RelayedClients::new(Arc::clone(&connected), base.runtime.clone()));
+        Self { connected, relayed }
+    }
+}
+
+pub(super) fn connected_clients(base: &BaseParts, stats: &Arc<Stats>) -> Arc<Clients> {
+    Arc::new(Clients::new(
+        Arc::clone(&base.tables.groups),
+        Arc::clone(&base.tables.shared_config),
+        Arc::clone(&base.config),
+        Arc::clone(stats),
+        base.env.machine_runtime.clone(),
+    ))
+}

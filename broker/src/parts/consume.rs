@@ -1,0 +1,41 @@
+//! The parts from `crate::consume`.
+
+use std::sync::Arc;
+
+use raft_log::BulkBudget;
+
+use super::base::BaseParts;
+use crate::consume::lite::LiteFeature;
+use crate::consume::locks::OrderLocks;
+use crate::consume::pop::PopFeature;
+use crate::consume::pull::{BacklogReadThrottle, LongPolling};
+use crate::log::BrokerLog;
+
+/// The receive path.
+#[derive(Debug)]
+pub(crate) struct ConsumeParts {
+    /// Locks of orderly consumers.
+    pub(crate) locks: Arc<OrderLocks>,
+    /// Waiting pulls, and what wakes them.
+    pub(crate) long_polling: Arc<LongPolling>,
+    /// The state of POP.
+    pub(crate) pop: Arc<PopFeature>,
+    /// The state of lite groups.
+    pub(crate) lite: Arc<LiteFeature>,
+    /// Delays consumers that replay a backlog.
+    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+}
+
+impl ConsumeParts {
+    pub(super) fn new(base: &BaseParts, log: &Arc<dyn BrokerLog>, bulk_budget: Arc<BulkBudget>) -> Self {
+        let backlog_reads =
+            BacklogReadThrottle::new(bulk_budget, Arc::clone(log), &base.config.get(), base.runtime.clone());
+        Self {
+            locks: Arc::clone(&base.tables.locks),
+            long_polling: Arc::clone(&base.tables.long_polling),
+            pop: Arc::clone(&base.tables.pop),
+            lite: Arc::clone(&base.tables.lite),
+            backlog_reads: Arc::new(backlog_reads),
+        }
+    }
+}

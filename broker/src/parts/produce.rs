@@ -1,0 +1,45 @@
+//! The parts from `crate::produce`.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
+
+use store::MessageStore;
+
+use super::base::BaseParts;
+use crate::log::BrokerLog;
+use crate::produce::{MessageWriter, PurgeIndex, SendLimiter, SendRetryFeature, SpaceReserve};
+
+/// The send path.
+#[derive(Debug)]
+pub(crate) struct ProduceParts {
+    /// Enforces the send limits.
+    pub(crate) send_limiter: Arc<SendLimiter>,
+    /// Stores messages.
+    pub(crate) writer: Arc<MessageWriter>,
+    /// Sends that a client may repeat.
+    pub(crate) repeated_sends: Arc<SendRetryFeature>,
+}
+
+impl ProduceParts {
+    pub(super) fn new(base: &BaseParts, writer: Arc<MessageWriter>) -> Self {
+        Self { send_limiter: Arc::default(), writer, repeated_sends: Arc::clone(&base.repeated_sends) }
+    }
+}
+
+pub(super) fn message_writer(
+    base: &BaseParts,
+    log: &Arc<dyn BrokerLog>,
+    store: &Arc<MessageStore>,
+) -> Arc<MessageWriter> {
+    Arc::new(MessageWriter {
+        store: Arc::clone(store),
+        log: Arc::clone(log),
+        identity: base.identity.clone(),
+        delay_levels: base.delay_levels.clone(),
+        runtime: base.runtime.clone(),
+        clock_advance: base.env.clock_advance.clone(),
+        unique_keys: AtomicU16::new(0),
+        space_reserve: SpaceReserve::default(),
+        purges: Arc::new(PurgeIndex::new(Arc::clone(store))),
+    })
+}

@@ -1,0 +1,488 @@
+//! Accepts messages from producers, of any protocol.
+//!
+//! Always true: everything is checked before anything is stored. A message is refused at once, or its outcome comes from the
+//! log. Nothing here waits: the caller creates a missing topic, and sends the message again.
+
+mod check;
+pub(super) mod half_message;
+mod light_queues;
+pub(super) mod retry_merge;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use protocol::body::{TopicConfig, TopicFilterType};
+use protocol::header::SendMessageView;
+use protocol::message::{MessageFields, MessageView, batch_messages, batch_with_utf8_properties};
+use protocol::{RecallHandle, perm, properties, sys_flag, topic};
+use runtime::Runtime;
+use smallvec::SmallVec;
+use store::{AdmissionClass, ConsumeQueue, PutResult, PutStatus};
+
+use super::dedup_window::DedupWindow;
+use super::delivery_time;
+use super::light_queues::LightQueueNames;
+use super::producer_origin::ClientHash;
+use super::send_properties::SendProperties;
+use super::send_retries::{KeyHash, SendRetryTracker};
+use super::writer::{DelayedDestination, MessageWriter, added_properties};
+use crate::config::queue_mapping::{QueueMapping, sends_to_logical_queue};
+use crate::config::{Config, LiveConfig};
+use crate::consume::locks::OrderLocks;
+use crate::error::BrokerError;
+use crate::log::{LogError, MessageAppend, OnAppended, on_appended_or_late};
+use crate::metadata::consumer_group::GroupTable;
+use crate::metadata::topic::{RegistrationBarrier, Topic, TopicTable};
+use crate::request::{RECORD_BYTES_MAX, Request};
+use crate::stats::{MessageType, PutSample, Stats};
+use check::SendDestination;
+use half_message::{begins_transaction, is_from_other_group};
+use retry_merge::OpenTransactions;
+
+/// The most messages of one batch: each costs a record of its own.
+const BATCH_MESSAGES_MAX: usize = 16_384;
+
+/// Accepts messages.
+#[derive(Debug)]
+pub(crate) struct SendService {
+    pub(crate) writer: Arc<MessageWriter>,
+    pub(crate) topics: Arc<TopicTable>,
+    pub(crate) registration: Arc<RegistrationBarrier>,
+    pub(crate) groups: Arc<GroupTable>,
+    pub(crate) locks: Arc<OrderLocks>,
+    /// The clock by which `locks` expire.
+    pub(crate) lock_runtime: Runtime,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) retries: Arc<SendRetryTracker>,
+    pub(crate) dedup_window: Arc<DedupWindow>,
+    pub(crate) transactions: Arc<dyn OpenTransactions>,
+    /// Distributes messages without a queue over the queues.
+    pub(crate) next_queue: AtomicU32,
+}
+
+/// A message, or a batch of them, as a producer sent it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IncomingMessage<'a> {
+    pub(crate) header: &'a SendMessageView<'a>,
+    /// The header's properties, already scanned.
+    pub(crate) properties: SendProperties<'a>,
+    pub(crate) body: &'a [u8],
+    pub(crate) is_batch: bool,
+    pub(crate) born_host: SocketAddr,
+    /// The sender of a half message, if it is known.
+    pub(crate) client: Option<ClientHash>,
+    /// The most attempts of a retried message; `None` for the limit of its consumer group.
+    pub(crate) retries_max: Option<i32>,
+    /// The time of its arrival.
+    pub(crate) received_at: Instant,
+    /// The request that carried it, if one did.
+    pub(crate) request: Option<&'a Request>,
+}
+
+/// Why nothing was stored.
+#[derive(Debug)]
+pub(crate) enum PrepareError {
+    /// The message is refused.
+    Refused(BrokerError),
+    /// This topic has to be created first.
+    NeedsTopic(TopicConfig),
+}
+
+impl PrepareError {
+    /// The error when no topic is created.
+    pub(super) fn into_error(self, topic: &str) -> BrokerError {
+        match self {
+            Self::Refused(error) => error,
+            Self::NeedsTopic(_) => BrokerError::TopicUnknown { topic: topic.to_owned() },
+        }
+    }
+}
+
+impl From<BrokerError> for PrepareError {
+    fn from(error: BrokerError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+/// Messages that passed all checks, as records for the log.
+pub(crate) struct PreparedSend {
+    encoded: EncodedSend,
+    stored_in: Arc<ConsumeQueue>,
+    message_type: MessageType,
+    received_at: Instant,
+    is_oneway: bool,
+    /// Whether a repeated send gets the place of the first one. All network threads contend for each read of the configuration.
+    is_mergeable: bool,
+}
+
+impl PreparedSend {
+    /// The hash of the unique key; `None` if the producer gave the message none.
+    pub(super) fn key(&self) -> Option<KeyHash> {
+        self.encoded.key
+    }
+
+    /// The records, without their places in the log.
+    pub(super) fn records(&self) -> &[u8] {
+        &self.encoded.records
+    }
+
+    /// The topic that the producer sees.
+    pub(super) fn topic(&self) -> &Arc<Topic> {
+        &self.encoded.topic
+    }
+
+    /// Whether its topic has a dedup window. That applies to a half message when it is committed.
+    pub(super) fn is_deduplicated(&self) -> bool {
+        self.topic().dedup_window_ms().is_some()
+            && self.encoded.pending_topic != Some(topic::TRANSACTION_HALF)
+    }
+
+    /// For each message the unique key by which a dedup window knows it, if it does.
+    pub(super) fn unique_keys(&self) -> SmallVec<Option<&str>, 1> {
+        let has_key = |index: usize| self.encoded.keyless.binary_search(&index).is_err();
+        let messages = MessageView::iter(self.records()).flatten().enumerate();
+        messages
+            .map(|(index, entry)| entry.property(properties::UNIQ_KEY).filter(|_| has_key(index)))
+            .collect()
+    }
+
+    /// Keeps the messages with these numbers.
+    pub(super) fn retain(&mut self, mut should_retain: impl FnMut(usize) -> bool) {
+        let mut retained = BytesMut::with_capacity(self.records().len());
+        for (index, message) in MessageView::iter(self.records()).flatten().enumerate() {
+            if should_retain(index) {
+                retained.extend_from_slice(message.bytes);
+            }
+        }
+        self.encoded.records = retained;
+    }
+}
+
+/// A message that the log has accepted.
+#[derive(Debug)]
+pub(crate) struct SentMessage {
+    /// The queue that the producer sees.
+    pub(crate) queue: u32,
+    /// The outcome from the log.
+    pub(crate) put: PutResult,
+    /// The topic and due time of a message that waits for its delivery time, and can be recalled.
+    pub(crate) timer: Option<(Arc<Topic>, i64)>,
+}
+
+impl SentMessage {
+    /// Whether it was stored as its mode promises, and waits for no delivery time.
+    pub(super) fn is_plain(&self) -> bool {
+        self.put.status == PutStatus::Ok && self.timer.is_none()
+    }
+}
+
+impl<'a> IncomingMessage<'a> {
+    /// A message that this client has just sent. The header names its topic and queue, and the body is a batch if the header says
+    /// so.
+    pub(crate) fn new(
+        header: &'a SendMessageView<'a>,
+        body: &'a [u8],
+        client: SocketAddr,
+        received_at: Instant,
+    ) -> Self {
+        Self {
+            header,
+            properties: SendProperties::scan(header.properties.unwrap_or_default()),
+            body,
+            is_batch: header.is_batch(),
+            born_host: client,
+            client: None,
+            retries_max: header.max_reconsume_times,
+            received_at,
+            request: None,
+        }
+    }
+
+    /// The mapping by which its producer names the queues of this topic, if it is a static one.
+    pub(super) fn mapping<'t>(&self, topic: &'t Topic) -> Option<&'t Arc<QueueMapping>> {
+        topic
+            .mapping()
+            .filter(|_| self.request.is_some_and(|request| sends_to_logical_queue(&request.command)))
+    }
+}
+
+impl SendService {
+    /// Checks a message, and builds its records.
+    pub(crate) fn prepare(
+        &self,
+        config: &Config,
+        message: &IncomingMessage<'_>,
+    ) -> Result<PreparedSend, PrepareError> {
+        let encoded = self.encode(config, message)?;
+        let bytes = encoded.records.len();
+        if !message.is_batch && bytes > RECORD_BYTES_MAX {
+            return Err(BrokerError::RecordTooLong { bytes, max: RECORD_BYTES_MAX }.into());
+        }
+        let stored_topic = encoded.pending_topic.unwrap_or_else(|| encoded.topic.name());
+        let stored_in =
+            self.writer.store.queue(stored_topic, encoded.stored_queue).map_err(BrokerError::from)?;
+        let message_type = message.properties.message_type();
+        let is_mergeable = config.broker.merge_repeated_sends;
+        let is_oneway = message.request.is_none_or(|request| request.command.is_oneway());
+        Ok(PreparedSend {
+            encoded,
+            stored_in,
+            message_type,
+            received_at: message.received_at,
+            is_oneway,
+            is_mergeable,
+        })
+    }
+
+    /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. If that is
+    /// [`LogError::Unknown`], `done` may return a receiver for the late outcome.
+    pub(crate) fn put(
+        self: &Arc<Self>,
+        prepared: PreparedSend,
+        done: impl FnOnce(&Arc<Self>, Result<SentMessage, LogError>) -> Option<OnAppended> + Send + 'static,
+    ) {
+        let PreparedSend { encoded, stored_in, message_type, received_at, is_oneway, .. } = prepared;
+        let EncodedSend { topic, queue, due_ms, records, dead_letter_of, .. } = encoded;
+        // Orderly consumers return a failed message with a send, and so do the others when their send-back has failed.
+        let is_sent_back = dead_letter_of.is_some() || topic::is_retry(topic.name());
+        let admission = if is_sent_back { AdmissionClass::Delivery } else { AdmissionClass::Send };
+        let is_awaited = !is_oneway && !is_sent_back;
+        let (sender, bytes) = (Arc::clone(self), records.len() as u64);
+        let done = on_appended_or_late(move |outcome| {
+            let outcome = outcome.map(|put| {
+                let messages = put.physical_offsets.len() as u64;
+                let took = sender.writer.runtime.now().saturating_duration_since(received_at);
+                let sample = PutSample { queue, message_type, messages, bytes, took };
+                sender.stats.count_put(&topic.counters, topic.name(), topic.queues(), sample);
+                if let Some(retry_topic) = &dead_letter_of {
+                    let (topic, prefix) = (retry_topic.name(), topic::RETRY_PREFIX);
+                    sender.stats.count_dead_letter(topic, topic.strip_prefix(prefix).unwrap_or(topic));
+                }
+                SentMessage { queue, put, timer: due_ms.map(|due_ms| (topic, due_ms)) }
+            });
+            done(&sender, outcome)
+        });
+        // The property WAIT=false is no choice of the application: Spring's older starters set it on every message by mistake.
+        self.writer.append(MessageAppend {
+            queue: stored_in,
+            records,
+            wait: true,
+            is_awaited,
+            admission,
+            done,
+        });
+    }
+
+    fn encode(&self, config: &Config, message: &IncomingMessage<'_>) -> Result<EncodedSend, PrepareError> {
+        let (topic, queue) = self.check(config, message)?;
+        if message.is_batch {
+            return Ok(self.encode_batch(config, message, topic, queue)?);
+        }
+        if begins_transaction(message) {
+            return Ok(self.encode_half(config, message, topic, queue)?);
+        }
+        match self.destination(message, &topic)? {
+            SendDestination::AsSent => {
+                Ok(self.encode_one(config, message, topic, queue, message.properties)?)
+            }
+            SendDestination::DeadLetters(name) => {
+                let Some(dead_letter_topic) = self.topics.get(&name) else {
+                    return Err(PrepareError::NeedsTopic(TopicConfig::new(
+                        name,
+                        1,
+                        1,
+                        perm::READ | perm::WRITE,
+                    )));
+                };
+                let text = message.header.properties.unwrap_or_default();
+                let mut text = properties::without(text, &[properties::DELAY]);
+                // Source: RocketMQ `SendMessageProcessor.handleRetryAndDLQ`.
+                properties::append(&mut text, properties::DELAY, "-1");
+                let encoded =
+                    self.encode_one(config, message, dead_letter_topic, 0, SendProperties::scan(&text))?;
+                Ok(EncodedSend { dead_letter_of: Some(topic), ..encoded })
+            }
+        }
+    }
+
+    fn encode_one(
+        &self,
+        config: &Config,
+        message: &IncomingMessage<'_>,
+        topic: Arc<Topic>,
+        queue: u32,
+        mut scanned: SendProperties<'_>,
+    ) -> Result<EncodedSend, BrokerError> {
+        let light = self.light_queues(config, &topic, message.request, &mut scanned)?;
+        let scanned = &scanned;
+        let level = self.writer.delay_levels.clamp(scanned.delay_level);
+        let clock = || (self.writer.runtime.unix_ms(), self.writer.clock_advance.ms());
+        let due_ms = delivery_time::due_ms(scanned, &config.store, clock)?;
+        let is_delayed = level.is_some() || due_ms.is_some();
+        let delayed = is_delayed.then(|| DelayedDestination { topic: topic.name(), queue, due_ms });
+        let mut more = added_properties(&self.writer, config, scanned, delayed);
+        if let Some(light) = light {
+            self.check_light_quota(config, light.iter())?;
+            if is_delayed { light.prepend_to(&mut more) } else { light.append_to(&mut more) }
+        }
+        let rewritten = scanned.rewritten(level);
+        let (stored_topic, stored_queue) = match due_ms {
+            Some(_) => (topic::TIMER, 0),
+            None => self.writer.storage_queue(level, topic.name(), queue),
+        };
+        let fields = MessageFields {
+            properties: rewritten.as_deref().unwrap_or_else(|| scanned.text()),
+            more_properties: &more,
+            ..self.fields(message, &topic, stored_topic, stored_queue, message.body)
+        };
+        let records = self.writer.build_records(&[fields])?;
+        let pending_topic = due_ms.map(|_| topic::TIMER).or_else(|| level.map(|_| topic::SCHEDULE));
+        let key = scanned.unique_key.map(KeyHash::new);
+        let keyless = if is_keyless(&topic, scanned) { vec![0] } else { Vec::new() };
+        Ok(EncodedSend {
+            topic,
+            queue,
+            pending_topic,
+            stored_queue,
+            due_ms,
+            records,
+            dead_letter_of: None,
+            key,
+            keyless,
+        })
+    }
+
+    /// Each message of a batch is stored as a message of its own, all at once.
+    fn encode_batch(
+        &self,
+        config: &Config,
+        message: &IncomingMessage<'_>,
+        topic: Arc<Topic>,
+        queue: u32,
+    ) -> Result<EncodedSend, BrokerError> {
+        if topic::is_retry(topic.name()) {
+            return Err(BrokerError::BatchIllegal { what: "messages for a retry topic" });
+        }
+        let utf8_batch;
+        let messages: Vec<_> = match batch_messages(message.body).collect() {
+            // RocketMQ stores such bytes as they are. A replica of an earlier release could not read that record.
+            Err(protocol::MessageError::Text { .. }) => {
+                utf8_batch = batch_with_utf8_properties(message.body)?;
+                batch_messages(&utf8_batch).collect::<Result<_, _>>()?
+            }
+            read => read?,
+        };
+        if messages.is_empty() || messages.len() > BATCH_MESSAGES_MAX {
+            return Err(BrokerError::BatchIllegal { what: "none or more than 16384 messages" });
+        }
+        let (mut key, mut keyless, mut light) = (None, Vec::new(), Vec::new());
+        let mut added = Vec::with_capacity(messages.len());
+        for entry in &messages {
+            let mut scanned = SendProperties::scan(entry.properties);
+            if scanned.is_transaction && !is_from_other_group(&scanned, message.header.producer_group) {
+                return Err(BrokerError::BatchIllegal { what: "transactional messages" });
+            }
+            if scanned.delay_level > 0 || scanned.delivery_time.is_some() {
+                return Err(BrokerError::BatchIllegal { what: "delayed messages" });
+            }
+            if added.is_empty() {
+                key = scanned.unique_key.map(KeyHash::new);
+            }
+            if is_keyless(&topic, &scanned) {
+                keyless.push(added.len());
+            }
+            let mut more = added_properties(&self.writer, config, &scanned, None);
+            if let Some(queues) = self.light_queues(config, &topic, message.request, &mut scanned)? {
+                queues.append_to(&mut more);
+                light.push(queues);
+            }
+            added.push((scanned.rewritten(None), more));
+        }
+        if !light.is_empty() {
+            self.check_light_quota(config, light.iter().flat_map(LightQueueNames::iter))?;
+        }
+        let fields = messages.iter().zip(&added).map(|(entry, (rewritten, more))| MessageFields {
+            flag: entry.flag,
+            properties: rewritten.as_deref().unwrap_or(entry.properties),
+            more_properties: more,
+            ..self.fields(message, &topic, topic.name(), queue, entry.body)
+        });
+        let records = self.writer.build_records(&fields.collect::<Vec<_>>())?;
+        Ok(EncodedSend {
+            topic,
+            queue,
+            pending_topic: None,
+            stored_queue: queue,
+            due_ms: None,
+            records,
+            dead_letter_of: None,
+            key,
+            keyless,
+        })
+    }
+
+    pub(super) fn fields<'f>(
+        &self,
+        message: &IncomingMessage<'_>,
+        topic: &Topic,
+        stored_topic: &'f str,
+        queue: u32,
+        body: &'f [u8],
+    ) -> MessageFields<'f> {
+        let header = message.header;
+        let multi_tags = match topic.config.topic_filter_type {
+            TopicFilterType::MultiTag => sys_flag::MULTI_TAGS,
+            TopicFilterType::SingleTag => 0,
+        };
+        MessageFields {
+            flag: header.flag,
+            sys_flag: sys_flag::with_transaction(header.sys_flag, sys_flag::TRANSACTION_NOT) | multi_tags,
+            born_timestamp: header.born_timestamp,
+            reconsume_times: header.reconsume_times.unwrap_or(0),
+            ..self.writer.fields(stored_topic, queue, body, message.born_host)
+        }
+    }
+
+    /// The handle with which a producer recalls a message that waits for its delivery time; `None` for any other message.
+    pub(crate) fn recall_handle(&self, sent: &SentMessage, unique_key: &str) -> Option<String> {
+        let (topic, due_ms) = sent.timer.as_ref()?;
+        let handle = RecallHandle {
+            topic: topic.name().to_owned(),
+            broker_name: self.writer.identity.broker.to_string(),
+            deliver_ms: *due_ms,
+            unique_key: unique_key.to_owned(),
+        };
+        Some(handle.encode())
+    }
+}
+
+/// Whether the topic has a dedup window that passes this message over: the broker makes its key, or it deletes a delayed message,
+/// whose key it may bear.
+fn is_keyless(topic: &Topic, sent: &SendProperties<'_>) -> bool {
+    topic.dedup_window_ms().is_some() && (sent.unique_key.is_none_or(str::is_empty) || sent.deletes_timer)
+}
+
+/// Records that are ready for the log.
+struct EncodedSend {
+    /// The topic whose counters include the messages.
+    pub(super) topic: Arc<Topic>,
+    /// The queue of this topic, which the producer sees.
+    pub(super) queue: u32,
+    /// The internal topic that stores them until they are due or committed, if any.
+    pending_topic: Option<&'static str>,
+    /// The queue that stores them.
+    stored_queue: u32,
+    /// The delivery time that the message waits for.
+    pub(super) due_ms: Option<i64>,
+    records: BytesMut,
+    /// The retry topic of a message that goes to the dead letter queue instead.
+    dead_letter_of: Option<Arc<Topic>>,
+    /// The hash of the unique key, of a batch that of its first message.
+    pub(super) key: Option<KeyHash>,
+    /// The numbers of the messages that the dedup window of the topic passes over.
+    keyless: Vec<usize>,
+}

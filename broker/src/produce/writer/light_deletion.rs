@@ -1,0 +1,113 @@
+//! Deletes light queues: lite topics for their expiry, others for an operator or to make room.
+//!
+//! Always true: a light queue is deleted by a record of the commit log that names its last message, so a message that comes in between
+//! keeps it, and every replica, slave and recovery decides the same.
+
+use std::sync::Arc;
+
+use protocol::light_queue;
+use protocol::message::MessageFields;
+use store::{LIGHT_DELETIONS_QUEUE, LightQueue, ShardedMap, light_expiry_body};
+
+use super::MessageWriter;
+use crate::error::BrokerError;
+use crate::log::{self, LogError};
+
+/// The most bytes of names in one record: applying it takes the thread that elections need a few milliseconds.
+const NAMES_BYTES_MAX: u64 = 64 << 10;
+
+/// Light queues, each with the position of its last message.
+pub(crate) type LightQueueDeletions = Vec<(Arc<str>, u64)>;
+
+/// One walk over all light queues.
+pub(crate) struct LightQueueSweep<'a> {
+    writer: &'a MessageWriter,
+    shards: std::ops::Range<usize>,
+    candidates: LightQueueDeletions,
+}
+
+impl<'a> LightQueueSweep<'a> {
+    pub(crate) fn new(writer: &'a MessageWriter) -> Self {
+        Self { writer, shards: ShardedMap::<()>::SHARD_RANGE, candidates: Vec::new() }
+    }
+
+    /// The next doomed light queues, as many as one record takes. `is_doomed` gets the parent of a lite topic, and otherwise `None`.
+    pub(crate) async fn next_batch(
+        &mut self,
+        should_delete: impl Fn(Option<&str>, &LightQueue) -> bool,
+    ) -> Option<LightQueueDeletions> {
+        let store = &self.writer.store;
+        let bytes_max = NAMES_BYTES_MAX.min(store.segment_bytes() / 4) as usize;
+        let (mut count, mut bytes) = (0, 0);
+        while bytes < bytes_max {
+            if let Some((name, _)) = self.candidates.get(count) {
+                (count, bytes) = (count + 1, bytes + name.len() + 9);
+                continue;
+            }
+            let Some(shard) = self.shards.next() else { break };
+            let is_large = store.light().with_ends(|ends| {
+                let deletions = ends.shard(shard).filter(|(name, queue)| {
+                    should_delete(light_queue::lite_topic_of(name).map(|(parent, _)| parent), queue)
+                });
+                self.candidates
+                    .extend(deletions.map(|(name, queue)| (Arc::clone(name), queue.last_position)));
+                ends.len() > ShardedMap::<()>::SHARD_RANGE.end
+            });
+            if is_large {
+                remoting::event_loop_tick::yield_now().await;
+            }
+        }
+        (count > 0).then(|| self.candidates.drain(..count).collect())
+    }
+}
+
+impl MessageWriter {
+    /// Deletes lite topics.
+    pub(crate) async fn delete_lite(&self, deletions: &LightQueueDeletions) -> Result<(), BrokerError> {
+        self.append_expiry(0, deletions).await
+    }
+
+    /// Deletes a light queue that is no lite topic.
+    pub(crate) async fn delete_light_queue(&self, name: &str, queue: LightQueue) -> Result<(), BrokerError> {
+        self.delete_plain(&[(name.into(), queue.last_position)]).await?;
+        let has_grown =
+            self.store.light().get(name).is_some_and(|now| now.first_position == queue.first_position);
+        if has_grown { Err(LogError::Busy.into()) } else { Ok(()) }
+    }
+
+    /// Deletes the light queues that are no lite topics, and whose messages have all expired. Returns their number.
+    pub(crate) async fn delete_empty_light_queues(&self) -> Result<usize, BrokerError> {
+        let (store, mut sweep, mut count) = (&self.store, LightQueueSweep::new(self), 0);
+        let log_min = store.commit_log_min();
+        let should_delete =
+            |parent: Option<&str>, queue: &LightQueue| parent.is_none() && queue.last_position < log_min;
+        while log_min > 0
+            && let Some(mut deletions) = sweep.next_batch(should_delete).await
+        {
+            // The object store may still have messages.
+            deletions.retain(|(name, _)| store.min_offset(name, 0) >= store.max_offset(name, 0));
+            if !deletions.is_empty() {
+                self.delete_plain(&deletions).await?;
+                count += deletions.len();
+            }
+        }
+        Ok(count)
+    }
+
+    async fn delete_plain(&self, deletions: &[(Arc<str>, u64)]) -> Result<(), BrokerError> {
+        if self.store.max_offset(light_queue::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE) == 0 {
+            self.append_expiry(LIGHT_DELETIONS_QUEUE, &[]).await?;
+        }
+        self.append_expiry(LIGHT_DELETIONS_QUEUE, deletions).await
+    }
+
+    async fn append_expiry(&self, queue: u32, deletions: &[(Arc<str>, u64)]) -> Result<(), BrokerError> {
+        let body = light_expiry_body(deletions.iter().map(|(name, position)| (&**name, *position)));
+        let mut properties = String::new();
+        light_queue::reserve(&mut properties, &[]);
+        let fields = self.fields(light_queue::EXPIRY_TOPIC, queue, &body, self.store_host());
+        let fields =
+            MessageFields { properties: &properties, born_timestamp: self.runtime.unix_ms(), ..fields };
+        log::await_append(|done| self.append_message(&fields, true, done)).await.map(drop)
+    }
+}

@@ -1,0 +1,297 @@
+//! Puts messages into the log, for all parts of the broker.
+//!
+//! Records are built in one buffer per thread, so that the body is copied once and nothing is allocated per message.
+
+pub(super) mod light_deletion;
+pub(super) mod purges;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+
+use bytes::BytesMut;
+use protocol::message::{
+    CHECKSUM_BYTES, ENTRY_HEADER_BYTES, FILLER_BYTES_MIN, MessageFields, MessageView, encode_record,
+    encode_with_checksum, record_len,
+};
+use protocol::message_id::UniqueKey;
+use protocol::{MessageError, light_queue, properties, topic};
+use runtime::Runtime;
+use store::{AdmissionClass, MessageStore};
+
+use super::delivery_time::timer_out_ms;
+use super::light_queues::{LightQueueNames, RESERVED_PROPERTIES, accepted_queues};
+use super::send_properties::SendProperties;
+use super::space_reserve::SpaceReserve;
+use crate::config::{Config, DelayLevels, Identity};
+use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
+use crate::log::{BrokerLog, LogError, MessageAppend, OnAppended};
+use crate::metadata::topic::TopicTable;
+use crate::request::{RECORD_BYTES_MAX, signed_id};
+use purges::PurgeIndex;
+
+/// The size of a buffer. Many messages share one allocation, and a message that waits for its flush pins no more than this.
+const BUFFER_BYTES: usize = 64 << 10;
+
+thread_local! {
+    static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::new());
+}
+
+/// The destination of a delayed message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DelayedDestination<'a> {
+    /// Topic.
+    pub(crate) topic: &'a str,
+    /// Queue id.
+    pub(crate) queue: u32,
+    /// When it is due; `None` for a message with a delay level.
+    pub(crate) due_ms: Option<i64>,
+}
+
+/// The original topic and queue of a message that waits in an internal topic.
+pub(crate) fn destination_of<'a>(message: &MessageView<'a>) -> Result<(&'a str, u32), BrokerError> {
+    let queue = message.property(properties::REAL_QUEUE_ID).and_then(|queue| queue.parse().ok());
+    match (message.property(properties::REAL_TOPIC), queue) {
+        (Some(topic), Some(queue)) => Ok((topic, queue)),
+        _ => {
+            let (name, value, allowed) = (properties::REAL_TOPIC, String::new(), "the message's own topic");
+            Err(BrokerError::Parameter { name, value, allowed })
+        }
+    }
+}
+
+/// Puts messages into the log.
+#[derive(Debug)]
+pub(crate) struct MessageWriter {
+    pub(crate) store: Arc<MessageStore>,
+    pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) identity: Identity,
+    pub(crate) delay_levels: DelayLevels,
+    pub(crate) runtime: Runtime,
+    /// How far the wall clock of `runtime` is ahead of the clients' clocks.
+    pub(crate) clock_advance: ClockAdvance,
+    /// Numbers the unique keys that this broker makes.
+    pub(crate) unique_keys: AtomicU16,
+    pub(crate) space_reserve: SpaceReserve,
+    pub(crate) purges: Arc<PurgeIndex>,
+}
+
+impl MessageWriter {
+    /// The store's address, which messages carry.
+    pub(crate) fn store_host(&self) -> SocketAddr {
+        self.log.replica().map_or(self.identity.address, |replica| replica.address())
+    }
+
+    /// The queue that stores a message: its own, or that of its level while it is delayed.
+    pub(crate) fn storage_queue<'a>(&self, level: Option<u32>, topic: &'a str, queue: u32) -> (&'a str, u32) {
+        level.map_or((topic, queue), |level| (topic::SCHEDULE, DelayLevels::queue(level)))
+    }
+
+    /// Puts a message into the log. `done` receives the outcome, unless this returns an error. The message gets into no light queue.
+    pub(crate) fn append_message(
+        &self,
+        message: &MessageFields<'_>,
+        wait: bool,
+        done: OnAppended,
+    ) -> Result<(), BrokerError> {
+        self.append_as(AdmissionClass::Send, message, wait, done)
+    }
+
+    /// The same for any kind of append.
+    pub(crate) fn append_as(
+        &self,
+        admission: AdmissionClass,
+        message: &MessageFields<'_>,
+        wait: bool,
+        done: OnAppended,
+    ) -> Result<(), BrokerError> {
+        // The original of a copy may be from a release that stored any properties.
+        if light_queue::is_reserved(message.properties.as_bytes())
+            && message.topic != light_queue::EXPIRY_TOPIC
+        {
+            let properties = &properties::without(message.properties, &light_queue::BROKER_PROPERTIES);
+            return self.append_unchanged(admission, &MessageFields { properties, ..*message }, wait, done);
+        }
+        self.append_unchanged(admission, message, wait, done)
+    }
+
+    fn append_unchanged(
+        &self,
+        admission: AdmissionClass,
+        message: &MessageFields<'_>,
+        wait: bool,
+        done: OnAppended,
+    ) -> Result<(), BrokerError> {
+        let records = self.build_records(std::slice::from_ref(message))?;
+        let queue = self.store.queue(message.topic, u32::try_from(message.queue_id).unwrap_or(0))?;
+        self.append(MessageAppend { queue, records, wait, is_awaited: false, admission, done });
+        Ok(())
+    }
+
+    /// Builds the records of one append in this thread's buffer, and splits them off.
+    pub(super) fn build_records(&self, messages: &[MessageFields<'_>]) -> Result<BytesMut, MessageError> {
+        let bytes = messages.iter().map(record_len).sum::<Result<usize, _>>()?;
+        let checksums_fit = self.is_within_limits(bytes + messages.len() * CHECKSUM_BYTES);
+        BUFFER.with_borrow_mut(|buffer| {
+            if buffer.capacity() == 0 {
+                buffer.reserve(BUFFER_BYTES);
+            }
+            let encode = if checksums_fit { encode_with_checksum } else { encode_record };
+            let built = messages.iter().try_for_each(|message| encode(message, buffer).map(drop));
+            let records = buffer.split();
+            built.map(|()| records)
+        })
+    }
+
+    /// Whether one append of this size is within all limits. No message is refused because of its checksum.
+    fn is_within_limits(&self, bytes: usize) -> bool {
+        bytes <= RECORD_BYTES_MAX
+            && (ENTRY_HEADER_BYTES + bytes + FILLER_BYTES_MIN) as u64 <= self.store.segment_bytes()
+    }
+
+    /// Passes records to the log, unless they would take the space that waiting messages need.
+    pub(super) fn append(&self, append: MessageAppend) {
+        match self.space_reserve.admit(&self.store, append.admission) {
+            Some(admission) => self.log.append(MessageAppend { admission, ..append }),
+            None => append.done.complete(Err(LogError::DiskFull)),
+        }
+    }
+
+    /// The most bytes of due messages in one batch. A batch frees space only when all of it is stored, so it must not take the
+    /// space that moves need.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        (self.store.segment_bytes() / 8) as usize
+    }
+
+    /// The queue in which consumers get a message that has waited. Its topic may have shrunk meanwhile.
+    ///
+    /// Logs once that the message goes to a topic that this broker does not know. A slave that became the master may lack the newest
+    /// topics. Their messages are delivered once the topics are created.
+    pub(crate) fn delivery_queue(&self, topics: &TopicTable, topic: &str, queue: u32) -> u32 {
+        if let Some(known) = topics.get(topic) {
+            return known.surviving_queue(queue);
+        }
+        if self.store.max_offset(topic, queue) == 0 {
+            tracing::warn!(
+                topic,
+                queue,
+                "a delayed message has an unknown topic: create the topic, or delete the message with cleanUnusedTopic"
+            );
+        }
+        queue
+    }
+
+    /// The fields of a new message.
+    pub(crate) fn fields<'a>(
+        &self,
+        topic: &'a str,
+        queue: u32,
+        body: &'a [u8],
+        born_host: SocketAddr,
+    ) -> MessageFields<'a> {
+        MessageFields::new(topic, signed_id(queue), body, born_host, self.store_host())
+    }
+
+    /// The fields of a copy of a stored message for another queue, with these properties.
+    pub(crate) fn copy_fields<'a>(
+        &self,
+        original: &MessageView<'a>,
+        properties: &'a str,
+        topic: &'a str,
+        queue: u32,
+    ) -> MessageFields<'a> {
+        MessageFields {
+            properties,
+            ..MessageFields::from_stored(original, topic, signed_id(queue), self.store_host())
+        }
+    }
+
+    /// A unique key for a message whose producer set none.
+    fn unique_key(&self) -> String {
+        const MONTH_MS: i64 = 31 * 24 * 60 * 60 * 1000;
+        let address = self.identity.address;
+        let key = UniqueKey {
+            ip: address.ip(),
+            pid: std::process::id() as u16,
+            loader_hash: u32::from(address.port()),
+            month_millis: u32::try_from(self.runtime.unix_ms().rem_euclid(MONTH_MS)).unwrap_or(0),
+            counter: self.unique_keys.fetch_add(1, Relaxed),
+        };
+        key.text()
+    }
+
+    /// Puts a message that has waited into its own topic, and into the light queues that it was accepted for.
+    pub(crate) fn append_delivered(
+        &self,
+        admission: AdmissionClass,
+        message: &MessageFields<'_>,
+        wait: bool,
+        done: OnAppended,
+    ) -> Result<(), BrokerError> {
+        // A retry that an earlier release has copied from a light message has a position already.
+        let is_due = |_: &&str| {
+            properties::get(message.properties, light_queue::POSITION_PROPERTY)
+                .is_some_and(|at| at.starts_with('-'))
+        };
+        let Some(queues) = accepted_queues(message.properties).filter(is_due) else {
+            return self.append_as(admission, message, wait, done);
+        };
+        if let Err(error) = self.store.light().check_indexed() {
+            // A failed append is tried again; an error of this function would end the message.
+            done.complete(Err(error.into()));
+            return Ok(());
+        }
+        // An earlier release stored any properties.
+        let is_valid = queues.split(',').all(|name| light_queue::validate(name).is_ok());
+        let mut text = properties::without(message.properties, &RESERVED_PROPERTIES);
+        text.push_str(message.more_properties);
+        if is_valid {
+            LightQueueNames(queues.to_owned()).append_to(&mut text);
+        } else {
+            tracing::error!(
+                topic = message.topic,
+                queues,
+                "delivering a message to its topic alone: its light queues are invalid"
+            );
+        }
+        self.append_unchanged(
+            admission,
+            &MessageFields { properties: &text, more_properties: "", ..*message },
+            wait,
+            done,
+        )
+    }
+}
+
+/// The properties that the broker adds to a producer's message.
+pub(crate) fn added_properties(
+    writer: &MessageWriter,
+    config: &Config,
+    sent: &SendProperties<'_>,
+    delayed: Option<DelayedDestination<'_>>,
+) -> String {
+    // The properties of a lite message fit without a second allocation.
+    let mut added = String::with_capacity(320);
+    let mut add = |name: &str, value: &str| {
+        added.push_str(name);
+        added.push(properties::NAME_VALUE_SEPARATOR);
+        added.push_str(value);
+        added.push(properties::PROPERTY_SEPARATOR);
+    };
+    if sent.unique_key.is_none() {
+        add(properties::UNIQ_KEY, &writer.unique_key());
+    }
+    add(properties::MSG_REGION, &config.broker.region_id);
+    add(properties::TRACE_ON, if config.broker.trace_on { "true" } else { "false" });
+    add(properties::CLUSTER, &writer.identity.cluster);
+    if let Some(destination) = delayed {
+        add(properties::REAL_TOPIC, destination.topic);
+        add(properties::REAL_QUEUE_ID, &destination.queue.to_string());
+        if let Some(due_ms) = destination.due_ms {
+            add(properties::TIMER_OUT_MS, &timer_out_ms(due_ms).to_string());
+        }
+    }
+    added
+}

@@ -1,0 +1,201 @@
+//! Tells the messages of a purged topic from those of the next topic of its name (docs/adr/0111-purged-topics.md).
+//!
+//! Always true: a message counts as purged only while the log has a record that says so, after the message. No clock and no table
+//! decides, so every replica, slave and recovery agrees, and a log that loses its end discards no later message.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use protocol::light_queue::EXPIRY_TOPIC;
+use protocol::message::MessageView;
+use protocol::{properties as names, topic};
+use serde::{Deserialize, Serialize};
+use store::{AdmissionClass, ConsumeQueue, MessageStore, PutStatus, ReadRequest, StoreError};
+
+use super::MessageWriter;
+use crate::error::BrokerError;
+use crate::log::{OnAppended, await_append};
+use crate::metadata::topic::TopicTable;
+use crate::produce::first_copy::is_in_pending_topic;
+use crate::state::encode;
+
+/// The queue of [`EXPIRY_TOPIC`] that has the records. Earlier releases keep producers out of that topic too.
+const QUEUE: u32 = 2;
+/// The most records of one read.
+const READ_MAX: usize = 512;
+
+/// The body of a record: the messages that were sent to this topic and lie before this position belong to a deleted topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Purge {
+    topic: String,
+    before: u64,
+}
+
+impl Purge {
+    fn from_record(record: &MessageView<'_>) -> Option<Self> {
+        let is_intact = record.topic == EXPIRY_TOPIC && record.verify_crc().is_ok();
+        let purge: Self = serde_json::from_slice(record.body).ok().filter(|_| is_intact)?;
+        (purge.before <= record.physical_offset).then_some(purge)
+    }
+}
+
+/// The purges in the log of one broker. They are read when they are first needed.
+#[derive(Debug)]
+pub(crate) struct PurgeIndex {
+    store: Arc<MessageStore>,
+    cache: Mutex<PurgeCache>,
+}
+
+#[derive(Debug, Default)]
+struct PurgeCache {
+    /// The queue offsets that were read.
+    read: Range<u64>,
+    /// The latest purge of each topic.
+    latest: HashMap<String, LatestPurge>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LatestPurge {
+    before: u64,
+    /// The position of its record.
+    position: u64,
+}
+
+impl PurgeIndex {
+    pub(crate) fn new(store: Arc<MessageStore>) -> Self {
+        Self { store, cache: Mutex::default() }
+    }
+
+    /// The purge that has discarded the message of this record, if one has. May read from the disk.
+    pub(crate) fn find(&self, record: &[u8]) -> Result<Option<Purge>, StoreError> {
+        let Some(queue) = self.queue() else { return Ok(None) };
+        let Ok(message) = MessageView::parse(record) else { return Ok(None) };
+        let topic = destination_topic(&message);
+        let latest = self.latest(&queue, topic)?;
+        let Some(latest) = latest.filter(|latest| message.physical_offset < latest.before) else {
+            return Ok(None);
+        };
+        // A replica that rebuilds itself gets its group's log, which may lack what this process has read.
+        let stored = self.store.message_at(latest.position)?;
+        let purge = stored.and_then(|stored| Purge::from_record(&MessageView::parse(&stored).ok()?));
+        let purge = purge.filter(|purge| purge.topic == topic && purge.before == latest.before);
+        if purge.is_none() {
+            *self.cache.lock() = PurgeCache::default();
+        }
+        Ok(purge)
+    }
+
+    /// Whether the message of this record is known to be purged. While the purges cannot be read, no message is.
+    pub(crate) fn is_purged(&self, record: &[u8]) -> bool {
+        matches!(self.find(record), Ok(Some(_)))
+    }
+
+    /// The number of purges that the log has had; 0 while it has none.
+    pub(crate) fn count(&self) -> u64 {
+        self.queue().map_or(0, |queue| queue.max_offset())
+    }
+
+    /// Deletes the queues of topics that have nothing but purged messages. A slave deletes no queues, so it has them when it is
+    /// promoted. Nothing may be appended meanwhile.
+    pub(crate) fn delete_purged_queues(&self) -> Result<(), StoreError> {
+        let Some(queue) = self.queue() else { return Ok(()) };
+        let mut purged = Vec::new();
+        for topic in self.store.topics() {
+            if self.latest(&queue, &topic)?.is_some() && self.has_only_purged(&topic) {
+                tracing::info!(%topic, "deleting the queues that are left of a deleted topic");
+                purged.push(topic);
+            }
+        }
+        self.store.delete_topics(&purged.iter().map(|topic| &**topic).collect::<Vec<_>>())
+    }
+
+    /// Whether the topic has had messages, and the last one of each queue is still in the log and purged.
+    fn has_only_purged(&self, topic: &str) -> bool {
+        let mut queues = self.store.queues_of(topic);
+        queues.retain(|queue| queue.max_offset() > 0);
+        let ends_purged = |queue: &Arc<ConsumeQueue>| {
+            let last = || self.store.message_in_queue(topic, queue.queue_id(), queue.max_offset() - 1);
+            queue.min_offset() < queue.max_offset()
+                && matches!(last(), Ok(Some(last)) if self.is_purged(&last))
+        };
+        !queues.is_empty() && queues.iter().all(ends_purged)
+    }
+
+    /// The queue of the records, while it has any.
+    fn queue(&self) -> Option<Arc<ConsumeQueue>> {
+        self.store.find_queue(EXPIRY_TOPIC, QUEUE).filter(|queue| queue.min_offset() < queue.max_offset())
+    }
+
+    /// Reads the records that are new, and returns the latest purge of a topic.
+    fn latest(&self, queue: &ConsumeQueue, topic: &str) -> Result<Option<LatestPurge>, StoreError> {
+        let mut cache = self.cache.lock();
+        let (min, max) = (queue.min_offset(), queue.max_offset());
+        if cache.read.start != min || cache.read.end > max {
+            *cache = PurgeCache { read: min..min, latest: HashMap::new() };
+        }
+        while cache.read.end < max {
+            let read = self.store.read(&ReadRequest {
+                topic: EXPIRY_TOPIC,
+                queue_id: QUEUE,
+                queue_offset: cache.read.end,
+                count_max: READ_MAX,
+                bytes_max: None,
+                tags: None,
+                properties: None,
+            })?;
+            for record in read.slices.iter().flat_map(|slice| MessageView::iter(slice)).flatten() {
+                cache.add(&record);
+            }
+            cache.read.end = read.next_begin_offset.max(cache.read.end + 1);
+        }
+        Ok(cache.latest.get(topic).copied())
+    }
+}
+
+impl PurgeCache {
+    /// The renewal of an older purge may follow a newer one.
+    fn add(&mut self, record: &MessageView<'_>) {
+        let Some(Purge { topic, before }) = Purge::from_record(record) else { return };
+        if self.latest.get(&topic).is_none_or(|latest| latest.before <= before) {
+            self.latest.insert(topic, LatestPurge { before, position: record.physical_offset });
+        }
+    }
+}
+
+impl MessageWriter {
+    /// Discards the messages of a topic whose deletion is in force. The log ended at `began` before the deletion was proposed.
+    pub(crate) async fn purge(
+        &self,
+        topics: &TopicTable,
+        topic: &str,
+        end_before_deletion: u64,
+    ) -> Result<(), BrokerError> {
+        // The order matters: a topic that is missing after the end was read gets its next message after that end.
+        let end = self.store.applied();
+        let before = if topics.get(topic).is_none() { end } else { end_before_deletion };
+        let purge = Purge { topic: topic.to_owned(), before };
+        match await_append(|done| self.append_purge(&purge, done)).await?.status {
+            PutStatus::FlushDiskTimeout => Err(StoreError::Unconfirmed.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Appends the record of a purge. It may use the last free space, because a deletion must work on a full disk.
+    pub(crate) fn append_purge(&self, purge: &Purge, done: OnAppended) -> Result<(), BrokerError> {
+        let body = encode(purge);
+        self.append_as(
+            AdmissionClass::Move,
+            &self.fields(EXPIRY_TOPIC, QUEUE, &body, self.store_host()),
+            true,
+            done,
+        )
+    }
+}
+
+/// The topic in which consumers get a message.
+fn destination_topic<'a>(message: &MessageView<'a>) -> &'a str {
+    let is_internal = is_in_pending_topic(message) || message.topic == topic::TRANSACTION_CHECK_MAX_TIME;
+    if is_internal { message.property(names::REAL_TOPIC).unwrap_or_default() } else { message.topic }
+}

@@ -1,0 +1,113 @@
+//! Requests from the endpoints of other protocols than remoting.
+//!
+//! Always true: a call that is dropped before its answer was read is given up. What the answer gave its client is taken back, also
+//! when the answer has arrived.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use protocol::RemotingCommand;
+use tokio::sync::oneshot;
+
+use super::Dispatcher;
+use crate::request::caller::{Caller, CancelOnDrop};
+use crate::request::handler_spec::Request;
+use crate::request::reply::Reply;
+
+impl Dispatcher {
+    /// Serves a request of another protocol's client, here or at the leader.
+    pub(crate) fn call(&self, command: RemotingCommand, mut caller: Caller) -> EndpointCall<'_> {
+        let command = with_user(command, &caller);
+        let (connection_id, cancel_guard) = (caller.connection_id(), CancelOnDrop::new(&mut caller));
+        let request = Request { command, caller, guard: self.parts.guard.clone(), download_retries: 0 };
+        let spec = self.parts.table.find(request.command.code);
+        let is_undoable = spec.is_some_and(|spec| spec.undo.is_some());
+        let undo_context =
+            is_undoable.then(|| Arc::new(UndoContext { dispatcher: self.clone(), request: request.clone() }));
+        let (sender, response) = oneshot::channel();
+        let call = EndpointCall {
+            dispatcher: self,
+            connection_id,
+            cancel_guard: Some(cancel_guard),
+            undo_context: undo_context.clone(),
+            response,
+        };
+        let reply = Reply::to_endpoint(&request, move |response| {
+            let unread = sender.send(response).err();
+            undo_context.iter().zip(&unread).for_each(|(undo_context, unread)| undo_context.undo(unread));
+            unread.is_none()
+        });
+        let _entered = self.parts.log.admit_request();
+        self.serve(request, reply);
+        call
+    }
+}
+
+/// Names the caller's user in a request. A leader refuses a forwarded request without one.
+fn with_user(mut command: RemotingCommand, caller: &Caller) -> RemotingCommand {
+    if !caller.user().is_empty() {
+        command.ext_fields.insert(auth::ACCESS_KEY, caller.user());
+    }
+    command
+}
+
+/// A call whose endpoint waits for the answer. That is `None` if the handler panicked.
+///
+/// It is a type of its own and not an `async fn`, because thousands of consumers wait at the same time: such a function would keep the
+/// room for the request, which is served before the wait begins.
+pub(crate) struct EndpointCall<'a> {
+    dispatcher: &'a Dispatcher,
+    /// The caller's number.
+    connection_id: u64,
+    /// `None` once the answer was read.
+    cancel_guard: Option<CancelOnDrop>,
+    undo_context: Option<Arc<UndoContext>>,
+    response: oneshot::Receiver<RemotingCommand>,
+}
+
+impl Future for EndpointCall<'_> {
+    type Output = Option<RemotingCommand>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let response = ready!(Pin::new(&mut self.response).poll(cx));
+        self.cancel_guard = None;
+        Poll::Ready(response.ok())
+    }
+}
+
+impl Drop for EndpointCall<'_> {
+    fn drop(&mut self) {
+        if self.cancel_guard.take().is_none() {
+            return;
+        }
+        self.response.close();
+        if let (Some(undo_context), Ok(unread)) = (&self.undo_context, self.response.try_recv()) {
+            undo_context.undo(&unread);
+        }
+        self.dispatcher.forwarder().held_calls.cancel_abandoned(self.connection_id);
+    }
+}
+
+/// A request whose answer gives its client something, such as messages.
+struct UndoContext {
+    dispatcher: Dispatcher,
+    request: Request,
+}
+
+impl UndoContext {
+    /// Takes back what an answer gave that no client has read.
+    fn undo(&self, response: &RemotingCommand) {
+        let Self { dispatcher, request } = self;
+        let undo_fn = dispatcher.parts.table.find(request.command.code).and_then(|spec| spec.undo);
+        for command in undo_fn.map(|undo_fn| undo_fn(request, response)).unwrap_or_default() {
+            // The client was admitted to the whole request, so this replica checks nothing again.
+            dispatcher.serve_admitted(Request {
+                command: with_user(command, &request.caller),
+                caller: request.caller.clone(),
+                guard: None,
+                download_retries: 0,
+            });
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Serves requests, from whatever protocol: finds the row of each, lets it through the gate, and runs it here or forwards it.
+//!
+//! Always true: a request that arrives while there is no leader waits for one, for a limited time.
+
+mod endpoint_call;
+pub(crate) mod endpoint_link;
+mod remoting_endpoint;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use daemon::Tasks;
+use protocol::trireme_fields;
+use runtime::{BlockingPool, Runtime, in_current_process};
+use tokio::runtime::Handle;
+
+use super::audit::AuditLine;
+use super::cancellation::Cancellations;
+use super::downloads::{DOWNLOADS_MAX, pending_download};
+use super::forwarder::Forwarder;
+use super::gate::{RequestGate, ServedBy};
+use super::guard::RequestGuard;
+use super::handler_spec::{Access, FollowerPolicy, ForwardPolicy, HandlerSpec, Request, Runner};
+use super::latency::RpcLatency;
+use super::parked_request::ParkedRequest;
+use super::reply::Reply;
+use super::table::RequestTable;
+use super::task_limiter::TaskLimiter;
+use crate::config::LiveConfig;
+use crate::error::BrokerError;
+use crate::log::{BrokerLog, FENCE_TIMEOUT, LogError};
+use crate::stats::RefusalRecorder;
+
+/// What a dispatch is made of.
+pub(crate) struct DispatcherParts {
+    /// The broker's name.
+    pub(crate) broker: Arc<str>,
+    pub(crate) config: Arc<LiveConfig>,
+    pub(crate) runtime: Runtime,
+    pub(crate) table: RequestTable,
+    pub(crate) log: Arc<dyn BrokerLog>,
+    pub(crate) forwarder: Arc<Forwarder>,
+    /// Checks each request first.
+    pub(crate) guard: Option<Arc<dyn RequestGuard>>,
+    /// Threads for requests that may wait for a disk.
+    pub(crate) workers: Arc<BlockingPool>,
+    /// Measures how long requests take, if the metrics page is served.
+    pub(crate) latency: Option<Arc<RpcLatency>>,
+    /// Records what clients are refused.
+    pub(crate) refusals: Arc<RefusalRecorder>,
+    /// Called when a client's connection is closed.
+    pub(crate) on_closed: Box<dyn Fn(u64) + Send + Sync>,
+}
+
+/// Serves the requests of one broker. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Dispatcher {
+    pub(super) parts: Arc<DispatcherParts>,
+    gate: Arc<RequestGate>,
+    /// Runs the requests that wait.
+    runtime: Handle,
+    task_limiter: Arc<TaskLimiter>,
+    /// The forwarded requests that their clients have given up.
+    pub(super) cancellations: Arc<Cancellations>,
+}
+
+impl std::fmt::Debug for Dispatcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Dispatcher").field("task_limiter", &self.task_limiter).finish_non_exhaustive()
+    }
+}
+
+impl Dispatcher {
+    /// Must be called on the runtime that serves connections.
+    pub(crate) fn new(parts: DispatcherParts) -> Self {
+        let gate = RequestGate {
+            broker: Arc::clone(&parts.broker),
+            config: Arc::clone(&parts.config),
+            log: Arc::clone(&parts.log),
+            guard: parts.guard.clone(),
+        };
+        let cancellations = Arc::clone(parts.table.cancellations());
+        let (parts, gate) = (Arc::new(parts), Arc::new(gate));
+        Self { parts, gate, runtime: Handle::current(), task_limiter: Arc::default(), cancellations }
+    }
+
+    /// Starts to serve the requests that wait for a leader.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        let (dispatcher, forwarder) = (self.clone(), Arc::clone(&self.parts.forwarder));
+        if forwarder.is_enabled() {
+            let (finder, closer) = (Arc::clone(&forwarder), Arc::clone(&forwarder));
+            tasks.spawn("leaders that hang", |shutdown| async move {
+                tokio::select! {
+                    biased;
+                    () = shutdown.requested() => {}
+                    () = finder.find_leader_while_stalled() => {}
+                    () = closer.disconnect_replaced_leaders() => {}
+                }
+            });
+        }
+        if let Some(guard) = self.parts.guard.clone().filter(|_| forwarder.is_enabled()) {
+            let dispatcher = self.clone();
+            tasks.spawn_until_stopped("users of the leader", async move {
+                loop {
+                    guard.refresh(dispatcher.forwarder()).await;
+                    dispatcher.forwarder().release_parked(|parked| dispatcher.serve_parked(parked));
+                }
+            });
+        }
+        tasks.spawn_until_stopped("requests without a leader", async move {
+            forwarder.serve_parked(move |parked| dispatcher.serve_parked(parked)).await
+        });
+    }
+
+    /// Refuses the requests that wait for a leader. A gRPC caller owns its endpoint, so it would keep a stopped broker in memory.
+    pub(crate) fn refuse_parked(&self) {
+        self.parts.forwarder.release_parked(super::forwarder::refuse);
+    }
+
+    /// What forwards requests to the leader.
+    pub(crate) fn forwarder(&self) -> &Forwarder {
+        &self.parts.forwarder
+    }
+
+    /// What clients were refused.
+    pub(crate) fn refusals(&self) -> &RefusalRecorder {
+        &self.parts.refusals
+    }
+
+    /// Forgets a client whose connection is closed.
+    pub(crate) fn client_closed(&self, connection_id: u64) {
+        self.parts.forwarder.closed(connection_id);
+        (self.parts.on_closed)(connection_id);
+    }
+
+    /// Serves a request.
+    pub(super) fn serve(&self, request: Request, mut reply: Reply) {
+        reply.record_refusal_in(&self.parts.refusals);
+        let Some(spec) = self.parts.table.find(request.command.code) else {
+            let error = BrokerError::CodeUnsupported(request.command.code);
+            return reply.respond_to(&request, Err(error));
+        };
+        self.admit(spec, request, reply, None);
+    }
+
+    /// Takes a request through the gate. `until` is the deadline of one that has already waited for the guard.
+    fn admit(&self, spec: &HandlerSpec, mut request: Request, reply: Reply, deadline: Option<Instant>) {
+        let has_waited = deadline.is_some_and(|deadline| self.parts.forwarder.is_half_expired(deadline));
+        match self.gate.admit(spec, &request, has_waited) {
+            Ok(Some(served_by)) => {
+                if deadline.is_some() {
+                    request.command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
+                }
+                let reply = self.prepare_reply(spec, &request, reply);
+                self.serve_at(served_by, spec, request, reply, deadline);
+            }
+            Ok(None) => {
+                let policy = ForwardPolicy { is_admitted: false, ..spec.forward_policy() };
+                self.parts.forwarder.forward(request, reply, policy, deadline);
+            }
+            Err(error) => reply.respond_to(&request, Err(error)),
+        }
+    }
+
+    /// Serves a request that is part of one which was admitted. No client waits for its answer.
+    fn serve_admitted(&self, request: Request) {
+        if let Some(spec) = self.parts.table.find(request.command.code) {
+            let (served_by, reply) = (self.gate.served_by(spec, &request), Reply::discard(&request));
+            self.serve_at(served_by, spec, request, reply, None);
+        }
+    }
+
+    /// Serves a request that has waited for a leader.
+    fn serve_parked(&self, parked: ParkedRequest) {
+        let ParkedRequest { request, reply, policy, deadline } = parked;
+        let _entered = self.parts.log.admit_request();
+        match self.parts.table.find(request.command.code) {
+            Some(spec) if !policy.is_admitted => self.admit(spec, request, reply, Some(deadline)),
+            Some(spec) => {
+                let served_by = self.gate.served_by(spec, &request);
+                self.serve_at(served_by, spec, request, reply, Some(deadline));
+            }
+            None => reply.respond(Err(BrokerError::Log(LogError::NotLeader { leader: None }))),
+        }
+    }
+
+    /// Measures the time of a reply. Its request is kept for another leader only where there may be one.
+    fn prepare_reply(&self, spec: &HandlerSpec, request: &Request, reply: Reply) -> Reply {
+        let reply = if let Some(latency) = &self.parts.latency { reply.timed(latency) } else { reply };
+        let can_retry_elsewhere = spec.access == Access::Change
+            && matches!(spec.follower, FollowerPolicy::Forwards)
+            && self.parts.forwarder.is_enabled();
+        if can_retry_elsewhere {
+            reply.with_leader_retry(&self.parts.forwarder, request, spec.forward_policy())
+        } else {
+            reply
+        }
+    }
+
+    /// Serves a request here, or forwards it to the leader, within the deadline of a request that has already waited for one.
+    fn serve_at(
+        &self,
+        served_by: ServedBy,
+        spec: &HandlerSpec,
+        mut request: Request,
+        reply: Reply,
+        deadline: Option<Instant>,
+    ) {
+        let fence = match served_by {
+            ServedBy::Here => return self.run(spec, request, reply),
+            ServedBy::Leader => {
+                spec.amend.iter().for_each(|amend| amend(&mut request));
+                return self.parts.forwarder.forward(request, reply, spec.forward_policy(), deadline);
+            }
+            ServedBy::HereAfterFence(fence) => fence,
+        };
+        let (dispatcher, policy) = (self.clone(), spec.forward_policy());
+        self.runtime.spawn(in_current_process(async move {
+            let fence = tokio::time::timeout(FENCE_TIMEOUT, fence).await;
+            let Some(reply) = reply.unless_cancelled(&request.caller) else { return };
+            match fence {
+                Ok(Ok(Ok(()))) => match dispatcher.parts.table.find(request.command.code) {
+                    Some(spec) => dispatcher.run(spec, request, reply),
+                    None => reply.respond(Err(BrokerError::CodeUnsupported(request.command.code))),
+                },
+                Ok(_) => dispatcher.parts.forwarder.forward(request, reply, policy, deadline),
+                Err(_) => reply.respond(Err(LogError::FenceTimeout.into())),
+            }
+        }));
+    }
+
+    fn run(&self, spec: &HandlerSpec, request: Request, mut reply: Reply) {
+        self.parts.forwarder.unserved.record_served(&request);
+        let audit = spec.audit.map(|describe| AuditLine::new(spec.code, describe, &request));
+        match &spec.runner {
+            Runner::Inline(handler) => {
+                let result = handler(&request);
+                audit.iter().for_each(|line| line.write(&result));
+                reply.respond_to(&request, result);
+            }
+            Runner::Deferred(handler) => {
+                if !spec.copies_names_lazily {
+                    reply.copy_names(&request);
+                }
+                handler(request, reply);
+            }
+            Runner::Task(handler) => {
+                let Some(permit) = self.task_limiter.try_acquire(request.caller.connection_id()) else {
+                    return reply.respond(Err(BrokerError::Log(LogError::Busy)));
+                };
+                reply.copy_names(&request);
+                let result = handler(request);
+                self.runtime.spawn(in_current_process(async move {
+                    let _permit = permit;
+                    let result = result.await;
+                    audit.iter().for_each(|line| line.write(&result));
+                    reply.respond(result);
+                }));
+            }
+            Runner::Worker(_) => self.run_on_worker(request, reply, audit),
+        }
+    }
+
+    /// A handler that needs bytes from the object store runs again when they are here, `DOWNLOADS_MAX` times at most.
+    fn run_on_worker(&self, request: Request, reply: Reply, audit: Option<AuditLine>) {
+        let (owner, bytes, dispatcher) = (request.caller.connection_id(), request.bytes(), self.clone());
+        let refused =
+            self.parts.workers.try_submit(owner, bytes, (request, reply), move |(request, reply)| {
+                let spec = dispatcher.parts.table.find(request.command.code);
+                let Some(HandlerSpec { runner: Runner::Worker(handler), .. }) = spec else { return };
+                let result = handler(&request);
+                if let Some(download) = result
+                    .as_ref()
+                    .err()
+                    .and_then(pending_download)
+                    .filter(|_| request.download_retries < DOWNLOADS_MAX)
+                {
+                    let request = Request { download_retries: request.download_retries + 1, ..request };
+                    let (ended, this) = (download.wait(), dispatcher.clone());
+                    dispatcher.runtime.spawn(in_current_process(async move {
+                        ended.await;
+                        this.run_on_worker(request, reply, audit);
+                    }));
+                    return;
+                }
+                audit.iter().for_each(|line| line.write(&result));
+                reply.respond_to(&request, result);
+            });
+        if let Err((_, reply)) = refused {
+            reply.respond(Err(BrokerError::Log(LogError::Busy)));
+        }
+    }
+}

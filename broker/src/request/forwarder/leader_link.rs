@@ -1,0 +1,79 @@
+//! A follower keeps the connection open over which it forwards requests, and is not ready without it.
+//!
+//! Always true: a leader that is only slow costs no follower its readiness. A connection counts from its first response until it closes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use protocol::ResponseCode;
+
+use super::Forwarder;
+use crate::log::Leadership;
+use crate::request::handshake;
+use crate::request::health::BrokerHealth;
+
+/// How often a follower checks that it has the connection, and how soon it tries again to open one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// How long the leader may take for the first response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between two requests that keep the leader from closing an idle connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A connection on which the leader has responded.
+struct ConfirmedLink {
+    id: u64,
+    used_at: Instant,
+}
+
+impl Forwarder {
+    /// Runs as long as a replica does.
+    pub(crate) async fn maintain_link(self: Arc<Self>, health: Arc<BrokerHealth>) {
+        let Some(replica) = self.log.replica() else { return };
+        let (mut leadership, mut confirmed) = (self.log.leadership(), None);
+        loop {
+            let current = leadership.borrow_and_update().clone();
+            let check = async {
+                match current {
+                    // A standby is in no route.
+                    Leadership::Follower { leader: Some(address), .. } if !replica.is_standby() => {
+                        while !self.ensure_linked(&address, &mut confirmed).await {
+                            health.set_linked(false);
+                            tokio::time::sleep(RECONNECT_DELAY).await;
+                        }
+                        health.set_linked(true);
+                    }
+                    Leadership::Leaderless { .. } => health.set_linked(false),
+                    _ => health.set_linked(true),
+                }
+                self.runtime.grid().sleep(CHECK_INTERVAL).await;
+            };
+            tokio::select! {
+                biased;
+                Ok(()) = leadership.changed() => {}
+                () = check => {}
+            }
+        }
+    }
+
+    /// Connects if necessary. The proof of the password waits for the first forwarded request: a new leader may lack the user yet.
+    async fn ensure_linked(&self, address: &str, confirmed: &mut Option<ConfirmedLink>) -> bool {
+        let Ok(leader) = self.client.connect(address).await else { return false };
+        let now = self.runtime.now();
+        if let Some(current) = confirmed.as_mut().filter(|current| current.id == leader.id()) {
+            if now >= current.used_at + KEEP_ALIVE_INTERVAL {
+                current.used_at = now;
+                leader.call_with(handshake::offer(), RESPONSE_TIMEOUT, drop);
+            }
+            return true;
+        }
+        let response = leader.call(handshake::offer(), RESPONSE_TIMEOUT).await;
+        let responds = response.is_ok_and(|response| ResponseCode::Success == response.code);
+        *confirmed = responds.then(|| ConfirmedLink { id: leader.id(), used_at: now });
+        if !responds && leader.pending_calls() == 0 {
+            // A firewall may have forgotten this one connection.
+            leader.close();
+        }
+        responds
+    }
+}

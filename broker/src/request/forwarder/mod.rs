@@ -1,0 +1,505 @@
+//! A follower forwards a request to the leader, and returns the leader's answer.
+//!
+//! Always true:
+//! - A forwarded request is never forwarded again. When its receiver does not lead after all, the request goes back, and the
+//!   broker that forwarded it asks the next leader.
+//! - While there is no leader, requests wait, in limited number and for a limited time. So does a request that a leader accepted
+//!   and could no longer put into the log. A request whose client has gone meanwhile is dropped.
+//! - The leader learns when the client of a request that it may hold has gone.
+//! - "Not served" is answered only while no broker can have served the request. Afterwards the outcome is reported as unknown,
+//!   except for reads, pops and requests that fail silently, which are repeated (docs/adr/0007).
+
+mod leader_link;
+mod stalled_leader;
+mod unserved;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use auth::Credentials;
+use disk::{Bug, planted};
+use net::Network;
+use parking_lot::Mutex;
+use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
+use raft_log::BulkBudget;
+use remoting::{Connection, RemotingClient, RemotingError};
+use runtime::{Runtime, in_current_process};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use super::cancellation::{HeldCalls, send_cancel};
+use super::client_signature::ClientSignature;
+use super::handler_spec::{Access, ForwardPolicy, Request};
+use super::handshake;
+use super::parked_request::ParkedRequest;
+use super::replica_client::peer_client;
+use super::reply::{Reply, refusal};
+use super::transit_times::{Timeliness, TransitTimes};
+use crate::config::AuthKeys;
+use crate::error::BrokerError;
+use crate::log::raft::{BODY_BYTES_MAX, RaftReplica};
+use crate::log::{BrokerLog, Leadership, LogError, UnknownCause};
+use unserved::UnservedConnections;
+
+/// How long a request waits for a leader: clients give up after 3 s.
+const PARK_TIMEOUT: Duration = Duration::from_millis(2_000);
+/// How long a read waits whose failure gets no response. Java gives up after 5 s, and then closes its connection.
+const SILENT_READ_PARK_TIMEOUT: Duration = Duration::from_millis(4_800);
+/// How long a forwarded request waits here for this broker to lead. The broker that forwarded it waits too.
+const FORWARDED_PARK_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most requests that wait for a leader.
+const PARKED_MAX: usize = 10_000;
+/// The most bytes of these requests.
+const PARKED_BYTES_MAX: usize = 64 << 20;
+/// How often waiting requests are tried again: a newly elected leader may have returned them.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long no new connection is opened to a leader that could not be reached, however many requests wait for it.
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
+/// How long a forwarded request may take, if the leader does not hold it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the log repeats that forwarding fails.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+struct ParkedQueue {
+    requests: VecDeque<ParkedRequest>,
+    bytes: usize,
+}
+
+/// Forwards requests to the leader.
+pub(crate) struct Forwarder {
+    pub(super) log: Arc<dyn BrokerLog>,
+    pub(super) client: RemotingClient,
+    tasks: Handle,
+    pub(super) runtime: Runtime,
+    queue: Mutex<ParkedQueue>,
+    /// Notified when a request begins to wait.
+    parked_notify: Notify,
+    /// The leader that could not be reached last, and until when no new connection to it is opened.
+    unreachable: Mutex<Option<(String, Instant)>>,
+    /// Held while this broker proves itself to the leader, so that the requests that wait share one proof.
+    handshake_lock: tokio::sync::Mutex<()>,
+    /// When the log last said that forwarding fails.
+    warned_at: Mutex<Option<Instant>>,
+    /// Signs this broker's requests to the leader.
+    pub(super) credentials: Option<Credentials>,
+    checks_users: bool,
+    /// The number of requests that another broker had to answer.
+    forwarded: AtomicU64,
+    /// The number of the leaders' responses.
+    responses: AtomicU64,
+    /// The requests that the leader may hold.
+    pub(super) held_calls: HeldCalls,
+    pub(super) unserved: UnservedConnections,
+    transit_times: TransitTimes,
+    /// Gets the round trips of sends, which share the network card with this follower's bulk reads.
+    bulk_budget: Arc<BulkBudget>,
+}
+
+impl std::fmt::Debug for Forwarder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Forwarder").finish_non_exhaustive()
+    }
+}
+
+impl Forwarder {
+    /// Must be called on the runtime that serves connections.
+    pub(crate) fn new(
+        log: Arc<dyn BrokerLog>,
+        bulk_budget: Arc<BulkBudget>,
+        keys: &AuthKeys,
+        runtime: Runtime,
+        network: Network,
+    ) -> Self {
+        Self {
+            log,
+            client: peer_client(network),
+            tasks: Handle::current(),
+            transit_times: TransitTimes::new(runtime.now()),
+            runtime,
+            queue: Mutex::default(),
+            parked_notify: Notify::new(),
+            unreachable: Mutex::default(),
+            handshake_lock: tokio::sync::Mutex::default(),
+            warned_at: Mutex::default(),
+            credentials: keys.credentials(),
+            checks_users: keys.requires_authentication(),
+            forwarded: AtomicU64::new(0),
+            responses: AtomicU64::new(0),
+            held_calls: HeldCalls::default(),
+            unserved: UnservedConnections::default(),
+            bulk_budget,
+        }
+    }
+
+    /// Whether this replica checks no users, and may have a leader that does.
+    pub(super) fn forwards_signatures(&self) -> bool {
+        !self.checks_users && self.credentials.is_some() && self.is_enabled()
+    }
+
+    /// The address that this replica announces. Only replicas forward.
+    pub(super) fn own_address(&self) -> String {
+        self.log.replica().map(|replica| replica.address().to_string()).unwrap_or_default()
+    }
+
+    /// Whether a request that another broker forwarded was held up on its way.
+    pub(super) fn arrival(&self, connection: u64, command: &RemotingCommand) -> Timeliness {
+        self.transit_times.classify(connection, command, self.runtime.now())
+    }
+
+    /// Forgets a connection that was closed.
+    pub(super) fn closed(&self, connection_id: u64) {
+        self.transit_times.remove(connection_id);
+        self.unserved.remove(connection_id);
+        self.held_calls.cancel_abandoned(connection_id);
+    }
+
+    /// Whether another broker can take over as leader.
+    pub(super) fn is_enabled(&self) -> bool {
+        self.log.has_peers()
+    }
+
+    /// The number of requests that another broker had to answer.
+    pub(crate) fn forwarded(&self) -> u64 {
+        self.forwarded.load(Ordering::Relaxed)
+    }
+
+    /// Sends the leader a request of this broker itself; `None` when no leader is known, or it does not answer.
+    pub(crate) async fn call_leader(&self, mut command: RemotingCommand) -> Option<RemotingCommand> {
+        let leadership = self.log.leadership().borrow().clone();
+        let Leadership::Follower { leader: Some(address), .. } = leadership else { return None };
+        command.ext_fields.insert(trireme_fields::FORWARDED_BY, &self.own_address());
+        command.ext_fields.insert(trireme_fields::BORN_HOST, &self.own_address());
+        if let Some(credentials) = &self.credentials {
+            credentials.sign(&mut command);
+        }
+        self.client.call(&address, command, RESPONSE_TIMEOUT).await.ok()
+    }
+
+    /// Accepts a request of a client or of another broker, which will be answered. `until` is the deadline of a request that has
+    /// already waited for a leader.
+    pub(super) fn forward(
+        self: &Arc<Self>,
+        request: Request,
+        reply: Reply,
+        policy: ForwardPolicy,
+        deadline: Option<Instant>,
+    ) {
+        let bytes = request.command.body.len();
+        if bytes > BODY_BYTES_MAX {
+            // With the fields that this broker adds, the request might not fit into a frame.
+            return reply.respond(Err(LogError::TooLarge { bytes, bytes_max: BODY_BYTES_MAX as u64 }.into()));
+        }
+        let first_deadline = || {
+            self.forwarded.fetch_add(u64::from(!is_bookkeeping(&request)), Ordering::Relaxed);
+            let was_forwarded = request.command.ext_fields.contains(trireme_fields::FORWARDED_BY);
+            let wait = match policy.access {
+                _ if was_forwarded => FORWARDED_PARK_TIMEOUT,
+                Access::Read if reply.fails_silently() => SILENT_READ_PARK_TIMEOUT,
+                _ => PARK_TIMEOUT,
+            };
+            self.runtime.now() + wait
+        };
+        let deadline = deadline.unwrap_or_else(first_deadline);
+        self.send_or_park(ParkedRequest { request, reply, policy, deadline });
+    }
+
+    /// Whether a client's request with this deadline has spent half of its wait for a leader.
+    pub(super) fn is_half_expired(&self, deadline: Instant) -> bool {
+        deadline <= self.runtime.now() + PARK_TIMEOUT / 2
+    }
+
+    /// Whether another broker may do what this one's log refused with this error.
+    pub(super) fn can_retry_elsewhere(&self, error: &BrokerError) -> bool {
+        matches!(error, BrokerError::Log(error) if self.log.can_retry_elsewhere(error))
+    }
+
+    /// Accepts a request that the log refused before it kept anything of it: the current leader gets it, which may be this
+    /// broker. A request that comes back again and again is refused in the end. This broker has `held` it for so long.
+    pub(super) fn retry_at_leader(
+        self: &Arc<Self>,
+        mut request: Request,
+        reply: Reply,
+        policy: ForwardPolicy,
+        held_time: Duration,
+    ) {
+        let now_ms = self.runtime.unix_ms();
+        let fields = &mut request.command.ext_fields;
+        let tried_until =
+            fields.get(trireme_fields::RETRY_DEADLINE).and_then(|deadline| deadline.parse().ok());
+        let tried_until = tried_until.unwrap_or_else(|| {
+            let until_ms = now_ms + PARK_TIMEOUT.as_millis() as i64;
+            fields.insert_i64(trireme_fields::RETRY_DEADLINE, until_ms);
+            until_ms
+        });
+        let remaining =
+            Duration::from_millis(u64::try_from(tried_until - now_ms).unwrap_or(0)).min(PARK_TIMEOUT);
+        let mut parked = ParkedRequest { request, reply, policy, deadline: self.runtime.now() + remaining };
+        parked.shorten_hold(held_time);
+        parked.reply = parked.reply.with_leader_retry(self, &parked.request, policy);
+        // The broker that forwarded it waits just as long, and knows the leader as well as this one does.
+        if remaining.is_zero() || parked.was_forwarded() { refuse(parked) } else { self.send_or_park(parked) }
+    }
+
+    /// Passes waiting requests to `serve` as soon as there is a leader, and refuses those that have waited too long. Never
+    /// returns.
+    pub(super) async fn serve_parked(self: Arc<Self>, serve: impl Fn(ParkedRequest)) {
+        let mut leadership = self.log.leadership();
+        loop {
+            if self.queue.lock().requests.is_empty() {
+                self.parked_notify.notified().await;
+            }
+            self.refuse_expired();
+            if !matches!(*leadership.borrow_and_update(), Leadership::Leaderless { .. }) {
+                self.release_parked(&serve);
+            }
+            // Usually a change of leaders ends the wait.
+            let _ = tokio::time::timeout(RETRY_INTERVAL, leadership.changed()).await;
+        }
+    }
+
+    /// Passes the requests that wait now to `serve`.
+    pub(super) fn release_parked(&self, serve: impl Fn(ParkedRequest)) {
+        let parked = std::mem::take(&mut *self.queue.lock()).requests;
+        parked.into_iter().filter_map(ParkedRequest::unless_cancelled).for_each(serve);
+    }
+
+    fn refuse_expired(&self) {
+        let now = self.runtime.now();
+        let expired = {
+            let mut queue = self.queue.lock();
+            let (expired, remaining): (VecDeque<_>, VecDeque<_>) =
+                std::mem::take(&mut queue.requests).into_iter().partition(|parked| parked.deadline <= now);
+            queue.bytes = remaining.iter().map(ParkedRequest::bytes).sum();
+            queue.requests = remaining;
+            expired
+        };
+        expired.into_iter().for_each(|parked| self.expire(parked));
+    }
+
+    /// Refuses a request that has waited for too long.
+    fn expire(&self, parked: ParkedRequest) {
+        if !parked.was_forwarded() {
+            self.warn_of_failure();
+            self.unserved.record_refused(&parked.request);
+        }
+        refuse(parked);
+    }
+
+    /// Logs that a request has failed although the group has a leader.
+    fn warn_of_failure(&self) {
+        let leadership = self.log.leadership().borrow().clone();
+        let Leadership::Follower { leader: Some(leader), .. } = leadership else { return };
+        let now = self.runtime.now();
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| now >= at + WARN_INTERVAL) {
+            *warned_at = Some(now);
+            tracing::warn!(
+                leader,
+                "cannot forward requests to the leader; check its brokerIP1 and the firewall, or run mqadmin doctor"
+            );
+        }
+    }
+
+    fn send_or_park(self: &Arc<Self>, parked: ParkedRequest) {
+        let leadership = self.log.leadership().borrow().clone();
+        match leadership {
+            _ if !parked.policy.is_admitted => self.park(parked),
+            Leadership::Follower { .. } if parked.was_forwarded() => refuse(parked),
+            Leadership::Follower { leader: Some(address), .. } if address != self.own_address() => {
+                self.send(address, parked);
+            }
+            _ => self.park(parked),
+        }
+    }
+
+    fn park(&self, mut parked: ParkedRequest) {
+        if parked.deadline <= self.runtime.now() {
+            return self.expire(parked);
+        }
+        if parked.policy.is_admitted {
+            parked.request.command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
+        }
+        let mut queue = self.queue.lock();
+        if queue.requests.len() >= PARKED_MAX || queue.bytes + parked.bytes() > PARKED_BYTES_MAX {
+            drop(queue);
+            return parked.reply.respond(Err(BrokerError::Log(LogError::Busy)));
+        }
+        queue.bytes += parked.bytes();
+        queue.requests.push_back(parked);
+        drop(queue);
+        self.parked_notify.notify_one();
+    }
+
+    /// Sends over the open connection, or connects first. While the leader cannot be reached, the request waits as if there were
+    /// none.
+    fn send(self: &Arc<Self>, address: String, parked: ParkedRequest) {
+        if let Some(leader) = self.client.connected(&address).filter(|leader| handshake::is_ready(leader)) {
+            return self.send_to(&leader, parked);
+        }
+        let now = self.runtime.now();
+        let is_backing_off = |entry: &(String, Instant)| entry.0 == address && entry.1 > now;
+        if self.unreachable.lock().as_ref().is_some_and(is_backing_off) {
+            return self.park(parked);
+        }
+        let this = Arc::clone(self);
+        self.tasks.spawn(in_current_process(async move {
+            let leader = tokio::select! {
+                biased;
+                () = this.until_replaced(&address) => return this.park(parked),
+                leader = this.connect(&address) => leader,
+            };
+            match leader {
+                Ok(leader) => this.send_to(&leader, parked),
+                Err(error) => {
+                    tracing::debug!(address, %error, "the leader cannot be reached");
+                    *this.unreachable.lock() = Some((address, this.runtime.now() + RECONNECT_BACKOFF));
+                    this.park(parked);
+                }
+            }
+        }));
+    }
+
+    /// The connection to the leader, on which this broker has proved that it belongs to the group.
+    async fn connect(&self, address: &str) -> Result<Arc<Connection>, RemotingError> {
+        let leader = self.client.connect(address).await?;
+        let _handshake_guard = self.handshake_lock.lock().await;
+        // The close makes the requests that wait behind this one fail at once.
+        let handshake_result =
+            handshake::perform(&leader, self.credentials.as_ref(), !self.checks_users).await;
+        handshake_result.inspect_err(|_| leader.close())?;
+        Ok(leader)
+    }
+
+    fn send_to(self: &Arc<Self>, leader: &Arc<Connection>, parked: ParkedRequest) {
+        let Some(parked) = parked.unless_cancelled() else { return };
+        // Only the request that is sent gets the marks: after a refusal the original may still be served here, or forwarded to
+        // another broker.
+        let mut command = parked.request.command.clone();
+        command.ext_fields.insert(trireme_fields::FORWARDED_BY, &self.own_address());
+        command.ext_fields.insert(trireme_fields::BORN_HOST, &parked.request.caller.address().to_string());
+        if self.log.replica().is_some_and(RaftReplica::may_read_stale) {
+            command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
+        }
+        self.transit_times.stamp(&mut command, self.runtime.now());
+        let (hold, sent_at) = (parked.hold_time(), self.runtime.now());
+        let caller = (!hold.is_zero() && !parked.reply.is_oneway()).then(|| parked.request.caller.clone());
+        let held_call = caller.as_ref().map(|caller| self.held_calls.add(caller, leader));
+        if let Some(call) = held_call {
+            command.ext_fields.insert_i64(trireme_fields::HELD_CALL, call);
+        }
+        if !self.checks_users && handshake::leader_checks_signatures(leader) {
+            ClientSignature::attach(&parked.request.caller, &mut command);
+        }
+        if parked.reply.is_oneway() {
+            let _ = leader.oneway(command);
+            return;
+        }
+        let (this, connection) = (Arc::clone(self), Arc::clone(leader));
+        let responses = self.responses.load(Ordering::Relaxed);
+        leader.call_with(command, RESPONSE_TIMEOUT + hold, move |result| {
+            match &result {
+                Ok(_) => _ = this.responses.fetch_add(1, Ordering::Relaxed),
+                // A firewall may have forgotten this one connection.
+                Err(RemotingError::Timeout { .. }) if this.responses.load(Ordering::Relaxed) == responses => {
+                    this.warn_of_failure();
+                    connection.close();
+                }
+                Err(_) => {}
+            }
+            held_call
+                .into_iter()
+                .for_each(|call| this.held_calls.remove(parked.request.caller.connection_id(), call));
+            if let Ok(response) = &result
+                && parked.request.caller.is_cancelled()
+            {
+                this.undo_response(&parked, response, &connection);
+            }
+            this.handle_response(parked, sent_at, result, &connection.peer().to_string());
+        });
+        // The client may have gone before the call was sent: then the leader did not know the call yet.
+        if let Some((caller, call)) = caller.zip(held_call)
+            && caller.is_cancelled()
+        {
+            send_cancel(leader, call);
+        }
+    }
+
+    /// Returns what the leader gave to a client that has gone meanwhile, so that other clients can have it.
+    fn undo_response(&self, parked: &ParkedRequest, response: &RemotingCommand, leader: &Connection) {
+        let ParkedRequest { request, policy, .. } = parked;
+        for mut command in policy.undo.map(|undo_fn| undo_fn(request, response)).unwrap_or_default() {
+            command.ext_fields.insert(trireme_fields::FORWARDED_BY, &self.own_address());
+            command.ext_fields.insert(trireme_fields::BORN_HOST, &request.caller.address().to_string());
+            if let Some(user) = request.command.ext_fields.get(auth::ACCESS_KEY) {
+                command.ext_fields.insert(auth::ACCESS_KEY, user);
+            }
+            let _ = leader.oneway(command);
+        }
+    }
+
+    fn handle_response(
+        self: &Arc<Self>,
+        mut parked: ParkedRequest,
+        sent_at: Instant,
+        result: Result<RemotingCommand, RemotingError>,
+        leader_address: &str,
+    ) {
+        let repeat = |parked: ParkedRequest| self.park(parked.after_hold(self.runtime.now() - sent_at));
+        match result {
+            Ok(response) if response.ext_fields.contains(trireme_fields::NOT_LEADER) => repeat(parked),
+            Ok(mut response) => {
+                if is_send(&parked.request) && ResponseCode::Success == response.code {
+                    self.bulk_budget
+                        .record_forwarded_send(self.runtime.now() - sent_at, parked.request.body().len());
+                }
+                response.ext_fields.insert(trireme_fields::FORWARDED_TO, leader_address);
+                parked.reply.respond(Ok(response));
+            }
+            Err(RemotingError::TooManyCalls { .. } | RemotingError::PeerSlow { .. }) => {
+                parked.reply.respond(Err(BrokerError::Log(LogError::Busy)));
+            }
+            Err(error) => {
+                tracing::debug!(%error, "the leader did not answer a forwarded request");
+                if planted(Bug::AppendTwice) {
+                    return self
+                        .park(ParkedRequest { deadline: self.runtime.now() + PARK_TIMEOUT, ..parked });
+                }
+                let may_be_repeated = parked.policy.is_retryable() || parked.reply.fails_silently();
+                if may_be_repeated && matches!(error, RemotingError::Closed { .. }) {
+                    if parked.policy.access == Access::Change {
+                        parked.reply.mark_maybe_served();
+                    }
+                    return repeat(parked);
+                }
+                let cause = match error {
+                    RemotingError::Timeout { .. } => UnknownCause::ForwardTimeout,
+                    _ => UnknownCause::LeaderDisconnected,
+                };
+                parked.reply.respond(Err(LogError::Unknown(cause).into()));
+            }
+        }
+    }
+}
+
+fn is_send(request: &Request) -> bool {
+    use RequestCode::{SendBatchMessage, SendMessage, SendMessageV2};
+    matches!(request.command.request_code(), Some(SendMessage | SendMessageV2 | SendBatchMessage))
+}
+
+/// Whether a gRPC endpoint sends this request even while its clients are idle. A planned stop must not wait for these to end.
+fn is_bookkeeping(request: &Request) -> bool {
+    use RequestCode::{HeldMessages, LiteLeases, RelayCommands, RelayHeartbeat};
+    matches!(request.command.request_code(), Some(HeldMessages | LiteLeases | RelayCommands | RelayHeartbeat))
+}
+
+/// Refuses a request that found no leader in time. Nothing was done for it.
+pub(super) fn refuse(parked: ParkedRequest) {
+    let mut response = refusal(&BrokerError::Log(LogError::NotLeader { leader: None }));
+    if parked.was_forwarded() {
+        response.ext_fields.insert(trireme_fields::NOT_LEADER, "true");
+    }
+    parked.reply.respond(Ok(response));
+}

@@ -1,0 +1,73 @@
+//! The time by which messages expire in the bucket, and by which grace periods end.
+//!
+//! Always true: one machine's clock can hold deletions back, but not bring them forward by more than a day. This time follows the clock
+//! backwards. After a longer step forwards it continues by the monotonic clock, until the clock returns or an operator confirms it. The
+//! catalog records it, so that a restart is a step like any other. Several replicas have the time of their majority instead.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tiered::CatalogChange;
+use tokio::time::Instant;
+
+use super::TieredLeader;
+use crate::log::commit_changes;
+use crate::retention::tiered::error::UploadError;
+use crate::retention::tiered::table;
+
+const HOUR_MS: i64 = 3_600_000;
+/// The longest step forwards that needs no confirmation.
+const STEP_MAX_MS: i64 = 24 * HOUR_MS;
+/// The catalog's time is off by less than this.
+const RECORD_INTERVAL_MS: u64 = HOUR_MS as u64;
+
+impl TieredLeader {
+    /// The time, and by how many hours the clock is ahead of it.
+    pub(in crate::retention::tiered) fn retention_time(&self) -> (i64, i64) {
+        let clock_ms = self.parts().feature.runtime.unix_ms();
+        let extrapolated = self.last_time.map(|(ms, at)| ms.saturating_add(at.elapsed().as_millis() as i64));
+        let now_ms = extrapolated
+            .or_else(|| self.service.reader().catalog().time_ms)
+            .filter(|ms| clock_ms.saturating_sub(*ms) > STEP_MAX_MS && self.is_sole_replica())
+            .unwrap_or(clock_ms);
+        (now_ms, clock_ms.saturating_sub(now_ms) / HOUR_MS)
+    }
+
+    fn is_sole_replica(&self) -> bool {
+        self.parts().log.replica().is_none_or(|replica| replica.peer_client_addresses().is_empty())
+    }
+
+    /// Reads the clock, and records the time if that is due.
+    pub(super) async fn sync_clock(&mut self) {
+        let (now_ms, ahead_hours) = self.retention_time();
+        if self.parts().feature.clock_ahead_hours.swap(ahead_hours, Relaxed) == 0 && ahead_hours > 0 {
+            tracing::warn!(
+                ahead_hours,
+                "the clock has jumped, or the broker was stopped for long: messages expire that much later in the object \
+                 store. Correct the clock, or confirm it with mqadmin shortenTieredRetention"
+            );
+        }
+        // Uploads must continue while a full disk refuses the entry.
+        let _retried_by_next_step = self.set_time(now_ms).await;
+    }
+
+    /// Continues from this time.
+    pub(in crate::retention::tiered) async fn set_time(&mut self, ms: i64) -> Result<(), UploadError> {
+        self.last_time = Some((ms, Instant::now()));
+        let is_due = {
+            let catalog = self.service.reader().catalog();
+            catalog.revision > 0
+                && catalog.time_ms.is_none_or(|recorded| recorded.abs_diff(ms) >= RECORD_INTERVAL_MS)
+        };
+        if is_due && self.is_sole_replica() {
+            commit_changes(&*self.parts().log, &[table::change(&CatalogChange::Time { ms })]).await?;
+            self.service.save().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Describes a clock that is ahead, for an operator.
+pub(in crate::retention::tiered) fn describe_clock_ahead(hours: i64) -> Option<String> {
+    (hours > 0)
+        .then(|| format!("this machine's clock, which is {hours} h ahead of the time that retention goes by"))
+}

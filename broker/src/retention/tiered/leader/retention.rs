@@ -1,0 +1,89 @@
+//! The retention in force. The catalog has it. A catalog from below group version 5 gets it from the manifest.
+//!
+//! Always true: settings only lengthen it, whichever replica leads. It gets shorter only through an operator's command.
+
+use std::collections::BTreeMap;
+
+use tiered::{CatalogChange, TieredRetention};
+
+use super::{ENTRY_ROWS_MAX, TieredLeader};
+use crate::log::commit_changes;
+use crate::retention::tiered::error::UploadError;
+use crate::retention::tiered::table;
+
+impl TieredLeader {
+    /// Raises the retention to another one, in memory.
+    pub(super) fn raise_retention(&mut self, minimum: &TieredRetention) {
+        let catalog = self.service.reader().catalog();
+        let current = self.retention.take().or_else(|| catalog.retention.clone()).unwrap_or_default();
+        let has_messages = |topic: &str| catalog.queues.contains_key(topic);
+        self.retention = Some(current.raised_to(minimum, has_messages));
+        self.settings = None;
+    }
+
+    /// The retention in force, once the prefix is claimed.
+    pub(in crate::retention::tiered) fn retention(&self) -> &TieredRetention {
+        self.retention.as_ref().expect("it follows the settings before anything else")
+    }
+
+    /// Whether the log has to learn of a change of the keys, or has no retention yet. A change of topics makes a manifest due.
+    pub(super) fn is_retention_due(&self) -> bool {
+        self.settings.is_none_or(|applied| applied.keys != self.service.settings_version().keys)
+            || self.service.reader().catalog().retention.is_none()
+    }
+
+    /// Lengthens the retention as far as the settings ask for that, and records it.
+    pub(super) async fn apply_settings(&mut self) -> Result<(), UploadError> {
+        let settings = self.service.settings_version();
+        if self.settings == Some(settings) && !self.is_retention_due() {
+            return Ok(());
+        }
+        let (before, desired) = (self.retention.clone(), self.service.desired_retention());
+        self.raise_retention(&desired);
+        if before != self.retention {
+            self.expiry_scan.iter_mut().for_each(tiered::ExpiryScan::stop);
+            self.refill_before = u64::MAX;
+            self.published.iter_mut().for_each(|published| published.is_outdated = true);
+        }
+        self.record_retention().await?;
+        *self.parts().feature.shorter_settings.lock() = self.retention().shorter_in(&desired);
+        self.settings = Some(settings);
+        Ok(())
+    }
+
+    /// Puts a retention into force that may be shorter.
+    pub(in crate::retention::tiered) async fn shorten(
+        &mut self,
+        retention: &TieredRetention,
+    ) -> Result<(), UploadError> {
+        // Leaves out the topics that have the default.
+        let shorter = TieredRetention::default().raised_to(retention, |_| false);
+        let before = self.retention.replace(shorter);
+        (self.settings, self.expiry_scan) = (None, None);
+        self.published.iter_mut().for_each(|published| published.is_outdated = true);
+        self.record_retention().await.inspect_err(|_| self.retention = before)?;
+        self.apply_settings().await?;
+        self.service.save().await
+    }
+
+    async fn record_retention(&self) -> Result<(), UploadError> {
+        let (new, old) = (self.retention(), self.service.reader().catalog().retention.clone());
+        if old.as_ref() == Some(new) {
+            return Ok(());
+        }
+        let old = old.unwrap_or_default().topics;
+        let changed =
+            new.topics.keys().chain(old.keys()).filter(|topic| new.topics.get(*topic) != old.get(*topic));
+        let mut changed: Vec<_> =
+            changed.map(|topic| (topic.clone(), new.topics.get(topic).copied())).collect();
+        loop {
+            let topics: BTreeMap<_, _> =
+                changed.drain(changed.len().saturating_sub(ENTRY_ROWS_MAX)..).collect();
+            let entry = CatalogChange::Retain { hours: new.hours, grace_hours: new.grace_hours, topics };
+            commit_changes(&*self.parts().log, &[table::change(&entry)]).await?;
+            if changed.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}

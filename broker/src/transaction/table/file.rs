@@ -1,0 +1,79 @@
+//! The transactions in a file of the classic modes, so that a start need not read the whole log.
+//!
+//! Always true: the file claims nothing that a power cut can take from the log. A transaction whose commit is lost would count as
+//! committed, and its message would never be delivered.
+
+use protocol::RequestCode;
+
+use super::TransactionTable;
+use crate::state::{Persistence, StateError, TableFile};
+use crate::transaction::half_message_set::HalfMessageSet;
+
+/// The file is also written when the log has grown by this much without a change of transactions, because a start reads the log
+/// from the file's position.
+const POSITION_STEP: u64 = 64 << 20;
+
+/// The current content of the file, and the next one.
+#[derive(Debug, Default)]
+pub(super) struct PersistedVersions {
+    current: EncodedTable,
+    /// A newer one, whose part of the log may not be on the disk yet.
+    next: Option<EncodedTable>,
+}
+
+/// The table as bytes.
+#[derive(Debug, Default)]
+pub(super) struct EncodedTable {
+    pub(super) text: Vec<u8>,
+    /// The first open half message in that text.
+    pub(super) first_open: u64,
+    /// The log must be on the disk up to here.
+    pub(super) until: u64,
+}
+
+impl TransactionTable {
+    /// The first half message that was open as far as the disk has the log. A Java broker may rely on this offset.
+    pub(in crate::transaction) fn first_open_on_disk(&self) -> u64 {
+        self.persisted.lock().current.first_open
+    }
+}
+
+impl TableFile for TransactionTable {
+    fn name(&self) -> &'static str {
+        "transactions"
+    }
+
+    fn sync_code(&self) -> Option<RequestCode> {
+        None
+    }
+
+    fn persistence(&self) -> Persistence {
+        Persistence::Periodic
+    }
+
+    fn text(&self) -> Vec<u8> {
+        let mut persisted = self.persisted.lock();
+        let newest = self.encode();
+        // While messages keep arriving, the newest state is never on the disk, but the state of the last call is by now.
+        if self.is_flushed(newest.until) {
+            *persisted = PersistedVersions { current: newest, next: None };
+        } else {
+            if let Some(older) = persisted.next.take_if(|older| self.is_flushed(older.until)) {
+                persisted.current = older;
+            }
+            persisted.next.get_or_insert(newest);
+        }
+        let text = &persisted.current.text;
+        if text.is_empty() { HalfMessageSet::default().encode(0) } else { text.clone() }
+    }
+
+    fn revision(&self) -> u64 {
+        self.change_count() + self.applied_position() / POSITION_STEP
+    }
+
+    fn load(&self, text: &[u8]) -> Result<bool, StateError> {
+        self.decode(text)?;
+        *self.persisted.lock() = PersistedVersions { current: self.encode(), next: None };
+        Ok(true)
+    }
+}

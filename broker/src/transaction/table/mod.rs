@@ -1,0 +1,504 @@
+//! The state of all transactions, as the log defines it.
+//!
+//! A message with the commit flag that names its half message commits it, and a record in RMQ_SYS_TRANS_OP_HALF_TOPIC ends those
+//! that it lists. The table follows the log on every broker, so a new leader, which applies everything before it serves, knows what
+//! is decided. The leader also remembers the outcomes that are on their way to the log. Always true: at most one outcome of a half
+//! message gets into the log, except that the sender's own may follow a checker's rollback within the grace period.
+
+mod file;
+mod grace_period;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use disk::{Bug, planted};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use protocol::message::MessageView;
+use protocol::{properties as names, topic};
+use runtime::{Activity, Runtime};
+use serde::{Deserialize, Serialize};
+use store::{Arrival, ConsumeQueue, MessageStore};
+
+use super::half_message_set::HalfMessageSet;
+use super::java::is_copy;
+use super::op_message;
+use super::state::{EndWaiters, EndedBy, OnEnded, TransactionState, TransactionStates};
+use crate::error::BrokerError;
+use crate::feature::clock_advance::ClockAdvance;
+use crate::log::LogError;
+use crate::request::unsigned;
+use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, decode};
+use file::{EncodedTable, PersistedVersions};
+
+/// The table's number in the log.
+const TABLE: TableId = TableId::Transactions;
+/// The most requests that wait for the same outcome.
+const WAITERS_MAX: usize = 64;
+/// The position in the snapshot of a table that has followed every entry. `followed` itself depends on when a replica started, and
+/// snapshots must be equal on all replicas. Earlier releases take this for a position, and read the log from the first open half message.
+const UP_TO_DATE: u64 = 1;
+
+/// The changes that the log carries besides messages.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum TransactionChange {
+    /// Parks these half messages: their producers were asked often enough.
+    GiveUp { halves: Vec<u64> },
+    /// The log has deleted the half messages before this offset.
+    Forget { before: u64 },
+    /// An operator resumes the checks of a half message.
+    Resume { half: u64 },
+    /// The transactions of a classic store that becomes a replica.
+    Inherit { halves: Vec<u8> },
+}
+
+impl From<TransactionChange> for Change {
+    fn from(change: TransactionChange) -> Self {
+        Self::new(TABLE, &change)
+    }
+}
+
+/// The transactions of one broker.
+#[derive(Debug, Default)]
+pub struct TransactionTable {
+    states: Mutex<TransactionStates>,
+    /// Finds half messages by their positions in the log. The store owns the table through its hooks.
+    store: RwLock<Weak<MessageStore>>,
+    /// Everything before this position of the log is in the table.
+    applied_position: AtomicU64,
+    /// Whether the table knows everything that the log held when the store was opened. Until then `followed` does not change.
+    is_caught_up: AtomicBool,
+    revision: AtomicU64,
+    /// The content of the file in the classic modes.
+    persisted: Mutex<PersistedVersions>,
+    /// Wakes the service that checks back.
+    pub(crate) activity: Activity,
+    pub(super) runtime: Runtime,
+    clock_advance: ClockAdvance,
+}
+
+impl TransactionTable {
+    pub(crate) fn new(runtime: Runtime, clock_advance: ClockAdvance) -> Self {
+        Self { runtime, clock_advance, ..Self::default() }
+    }
+
+    /// The monotonic clock, plus what a test has added to the wall clock.
+    pub(super) fn now(&self) -> Instant {
+        self.runtime.now() + self.clock_advance.duration()
+    }
+
+    /// The transactions, after the rollbacks whose grace periods are over have become final. Only such a period reads the clock.
+    pub(super) fn lock_states(&self) -> MutexGuard<'_, TransactionStates> {
+        let mut states = self.states.lock();
+        states.finalize_rollbacks(|until| until <= self.now());
+        states
+    }
+
+    /// Follows a message that became visible. Most do not concern transactions.
+    pub(crate) fn on_arrival(&self, arrival: &Arrival<'_>) {
+        let end = arrival.physical_offset + u64::from(arrival.bytes);
+        let name = &**arrival.queue.topic();
+        // The names of both topics begin like this; few others do.
+        if arrival.committed_half_offset.is_some() || name.starts_with("RMQ_SYS_TRANS_") {
+            self.states.lock().relevant_until = end;
+            self.apply_arrival(arrival, name);
+        }
+        // Last, so that a reader of `followed` finds everything before it in the table.
+        if self.is_caught_up.load(Ordering::Relaxed) {
+            self.applied_position.store(end, Ordering::Release);
+        }
+    }
+
+    fn apply_arrival(&self, arrival: &Arrival<'_>, name: &str) {
+        if let Some(position) = arrival.committed_half_offset {
+            if self.record_commit(position).is_none() {
+                self.record_commit_of_expired(arrival.physical_offset, position);
+            }
+        } else if name == topic::TRANSACTION_HALF {
+            self.on_half_arrival(arrival.queue, arrival.queue_offset);
+        } else if name == topic::TRANSACTION_OP_HALF
+            && let Some(record) = self.message_at(arrival.physical_offset)
+            && let Ok(message) = MessageView::parse(&record)
+        {
+            let ended = self.store().map(|store| op_message::ended_offsets(&store, &message));
+            ended
+                .into_iter()
+                .flatten()
+                .for_each(|offset| self.record_revocable_end(offset, self.grace_end(&message)));
+        }
+    }
+
+    fn on_half_arrival(&self, queue: &ConsumeQueue, offset: u64) {
+        let mut states = self.states.lock();
+        if offset > states.half_messages.next_offset() {
+            // A copy of a log may begin anywhere.
+            states.remove_before(queue.min_offset().min(offset));
+        }
+        states.half_messages.record_arrival(offset);
+        self.activity.signal();
+        self.revision.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The log has a message that commits the half message at this position. Returns the half message's queue offset.
+    pub(super) fn record_commit(&self, position: u64) -> Option<u64> {
+        if planted(Bug::TransactionsUnfollowed) {
+            return None;
+        }
+        let half = self.half_at(position);
+        match half {
+            Some(offset) => self.record_end(offset),
+            None => tracing::debug!(position, "a half message was deleted before its commit was seen"),
+        }
+        half
+    }
+
+    /// The commit at this position refers to a half message that retention has deleted here, earlier than on the leader. Such a commit
+    /// names the half message's offset.
+    fn record_commit_of_expired(&self, position: u64, half_position: u64) {
+        let is_expired = self.store().is_some_and(|store| half_position < store.commit_log_min());
+        let named = self.message_at(position).filter(|_| is_expired).and_then(|record| {
+            MessageView::parse(&record).ok()?.property(names::TRANSACTION_PREPARED_QUEUE_OFFSET)?.parse().ok()
+        });
+        if let Some(offset) = named.filter(|offset| *offset < self.states.lock().half_messages.next_offset())
+        {
+            self.record_end(offset);
+        }
+    }
+
+    /// The log has an outcome of this half message.
+    pub(super) fn record_end(&self, offset: u64) {
+        self.record_revocable_end(offset, None);
+    }
+
+    fn record_revocable_end(&self, offset: u64, grace_end: Option<Instant>) {
+        let mut states = self.lock_states();
+        states.record_end(offset, grace_end);
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        let waiters =
+            if states.unknown().contains(&offset) { states.stop_ending(offset).others } else { Vec::new() };
+        drop(states);
+        notify_all(waiters, &Ok(EndedBy::Another));
+    }
+
+    /// Parks a transaction without a change in the log.
+    pub(super) fn park(&self, offset: u64) {
+        self.states.lock().park(offset);
+        self.revision.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The offset of the half message at a position of the log.
+    fn half_at(&self, position: u64) -> Option<u64> {
+        let store = self.store()?;
+        // While the queue's files are damaged, the offset that the message bears stands for its place.
+        let own = || Some(MessageView::parse(&store.message_at(position).ok()??).ok()?.queue_offset);
+        store
+            .logical_offset_of(&*store.find_queue(topic::TRANSACTION_HALF, 0)?, position)
+            .unwrap_or_else(|_| own())
+    }
+
+    pub(super) fn store(&self) -> Option<Arc<MessageStore>> {
+        self.store.read().upgrade()
+    }
+
+    pub(super) fn message_at(&self, position: u64) -> Option<bytes::Bytes> {
+        self.store()?.message_at(position).ok().flatten()
+    }
+
+    /// Begins to end a transaction, and returns whether this request is the first. That one puts the outcome into the log and
+    /// calls `end`, which answers all requests.
+    pub(super) fn start_end(&self, offset: u64, is_check_response: bool, done: OnEnded) -> bool {
+        let mut states = self.lock_states();
+        let may_end = states.may_end(offset, is_check_response);
+        let result = match states.waiters(offset) {
+            Some(requests) if requests.others.len() < WAITERS_MAX => {
+                requests.others.push(done);
+                return planted(Bug::CommitTwice);
+            }
+            Some(_) => Err(LogError::Busy.into()),
+            None if may_end => {
+                states.start_ending(
+                    offset,
+                    EndWaiters { first: Some(done), is_check_response, others: Vec::new() },
+                );
+                return true;
+            }
+            None => Ok(EndedBy::Another),
+        };
+        drop(states);
+        done(result);
+        false
+    }
+
+    /// Takes the log's answer for an outcome.
+    pub(super) fn finish_end(&self, offset: u64, outcome: AppendOutcome, result: &Result<(), BrokerError>) {
+        let mut states = self.states.lock();
+        let EndWaiters { first, others: waiters, is_check_response } = states.stop_ending(offset);
+        // Otherwise the table already has the outcome from the log.
+        if outcome == AppendOutcome::Stored && planted(Bug::TransactionsUnfollowed) {
+            states.half_messages.record_end(offset);
+        }
+        // The outcome may have appeared in the log meanwhile.
+        if outcome == AppendOutcome::Unknown && states.may_end(offset, is_check_response) {
+            states.start_unknown(offset, is_check_response);
+            self.activity.signal();
+        }
+        drop(states);
+        notify_all(first, &result.clone().map(|()| EndedBy::This));
+        notify_all(waiters, &result.clone().map(|()| EndedBy::Another));
+    }
+
+    /// The outcomes of which the log could not say whether it has them.
+    pub(super) fn unknown_outcomes(&self) -> Vec<u64> {
+        self.states.lock().unknown().iter().copied().collect()
+    }
+
+    /// Drops these unknown outcomes. A fence has passed since, so everything before it is in force: outcomes that are still
+    /// missing will never be in the log.
+    pub(super) fn resolve_unknown(&self, unknown: &[u64]) {
+        let waiters = self.remove_unknown(|offset| unknown.contains(&offset));
+        notify_all(waiters, &Err(LogError::Busy.into()));
+    }
+
+    /// Another broker leads, and knows from the log which outcomes it has. Nothing was done for the requests that still wait.
+    pub(super) fn leadership_lost(&self) {
+        let waiters = self.remove_unknown(|_| true);
+        notify_all(waiters, &Err(LogError::NotLeader { leader: None }.into()));
+    }
+
+    fn remove_unknown(&self, should_remove: impl Fn(u64) -> bool) -> Vec<OnEnded> {
+        let mut states = self.states.lock();
+        let removed =
+            Vec::from_iter(states.unknown().iter().copied().filter(|offset| should_remove(*offset)));
+        removed.into_iter().flat_map(|offset| states.stop_ending(offset).others).collect()
+    }
+
+    /// The first open half messages from `offset` on.
+    pub(crate) fn open_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        self.states.lock().half_messages.open_from(offset, count_max)
+    }
+
+    /// The first half message that the log must keep. That is one from `offset` on that is open, in its grace period or not known
+    /// yet, or one from `parked_from` on that is parked.
+    pub(super) fn first_needed(&self, offset: u64, parked_from: u64) -> u64 {
+        let states = self.lock_states();
+        let first = states.first_revocable_or(offset, states.half_messages.open_from(offset, 1).pop());
+        let first = first.unwrap_or_else(|| states.half_messages.next_offset().max(offset));
+        states.half_messages.parked_from(parked_from, 1).pop().map_or(first, |parked| parked.min(first))
+    }
+
+    /// Like `begin`, for a half message that moves or is discarded; false if it has an outcome, or one is in flight.
+    pub(super) fn start_move(&self, offset: u64) -> bool {
+        let mut states = self.states.lock();
+        let is_free = matches!(
+            states.get(offset),
+            TransactionState::Unseen | TransactionState::Open(_) | TransactionState::Parked
+        );
+        if is_free {
+            states.start_ending(offset, EndWaiters::default());
+        }
+        is_free
+    }
+
+    /// Whether to check back about this half message.
+    pub(super) fn needs_check(&self, offset: u64) -> bool {
+        matches!(self.states.lock().get(offset), TransactionState::Open(_))
+    }
+
+    /// Whether it is neither ended nor parked.
+    pub(crate) fn is_open(&self, offset: u64) -> bool {
+        self.states.lock().half_messages.is_open(offset)
+    }
+
+    /// Whether a checker, or else its sender, can still end it.
+    pub(super) fn may_end(&self, offset: u64, is_check_response: bool) -> bool {
+        self.lock_states().may_end(offset, is_check_response)
+    }
+
+    /// Whether it has no outcome.
+    pub(crate) fn is_undecided(&self, offset: u64) -> bool {
+        self.states.lock().half_messages.is_undecided(offset)
+    }
+
+    /// The first half message from `offset` on that its sender can still end.
+    pub(super) fn first_undecided(&self, offset: u64) -> Option<u64> {
+        let states = self.lock_states();
+        states.first_revocable_or(offset, states.half_messages.first_undecided(offset))
+    }
+
+    /// Whether a Java broker may have written a newer copy of the half message that a producer names.
+    pub(super) fn may_have_copies(&self, offset: u64) -> bool {
+        !self.may_end(offset, false) && self.first_undecided(offset).is_some()
+    }
+
+    /// The number of open transactions.
+    pub fn open_count(&self) -> u64 {
+        self.states.lock().half_messages.counts().0
+    }
+
+    /// Changes the half messages directly; only during a start.
+    pub(super) fn with_half_messages<R>(&self, change: impl FnOnce(&mut HalfMessageSet) -> R) -> R {
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        change(&mut self.states.lock().half_messages)
+    }
+
+    /// Sets the store in which half messages are found, once it is open.
+    pub(super) fn attach(&self, store: &Arc<MessageStore>) {
+        self.is_caught_up.store(false, Ordering::Relaxed);
+        self.states.lock().finalize_rollbacks(|_| true);
+        *self.store.write() = Arc::downgrade(store);
+    }
+
+    /// The table knows everything that the log held when the store was opened.
+    pub(super) fn mark_caught_up(&self, position: u64) {
+        self.applied_position.store(position, Ordering::Release);
+        self.is_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Everything before this position of the log is in the table.
+    pub(super) fn applied_position(&self) -> u64 {
+        self.applied_position.load(Ordering::Acquire)
+    }
+
+    /// Whether the table was restored from a snapshot that lacks nothing of the log before it.
+    pub(super) fn is_snapshot_up_to_date(&self) -> bool {
+        self.applied_position() == UP_TO_DATE
+    }
+
+    fn change_count(&self) -> u64 {
+        self.revision.load(Ordering::Relaxed)
+    }
+
+    fn is_flushed(&self, position: u64) -> bool {
+        self.store().is_none_or(|store| position <= store.flushed())
+    }
+
+    fn encode(&self) -> EncodedTable {
+        // Read first: content beyond this position does no harm when the log is read again, missing content would.
+        let applied_position = self.applied_position();
+        let TransactionStates { half_messages, relevant_until, .. } = &*self.states.lock();
+        EncodedTable {
+            text: half_messages.encode(applied_position),
+            first_open: half_messages.first_open(),
+            until: applied_position.max(*relevant_until),
+        }
+    }
+
+    /// Replaces the whole state by what `encode` wrote.
+    pub(super) fn decode(&self, bytes: &[u8]) -> Result<(), StateError> {
+        let (applied_position, half_messages) = HalfMessageSet::decode(bytes).map_err(malformed)?;
+        self.leadership_lost();
+        let mut states = self.states.lock();
+        states.half_messages = half_messages;
+        states.relevant_until = applied_position;
+        drop(states);
+        self.applied_position.store(applied_position, Ordering::Release);
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether the checks of this half message have ended without an outcome.
+    pub(super) fn is_parked(&self, offset: u64) -> bool {
+        self.lock_states().half_messages.is_parked(offset)
+    }
+
+    /// The number of parked transactions, and the half message of the last one.
+    pub(crate) fn parked(&self) -> Option<(u64, u64)> {
+        let half_messages = &self.lock_states().half_messages;
+        Some((half_messages.counts().1, half_messages.last_parked()?))
+    }
+
+    /// The first parked half messages from `offset` on.
+    pub(crate) fn parked_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        self.lock_states().half_messages.parked_from(offset, count_max)
+    }
+
+    /// The first open or parked half messages from `offset` on.
+    pub(crate) fn undecided_from(&self, offset: u64, count_max: usize) -> Vec<u64> {
+        let all = &self.lock_states().half_messages;
+        let mut offsets = [all.open_from(offset, count_max), all.parked_from(offset, count_max)].concat();
+        offsets.sort_unstable();
+        offsets.truncate(count_max);
+        offsets
+    }
+
+    /// The half message of a copy in TRANS_CHECK_MAX_TIME_TOPIC, unless it is deleted or RocketMQ has ended it.
+    pub(super) fn half_of_copy(&self, copy: &MessageView<'_>) -> Option<u64> {
+        if is_copy(copy) { None } else { self.half_at(unsigned(copy.prepared_transaction_offset)) }
+    }
+
+    /// Parks the half message whose copy is at this position. A slave gets no changes of this table, so it goes by the copies.
+    pub(super) fn park_by_copy(&self, position: u64) {
+        let record = self.message_at(position);
+        let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
+        if let Some(half) = copy.and_then(|copy| self.half_of_copy(&copy)) {
+            self.park(half);
+        }
+    }
+}
+
+fn malformed(error: std::io::Error) -> StateError {
+    StateError::Malformed { table: TABLE.number(), reason: error.to_string() }
+}
+
+/// Whether the log has stored a transaction's commit or rollback.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendOutcome {
+    /// The log has stored the commit or rollback.
+    Stored,
+    /// The log does not have it, and never will.
+    Refused,
+    /// It is not known yet.
+    Unknown,
+}
+
+fn notify_all(waiters: impl IntoIterator<Item = OnEnded>, result: &Result<EndedBy, BrokerError>) {
+    for done in waiters {
+        done(result.clone());
+    }
+}
+
+impl Table for TransactionTable {
+    fn id(&self) -> TableId {
+        TABLE
+    }
+
+    fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
+        let change: TransactionChange = decode(TABLE, change)?;
+        let mut states = self.states.lock();
+        match change {
+            TransactionChange::GiveUp { halves: half_messages } => {
+                half_messages.into_iter().for_each(|half| states.park(half))
+            }
+            TransactionChange::Resume { half } => states.half_messages.resume(half),
+            TransactionChange::Forget { before } => states.remove_before(before),
+            TransactionChange::Inherit { halves: half_messages } => {
+                states.half_messages.merge(&HalfMessageSet::decode(&half_messages).map_err(malformed)?.1);
+            }
+        }
+        self.revision.fetch_add(1, Ordering::Relaxed);
+        Ok(Vec::new())
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        let position =
+            if self.is_caught_up.load(Ordering::Relaxed) { UP_TO_DATE } else { self.applied_position() };
+        self.states.lock().half_messages.encode(position)
+    }
+
+    /// Without the position up to which this broker has followed the log.
+    fn digest(&self) -> Digest {
+        self.states.lock().half_messages.digest()
+    }
+
+    fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
+        self.decode(snapshot)
+    }
+
+    fn file(&self) -> Option<&dyn TableFile> {
+        Some(self)
+    }
+}
+
+#[cfg(test)]
+#[path = "table_tests.rs"]
+mod tests;
