@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Admin, Client, ClientConfig, ClientError, Error, Message, PopConfig, PopConsumer, Producer,
     ProducerConfig, TopicConfig,
 };

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Error, Message, Producer,
     ProducerConfig, PushConsumer,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use client::{
+use trireme_client::{
     Client, ClientConfig, ClientError, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Message, Producer,
     ProducerConfig, PushConsumer,
 };

@@ -4,7 +4,7 @@
 
 use std::error::Error;
 
-use client::{
+use trireme_client::{
     Client, ClientConfig, ClientTls, Credentials, Message, Producer, ProducerConfig, Trust,
     TrustedCertificates,
 };

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::{Client, ClientConfig, Decision, Error, Message, ProducerConfig, TransactionProducer};
 use tokio::sync::Mutex;
+use trireme_client::{Client, ClientConfig, Decision, Error, Message, ProducerConfig, TransactionProducer};
 
 /// No local transaction runs for longer than this.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_mins(5);

@@ -27,8 +27,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Administration through a client.
 ///
 /// ```no_run
-/// # use client::{Admin, Client, TopicConfig};
-/// # async fn example(client: Client) -> Result<(), client::ClientError> {
+/// # use trireme_client::{Admin, Client, TopicConfig};
+/// # async fn example(client: Client) -> Result<(), trireme_client::ClientError> {
 /// let admin = Admin::new(&client);
 /// admin.create_topic("DefaultCluster", &TopicConfig::new("Orders", 8, 8, /* read and write */ 6)).await?;
 /// for message in admin.query_by_key("Orders", "order-1", 32, 0, i64::MAX).await? {
@@ -192,12 +192,12 @@ impl Admin {
         begin: i64,
         end: i64,
     ) -> Result<QueryResult, ClientError> {
-        self.query(topic, key, max, (begin, end), false).await
+        self.query(topic, key, max, begin, end, false).await
     }
 
     /// The messages of a topic that have this unique key.
     pub async fn query_by_unique_key(&self, topic: &str, key: &str) -> Result<Vec<MessageExt>, ClientError> {
-        self.query(topic, key, 32, (0, i64::MAX), true).await.map(QueryResult::warn_if_partial)
+        self.query(topic, key, 32, 0, i64::MAX, true).await.map(QueryResult::warn_if_partial)
     }
 
     async fn query(
@@ -205,7 +205,8 @@ impl Admin {
         topic: &str,
         key: &str,
         max: i32,
-        (begin, end): (i64, i64),
+        begin: i64,
+        end: i64,
         is_unique: bool,
     ) -> Result<QueryResult, ClientError> {
         let header = QueryMessageRequestHeader {

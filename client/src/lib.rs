@@ -14,10 +14,10 @@
 //! | create topics and groups, and find messages | [`Admin`] |
 //!
 //! ```no_run
-//! use client::{Client, ClientConfig, Message, PopConfig, PopConsumer, Producer, ProducerConfig};
+//! use trireme_client::{Client, ClientConfig, Message, PopConfig, PopConsumer, Producer, ProducerConfig};
 //!
 //! #[tokio::main]
-//! async fn main() -> Result<(), client::Error> {
+//! async fn main() -> Result<(), trireme_client::Error> {
 //!     let client = Client::start(ClientConfig::new("127.0.0.1:9876"))?;
 //!     let producer = Producer::start(&client, ProducerConfig::new("writers"))?;
 //!     producer.send(Message::new("Greetings", "hello")).await?;
@@ -43,13 +43,13 @@ mod client;
 mod config;
 mod consumer;
 mod error;
-mod failover;
 mod heartbeat;
 mod inbound;
 mod local_offsets;
 mod message;
 mod offset_file;
 mod offset_table;
+mod pending_replies;
 mod pop;
 mod probe;
 mod process_queue;
@@ -57,7 +57,6 @@ mod producer;
 mod pull_consumer;
 mod push_consumer;
 mod queue_offsets;
-mod request;
 mod retry;
 mod route;
 mod routes;

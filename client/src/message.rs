@@ -9,7 +9,7 @@ use protocol::properties::{self, NAME_VALUE_SEPARATOR, PROPERTY_SEPARATOR, Prope
 /// A message that an application sends.
 ///
 /// ```
-/// let message = client::Message::new("Orders", "paid").with_tag("Payment").with_property("price", "12");
+/// let message = trireme_client::Message::new("Orders", "paid").with_tag("Payment").with_property("price", "12");
 /// assert_eq!(message.properties.get("price"), Some("12"));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]

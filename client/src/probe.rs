@@ -69,7 +69,7 @@ impl Probe {
             ..PullMessageRequestHeader::default()
         };
         let pull = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-        let response = self.sender.client.call_leader((broker, PROBE), pull, remaining).await?;
+        let response = self.sender.client.call_leader(broker, PROBE, pull, remaining).await?;
         self.failing_since.lock().remove(broker);
         Ok(MessageExt::decode(&response.body)?.body.to_vec())
     }

@@ -1,20 +1,23 @@
 //! Sends messages: one, many, in order, by callback, one-way.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::body::MessageQueue;
 use protocol::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
+use protocol::message::MessageExt;
 use protocol::{RecallHandle, RemotingCommand, RequestCode, properties, topic};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::config::ProducerConfig;
-use crate::error::ClientError;
+use crate::error::{ClientError, Error};
 use crate::message::Message;
 use crate::routes::REFRESH_INTERVAL_MIN;
-use crate::sender::{FailedBrokers, MessageSender, SendTarget};
+use crate::sender::{FailedBrokers, MessageSender, SendKind, SendTarget};
 
 /// How far an accepted message got. None of these is an error: the message is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +61,8 @@ impl SendResult {
 /// A producer. Shared by reference or `Arc`.
 ///
 /// ```no_run
-/// # use client::{Client, Message, Producer, ProducerConfig};
-/// # async fn example(client: Client) -> Result<(), client::ClientError> {
+/// # use trireme_client::{Client, Message, Producer, ProducerConfig};
+/// # async fn example(client: Client) -> Result<(), trireme_client::ClientError> {
 /// let producer = Producer::start(&client, ProducerConfig::new("shop"))?;
 /// let sent = producer.send(Message::new("Orders", "created")).await?;
 /// println!("{} is at offset {}", sent.message_id(), sent.queue_offset);
@@ -162,10 +165,13 @@ impl Producer {
         let outgoing = self.sender.prepare(message)?;
         let queue = self.sender.select_queue(&outgoing, &FailedBrokers::default()).await?;
         let request = self.sender.build_request(&outgoing, &queue);
-        let (client, names) = (&self.sender.client, (queue.broker_name.as_str(), queue.topic.as_str()));
-        let address = client.master_address(names.0, names.1).await?;
+        let client = &self.sender.client;
+        let address = client.master_address(&queue.broker_name, &queue.topic).await?;
         let Err(error) = client.remoting.oneway(&address, request.clone()).await else { return Ok(()) };
-        let successor = client.find_successor(names, &address, REFRESH_INTERVAL_MIN).await.ok_or(error)?;
+        let successor = client
+            .find_successor(&queue.broker_name, &queue.topic, &address, REFRESH_INTERVAL_MIN)
+            .await
+            .ok_or(error)?;
         Ok(client.remoting.oneway(&successor, request).await?)
     }
 
@@ -179,8 +185,8 @@ impl Producer {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # async fn example(producer: client::Producer) -> Result<(), client::ClientError> {
-    /// let reminder = client::Message::new("Reminders", "pay").with_delay(Duration::from_secs(1800));
+    /// # async fn example(producer: trireme_client::Producer) -> Result<(), trireme_client::ClientError> {
+    /// let reminder = trireme_client::Message::new("Reminders", "pay").with_delay(Duration::from_secs(1800));
     /// if let Some(handle) = producer.send(reminder).await?.recall_handle {
     ///     producer.recall("Reminders", &handle).await?;
     /// }
@@ -200,7 +206,7 @@ impl Producer {
         };
         let request = RemotingCommand::request_with(RequestCode::RecallMessage, &header);
         let budget = self.sender.config.send_timeout;
-        let response = self.sender.client.call_leader((&handle.broker_name, topic), request, budget).await?;
+        let response = self.sender.client.call_leader(&handle.broker_name, topic, request, budget).await?;
         let header: RecallMessageResponseHeader = response
             .header()
             .map_err(|source| ClientError::Header { peer: handle.broker_name.to_string(), source })?;
@@ -225,4 +231,76 @@ impl Producer {
         self.sender.client.remove_producer(&self.sender.config.group);
         self.sender.client.unregister(Some(&self.sender.config.group), None).await;
     }
+
+    /// Sends a message, and waits until a consumer has answered it with [`Producer::reply`] or its counterpart in another client.
+    /// Returns the first reply.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(producer: trireme_client::Producer) -> Result<(), trireme_client::Error> {
+    /// let reply = producer.request(trireme_client::Message::new("Prices", "apple"), Duration::from_secs(5)).await?;
+    /// println!("{}", String::from_utf8_lossy(&reply.body));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The send fails as [`Producer::send`] does, or [`Error::NoReply`] after `timeout`, which includes the send. Neither that nor
+    /// cancelling the call withdraws the request.
+    pub async fn request(&self, message: Message, timeout: Duration) -> Result<MessageExt, Error> {
+        let (sender, topic) = (&self.sender, message.topic.clone());
+        let (pending, reply) = sender.client.replies().register(sender.new_id());
+        let message = message
+            .with_property(properties::CORRELATION_ID, &pending.correlation_id)
+            .with_property(properties::REPLY_TO_CLIENT, &sender.client.id)
+            .with_property(properties::TTL, &timeout.as_millis().to_string());
+        let outgoing = sender.prepare(message)?.with_kind(SendKind::Request);
+        let exchange = async {
+            self.find_reply_brokers(&topic).await;
+            sender.deliver(&outgoing, SendTarget::Any).await?;
+            Ok::<_, Error>(reply.await.ok())
+        };
+        let reply = tokio::time::timeout(timeout, exchange).await.unwrap_or(Ok(None))?;
+        reply.ok_or(Error::NoReply { topic, timeout })
+    }
+
+    /// Answers a message that was sent with [`Producer::request`] or its counterpart in another client.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotARequest`], or the send fails as [`Producer::send`] does. The broker refuses a reply whose requester has gone.
+    pub async fn reply(&self, request: &MessageExt, body: impl Into<Bytes>) -> Result<(), Error> {
+        let required = |name| {
+            let missing = || Error::NotARequest { message_id: request.message_id(), property: name };
+            request.properties.get(name).ok_or_else(missing)
+        };
+        let mut reply = Message::new(reply_topic(required(properties::CLUSTER)?), body)
+            .with_property(properties::MSG_TYPE, "reply")
+            .with_property(properties::CORRELATION_ID, required(properties::CORRELATION_ID)?)
+            .with_property(properties::REPLY_TO_CLIENT, required(properties::REPLY_TO_CLIENT)?);
+        if let Some(ttl) = request.properties.get(properties::TTL) {
+            reply.properties.set(properties::TTL, ttl);
+        }
+        let outgoing = self.sender.prepare(reply)?.with_kind(SendKind::Reply);
+        self.sender.deliver(&outgoing, SendTarget::Any).await?;
+        Ok(())
+    }
+
+    /// Reads the routes of the reply topics. A reply may go to any broker of the cluster, so all of them need heartbeats.
+    async fn find_reply_brokers(&self, topic: &str) {
+        let routes = &self.sender.client.routes;
+        // The send reports a missing route.
+        let Ok(route) = routes.route_to_send(topic, self.sender.config.default_topic_queue_nums).await else {
+            return;
+        };
+        for broker in &route.data.broker_datas {
+            if let Err(error) = routes.route(&reply_topic(&broker.cluster)).await {
+                tracing::debug!(cluster = broker.cluster, %error, "no route for replies");
+            }
+        }
+    }
+}
+
+fn reply_topic(cluster: &str) -> String {
+    format!("{cluster}_{}", topic::REPLY_SUFFIX)
 }

@@ -31,8 +31,8 @@ use crate::routes::REFRESH_INTERVAL_MIN;
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use client::{Client, ConsumerConfig, PullConsumer};
-/// # async fn example(client: Client) -> Result<(), client::ClientError> {
+/// # use trireme_client::{Client, ConsumerConfig, PullConsumer};
+/// # async fn example(client: Client) -> Result<(), trireme_client::ClientError> {
 /// let config = ConsumerConfig { auto_commit: false, ..ConsumerConfig::new("audit").subscribe("Orders", "*") };
 /// let consumer = PullConsumer::start(&client, config).await?;
 /// for message in consumer.try_poll(Duration::from_secs(5)).await? {
@@ -82,8 +82,8 @@ impl PullConsumer {
     /// `for_each_concurrent`, would commit messages that are not processed: use them on a [`PopConsumer`](crate::PopConsumer).
     ///
     /// ```no_run
-    /// # use client::{PullConsumer, StreamExt};
-    /// # async fn example(consumer: PullConsumer) -> Result<(), client::ClientError> {
+    /// # use trireme_client::{PullConsumer, StreamExt};
+    /// # async fn example(consumer: PullConsumer) -> Result<(), trireme_client::ClientError> {
     /// let mut messages = consumer.stream();
     /// while let Some(message) = messages.next().await {
     ///     println!("{}", String::from_utf8_lossy(&message?.body));
@@ -280,7 +280,7 @@ impl PullConsumer {
         match send_pull(client, &address, &request, timeout).await {
             Err(error) if may_be_failover(&error) => {
                 let successor = client
-                    .find_successor(queue_offsets::broker_and_topic(queue), &address, REFRESH_INTERVAL_MIN)
+                    .find_successor(&queue.broker_name, &queue.topic, &address, REFRESH_INTERVAL_MIN)
                     .await;
                 send_pull(client, &successor.ok_or(error)?, &request, timeout).await
             }

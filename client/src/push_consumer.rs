@@ -14,8 +14,8 @@ use crate::error::ClientError;
 /// again.
 ///
 /// ```no_run
-/// # use client::{Client, ConsumeOutcome, ConsumerConfig, PushConsumer};
-/// # async fn example(client: Client) -> Result<(), client::ClientError> {
+/// # use trireme_client::{Client, ConsumeOutcome, ConsumerConfig, PushConsumer};
+/// # async fn example(client: Client) -> Result<(), trireme_client::ClientError> {
 /// let config = ConsumerConfig::new("billing").subscribe_sql("Orders", "price > 10");
 /// let consumer = PushConsumer::start_concurrent(&client, config, |messages| async move {
 ///     for message in messages.iter() {

@@ -46,8 +46,9 @@ pub(crate) async fn fetch(
         }
     };
     let address = client.master_address(&queue.broker_name, &queue.topic).await?;
-    let response =
-        client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await?;
+    let response = client
+        .call_with_failover(&queue.broker_name, &queue.topic, &address, request, client.call_timeout)
+        .await?;
     let offset = match which {
         Which::First => decode_header::<GetMinOffsetResponseHeader>(&response, &address)?.offset,
         Which::End => decode_header::<GetMaxOffsetResponseHeader>(&response, &address)?.offset,
@@ -70,7 +71,10 @@ pub(crate) async fn fetch_committed(
     };
     let address = client.replica_address(&queue.broker_name, &queue.topic).await?;
     let request = RemotingCommand::request_with(RequestCode::QueryConsumerOffset, &header);
-    match client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await {
+    match client
+        .call_with_failover(&queue.broker_name, &queue.topic, &address, request, client.call_timeout)
+        .await
+    {
         Ok(response) => {
             let offset = decode_header::<QueryConsumerOffsetResponseHeader>(&response, &address)?.offset;
             Ok(u64::try_from(offset).ok())
@@ -97,16 +101,13 @@ pub(crate) async fn commit(
     let address = client.replica_address(&queue.broker_name, &queue.topic).await?;
     let request = RemotingCommand::request_with(RequestCode::UpdateConsumerOffset, &header);
     if await_ack {
-        client.call_with_failover(broker_and_topic(queue), &address, request, client.call_timeout).await?;
+        client
+            .call_with_failover(&queue.broker_name, &queue.topic, &address, request, client.call_timeout)
+            .await?;
     } else {
         client.remoting.oneway(&address, request).await?;
     }
     Ok(())
-}
-
-/// The broker name and the topic of a queue.
-pub(crate) fn broker_and_topic(queue: &MessageQueue) -> (&str, &str) {
-    (&queue.broker_name, &queue.topic)
 }
 
 fn decode_header<H: Header>(response: &RemotingCommand, peer: &str) -> Result<H, ClientError> {

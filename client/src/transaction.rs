@@ -16,7 +16,6 @@ use crate::consumer::assigned_queue::signed_offset;
 use crate::error::{ClientError, Error};
 use crate::message::Message;
 use crate::producer::SendResult;
-use crate::queue_offsets::broker_and_topic;
 use crate::sender::{MessageSender, SendKind, SendTarget};
 use crate::transaction_checker::{CheckSuspension, Decision, TransactionChecker};
 
@@ -26,10 +25,10 @@ use crate::transaction_checker::{CheckSuspension, Decision, TransactionChecker};
 /// If the sender is gone, it asks any producer of the group, so each of them must be able to decide from shared state, such as a database.
 ///
 /// ```no_run
-/// # use client::{Client, Decision, Message, ProducerConfig, TransactionProducer};
+/// # use trireme_client::{Client, Decision, Message, ProducerConfig, TransactionProducer};
 /// # async fn decision_in_database(order: Option<&str>) -> Decision { Decision::Unknown }
 /// # async fn store_order(order: &str) -> bool { true }
-/// # async fn example(client: Client) -> Result<(), client::Error> {
+/// # async fn example(client: Client) -> Result<(), trireme_client::Error> {
 /// let config = ProducerConfig::new("shop");
 /// let producer = TransactionProducer::start(&client, config, &["Orders"], |half| async move {
 ///     decision_in_database(half.keys().next()).await
@@ -169,7 +168,7 @@ impl Transaction {
         let response = self
             .sender
             .client
-            .call_leader(broker_and_topic(&sent.queue), request, config.send_timeout)
+            .call_leader(&sent.queue.broker_name, &sent.queue.topic, request, config.send_timeout)
             .await?;
         if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) {
             return Err(Error::AlreadyDecided { message_id: sent.message_id().to_owned() });

@@ -59,7 +59,7 @@ pub(crate) struct TransactionChecker {
 
 impl std::fmt::Debug for TransactionChecker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Checker").finish_non_exhaustive()
+        f.debug_struct("TransactionChecker").finish_non_exhaustive()
     }
 }
 

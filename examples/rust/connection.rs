@@ -3,7 +3,7 @@
 use std::env::var;
 use std::error::Error;
 
-use client::{ClientConfig, ClientTls, Credentials, Trust, TrustedCertificates};
+use trireme_client::{ClientConfig, ClientTls, Credentials, Trust, TrustedCertificates};
 
 pub(crate) fn from_environment() -> Result<ClientConfig, Box<dyn Error>> {
     let name_servers = var("NAMESRV_ADDR").unwrap_or_else(|_| "127.0.0.1:9876".to_owned());

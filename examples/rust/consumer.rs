@@ -3,7 +3,7 @@
 
 mod connection;
 
-use client::{Client, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, PushConsumer};
+use trireme_client::{Client, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, PushConsumer};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -2,7 +2,7 @@
 
 mod connection;
 
-use client::{Client, Message, Producer, ProducerConfig};
+use trireme_client::{Client, Message, Producer, ProducerConfig};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

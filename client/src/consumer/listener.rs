@@ -72,7 +72,7 @@ impl From<()> for ConsumeOutcome {
 /// [`ConsumeOutcome::LATER`].
 ///
 /// ```no_run
-/// # use client::{Client, ConsumerConfig, Delivery, PushConsumer, fallible};
+/// # use trireme_client::{Client, ConsumerConfig, Delivery, PushConsumer, fallible};
 /// async fn print(messages: Delivery) -> Result<(), std::str::Utf8Error> {
 ///     for message in messages.iter() {
 ///         println!("{}", str::from_utf8(&message.body)?);
@@ -80,7 +80,7 @@ impl From<()> for ConsumeOutcome {
 ///     Ok(())
 /// }
 ///
-/// # async fn example(client: Client, config: ConsumerConfig) -> Result<(), client::ClientError> {
+/// # async fn example(client: Client, config: ConsumerConfig) -> Result<(), trireme_client::ClientError> {
 /// let consumer = PushConsumer::start_concurrent(&client, config, fallible(print)).await?;
 /// # Ok(()) }
 /// ```

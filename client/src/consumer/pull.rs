@@ -14,7 +14,6 @@ use super::failures::BackgroundTask;
 use super::{Consumer, ConsumerKind};
 use crate::client::{ClientInner, refusal_error};
 use crate::error::ClientError;
-use crate::queue_offsets::broker_and_topic;
 use crate::retry::may_be_failover;
 use crate::subscription;
 
@@ -168,7 +167,12 @@ pub(crate) async fn pull_loop(consumer: Arc<Consumer>, assigned: Arc<AssignedQue
                 if may_be_failover(&error) && error.response_code() != Some(ResponseCode::FlowControl) {
                     consumer
                         .client
-                        .wait_for_successor(broker_and_topic(&assigned.queue), &leader, backoff)
+                        .wait_for_successor(
+                            &assigned.queue.broker_name,
+                            &assigned.queue.topic,
+                            &leader,
+                            backoff,
+                        )
                         .await;
                 } else {
                     tokio::time::sleep(backoff).await;

@@ -131,8 +131,10 @@ async fn fetch_members(consumer: &Consumer, topic: &str) -> Result<Vec<String>, 
     for broker in &route.data.broker_datas {
         let Ok(address) = consumer.client.replica_address(&broker.broker_name, topic).await else { continue };
         let request = RemotingCommand::request_with(RequestCode::GetConsumerListByGroup, &header);
-        let names = (broker.broker_name.as_str(), topic);
-        match consumer.client.call_with_failover(names, &address, request, consumer.client.call_timeout).await
+        match consumer
+            .client
+            .call_with_failover(&broker.broker_name, topic, &address, request, consumer.client.call_timeout)
+            .await
         {
             Ok(response) => {
                 let body = GetConsumerListByGroupResponseBody::decode(&response.body)
@@ -237,7 +239,7 @@ async fn lock_queues(
     let request = RemotingCommand::request(RequestCode::LockBatchMq).with_body(body.encode());
     let response = consumer
         .client
-        .call_with_failover((broker, &topic), &address, request, consumer.client.call_timeout)
+        .call_with_failover(broker, &topic, &address, request, consumer.client.call_timeout)
         .await?;
     let body = LockBatchResponseBody::decode(&response.body)
         .map_err(|source| ClientError::Body { peer: address, source })?;

@@ -11,7 +11,6 @@ use super::Consumer;
 use super::assigned_queue::signed_offset;
 use crate::error::ClientError;
 use crate::message::Message;
-use crate::queue_offsets::broker_and_topic;
 
 /// Time for the request. Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl.sendMessageBack`.
 const SEND_BACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +50,9 @@ impl Consumer {
     ) -> Result<(), ClientError> {
         let address = self.client.master_address(&queue.broker_name, &queue.topic).await?;
         let request = build_request(self.group(), message, delay_level, Some(self.reconsume_times_max()));
-        self.client.call_with_failover(broker_and_topic(queue), &address, request, SEND_BACK_TIMEOUT).await?;
+        self.client
+            .call_with_failover(&queue.broker_name, &queue.topic, &address, request, SEND_BACK_TIMEOUT)
+            .await?;
         Ok(())
     }
 

@@ -46,8 +46,8 @@ const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # use client::{Client, PopConfig, PopConsumer};
-/// # async fn example(client: Client) -> Result<(), client::Error> {
+/// # use trireme_client::{Client, PopConfig, PopConsumer};
+/// # async fn example(client: Client) -> Result<(), trireme_client::Error> {
 /// let mut consumer = PopConsumer::start(&client, PopConfig::new("billing", "Orders")).await?;
 /// for message in consumer.receive(16, Duration::from_secs(20)).await? {
 ///     println!("{}", String::from_utf8_lossy(&message.body));
@@ -174,8 +174,8 @@ impl PopConsumer {
     /// request for each message; `receive` takes up to 32 with one.
     ///
     /// ```no_run
-    /// # use client::{PopConsumer, StreamExt};
-    /// # async fn example(mut consumer: PopConsumer) -> Result<(), client::Error> {
+    /// # use trireme_client::{PopConsumer, StreamExt};
+    /// # async fn example(mut consumer: PopConsumer) -> Result<(), trireme_client::Error> {
     /// let mut messages = consumer.stream();
     /// while let Some(message) = messages.next().await {
     ///     let message = message?;
@@ -296,10 +296,7 @@ impl PopConsumer {
         let failure_backoff = FAILURE_BACKOFF.saturating_mul(state.failures).min(FAILURE_BACKOFF_MAX);
         self.tasks.spawn(async move {
             let hold = if has_failed {
-                source
-                    .client
-                    .wait_for_successor((&name, &source.config.topic), &leader, failure_backoff)
-                    .await;
+                source.client.wait_for_successor(&name, &source.config.topic, &leader, failure_backoff).await;
                 Duration::ZERO
             } else {
                 tokio::time::sleep(empty_pop_backoff).await;

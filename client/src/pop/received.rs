@@ -169,8 +169,7 @@ impl Received {
 
     async fn call_with_receipt(&self, request: RemotingCommand) -> Result<RemotingCommand, Error> {
         let PopSource { client, config, .. } = &*self.source;
-        let response =
-            client.call_leader((&self.broker, &config.topic), request, client.call_timeout).await?;
+        let response = client.call_leader(&self.broker, &config.topic, request, client.call_timeout).await?;
         if response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT) {
             return Err(Error::ReceiptExpired { message_id: self.message_id() });
         }

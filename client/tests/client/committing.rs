@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use client::{
+use protocol::header::PullMessageRequestHeader;
+use trireme_client::{
     ConsumeFromWhere, ConsumerConfig, Message, MessageModel, MessageQueue, Network, Producer, PullConsumer,
     RequestCode,
 };
-use protocol::header::PullMessageRequestHeader;
 
 use crate::support::{
     MockCluster, NEVER, TIMEOUT, child_client, child_command, consumer_config, producer_config, wait_until,
@@ -181,10 +181,13 @@ async fn a_broadcasting_consumer_skips_nothing_in_any_working_directory() {
 #[tokio::test]
 async fn a_broadcasting_consumer_saves_its_initial_offset_at_once() {
     let (cluster, directory) = (cluster_with(3).await, tempfile::tempdir().unwrap());
-    let client =
-        client::ClientConfig { client_id: "c".into(), ..client::ClientConfig::new(&cluster.name_server()) };
+    let client = trireme_client::ClientConfig {
+        client_id: "c".into(),
+        ..trireme_client::ClientConfig::new(&cluster.name_server())
+    };
     let config = ConsumerConfig { offset_directory: directory.path().into(), ..broadcasting() };
-    let _consumer = PullConsumer::start(&client::Client::start(client).unwrap(), config).await.unwrap();
+    let _consumer =
+        PullConsumer::start(&trireme_client::Client::start(client).unwrap(), config).await.unwrap();
     let saved = || std::fs::read_to_string(directory.path().join("c/G/offsets.json"));
     wait_until("it has saved the offset", || saved().is_ok_and(|text| text.ends_with(":3}}"))).await;
 }

@@ -6,10 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::{BodyRecorder, MockCluster, TIMEOUT, body_text, consumer_config, wait_until};
-use client::{
-    Client, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Message, MessageModel, MessageQueue, Producer,
-    ProducerConfig, PullConsumer, PullStatus, PushConsumer, Which,
-};
 use parking_lot::Mutex;
 use protocol::body::{
     Body, CMResult, ConsumeMessageDirectlyResult, ConsumerRunningInfo, GetConsumerStatusBody, ResetOffsetBody,
@@ -19,6 +15,10 @@ use protocol::header::{
     GetConsumerStatusRequestHeader, ResetOffsetRequestHeader,
 };
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use trireme_client::{
+    Client, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Message, MessageModel, MessageQueue, Producer,
+    ProducerConfig, PullConsumer, PullStatus, PushConsumer, Which,
+};
 
 async fn send(cluster: &MockCluster, bodies: impl IntoIterator<Item = String>) {
     let producer = Producer::start(&cluster.client(), ProducerConfig::new("PG")).unwrap();
@@ -273,8 +273,10 @@ async fn broadcasting_gives_everything_to_everyone_and_keeps_offsets_in_a_file()
     };
     let client = |name: &str| {
         let address = cluster.client().routes().name_servers()[0].clone();
-        let config =
-            client::ClientConfig { client_id: name.to_owned(), ..client::ClientConfig::new(&address) };
+        let config = trireme_client::ClientConfig {
+            client_id: name.to_owned(),
+            ..trireme_client::ClientConfig::new(&address)
+        };
         Client::start(config).unwrap()
     };
     let (one, other) = (BodyRecorder::default(), BodyRecorder::default());
@@ -563,8 +565,10 @@ async fn the_file_of_a_broadcasting_member_keeps_revoked_queues() {
     let (directory, seen) = (tempfile::tempdir().unwrap(), BodyRecorder::default());
     let named = || {
         let address = cluster.client().routes().name_servers()[0].clone();
-        let config =
-            client::ClientConfig { client_id: "one".to_owned(), ..client::ClientConfig::new(&address) };
+        let config = trireme_client::ClientConfig {
+            client_id: "one".to_owned(),
+            ..trireme_client::ClientConfig::new(&address)
+        };
         Client::start(config).unwrap()
     };
     let client = named();

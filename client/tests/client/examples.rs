@@ -12,10 +12,10 @@ mod secure;
 #[path = "../../examples/transaction.rs"]
 mod transaction;
 
-use client::Credentials;
 use net::{ClientCertificates, Identity, Network, ServerTls, Tls, TlsMode};
 use protocol::RequestCode;
 use protocol::header::AckMessageRequestHeader;
+use trireme_client::Credentials;
 
 use crate::support::{MockCluster, TIMEOUT};
 
@@ -47,7 +47,7 @@ async fn the_secure_example_signs_its_requests_and_trusts_only_its_authority() {
         secure::run(&cluster.name_server(), authority.as_bytes(), Credentials::new("shop", "secret")).await
     };
     let untrusted = run(other.cert.pem()).await.unwrap_err();
-    assert!(!untrusted.downcast_ref::<client::ClientError>().unwrap().is_retryable(), "{untrusted}");
+    assert!(!untrusted.downcast_ref::<trireme_client::ClientError>().unwrap().is_retryable(), "{untrusted}");
     run(certificate).await.unwrap();
     assert_eq!(cluster.bodies(), ["confidential"]);
     let key = auth::SigningKey::new("secret");

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{
+use protocol::header::{PullMessageRequestHeader, RecallMessageRequestHeader};
+use protocol::{RecallHandle, RequestCode, trireme_fields};
+use trireme_client::{
     Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Message, PopConfig, PopConsumer, Producer,
     ProducerConfig, PullConsumer, PushConsumer,
 };
-use protocol::header::{PullMessageRequestHeader, RecallMessageRequestHeader};
-use protocol::{RecallHandle, RequestCode, trireme_fields};
 
 use crate::support::{
     BodyRecorder, MockCluster, NEVER, TIMEOUT, body_text, consumer_config, producer_config, wait_until,
@@ -26,7 +26,7 @@ async fn assert_all_continue_after(fault: impl AsyncFnOnce(&mut MockCluster)) {
     let producer = Producer::start(&cluster.client(), config).unwrap();
     let seen = BodyRecorder::default();
     let recorder = seen.clone();
-    let listen = move |delivery: client::Delivery| {
+    let listen = move |delivery: trireme_client::Delivery| {
         recorder.record(&delivery);
         async { ConsumeOutcome::Success }
     };

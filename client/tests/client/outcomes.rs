@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use client::{
+use trireme_client::{
     ConsumeOutcome, ConsumerConfig, Delivery, Message, MessageModel, Producer, PushConsumer, fallible,
 };
 
@@ -60,7 +60,7 @@ async fn a_dead_letter_skips_its_retries_with_every_kind_of_listener() {
         } else {
             PushConsumer::start_concurrent(&client, config, listener).await.unwrap()
         };
-        let queue = client::MessageQueue::new("T", "broker-a", 0);
+        let queue = trireme_client::MessageQueue::new("T", "broker-a", 0);
         wait_until("both are consumed", || consumer.offset(&queue) == Some(2)).await;
         consumer.stop().await;
         let case = format!("{model:?}, orderly: {is_orderly}, refused: {is_refused}");
@@ -92,7 +92,7 @@ async fn the_level_minus_one_makes_no_dead_letter_of_an_orderly_or_broadcast_mes
             let config = ConsumerConfig { model: MessageModel::Broadcasting, ..config };
             PushConsumer::start_concurrent(&client, config, listener).await.unwrap()
         };
-        let queue = client::MessageQueue::new("T", "broker-a", 0);
+        let queue = trireme_client::MessageQueue::new("T", "broker-a", 0);
         wait_until("it is consumed", || consumer.offset(&queue) == Some(1)).await;
         consumer.stop().await;
         assert_eq!(seen.count(), if is_orderly { 2 } else { 1 });

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use client::{
-    Client, ClientConfig, ClientError, ConsumeOutcome, ConsumerConfig, Message, PopConfig, PopConsumer,
-    Producer, PullConsumer, PushConsumer,
-};
 use protocol::header::PullMessageRequestHeader;
 use protocol::message::MessageFields;
 use protocol::{RequestCode, ResponseCode, sys_flag};
+use trireme_client::{
+    Client, ClientConfig, ClientError, ConsumeOutcome, ConsumerConfig, Message, PopConfig, PopConsumer,
+    Producer, PullConsumer, PushConsumer,
+};
 
 use crate::support::{
     MockBroker, MockCluster, NEVER, TIMEOUT, body_text, consumer_config, producer_config, wait_until,
@@ -66,7 +66,7 @@ async fn a_refused_commit_is_reported_and_the_next_one_stores_the_offset() {
     assert_eq!(consumer.poll(TIMEOUT).await.len(), 1);
     broker.refusals.lock().insert(RequestCode::UpdateConsumerOffset as i32, ResponseCode::NoPermission);
     let error = consumer.try_commit().await.unwrap_err();
-    assert_eq!(error.response_code(), Some(client::ResponseCode::NoPermission));
+    assert_eq!(error.response_code(), Some(trireme_client::ResponseCode::NoPermission));
     broker.refusals.lock().clear();
     consumer.try_commit().await.unwrap();
     assert_eq!(broker.offset("G", "T", 0), Some(1));

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{
-    ClientError, Error, Message, MessageQueue, PopConfig, PopConsumer, Producer, ProducerConfig, Received,
-};
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, PopMessageRequestHeader};
 use protocol::message::MessageFields;
 use protocol::{RequestCode, ResponseCode, sys_flag, trireme_fields};
+use trireme_client::{
+    ClientError, Error, Message, MessageQueue, PopConfig, PopConsumer, Producer, ProducerConfig, Received,
+};
 
 use crate::support::{
     CHANGED_AT, MockBroker, MockCluster, POPPED_AT, TIMEOUT, body_text, producer_config, wait_until,
@@ -360,7 +360,7 @@ async fn a_broker_name_loses_its_message_groups_when_the_topic_is_missing_or_it_
 }
 
 /// The broker name that gets the group [`LAST_OF_EIGHT`] with the newest route; `None` if the send fails.
-async fn broker_of_last_group(client: &client::Client) -> Option<String> {
+async fn broker_of_last_group(client: &trireme_client::Client) -> Option<String> {
     client.routes().refresh("T").await.unwrap();
     let producer = Producer::start(client, producer_config("PG")).unwrap();
     let sent = producer.send_fifo(Message::new("T", "m"), LAST_OF_EIGHT).await;

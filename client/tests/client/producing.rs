@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::support::{MockCluster, TIMEOUT, wait_until};
-use client::{Admin, ClientError, Message, Producer, ProducerConfig, SendStatus};
 use parking_lot::Mutex;
 use protocol::ResponseCode;
 use protocol::body::TopicConfig;
 use protocol::sys_flag;
+use trireme_client::{Admin, ClientError, Message, Producer, ProducerConfig, SendStatus};
 
 fn producer(cluster: &MockCluster) -> Producer {
     Producer::start(&cluster.client(), ProducerConfig::new("PG")).unwrap()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Error, Message, Producer};
+use trireme_client::{Error, Message, Producer};
 
 use crate::support::{MockCluster, TIMEOUT, body_text, producer_config, wait_until};
 

@@ -1,7 +1,7 @@
 //! Messages as a `Stream`, against the cluster of `support`.
 
-use client::{Error, Message, PopConfig, PopConsumer, Producer, PullConsumer, StreamExt};
 use protocol::{RequestCode, ResponseCode};
+use trireme_client::{Error, Message, PopConfig, PopConsumer, Producer, PullConsumer, StreamExt};
 
 use crate::support::{MockCluster, TIMEOUT, body_text, consumer_config, producer_config};
 

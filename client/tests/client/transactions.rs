@@ -3,17 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{Client, Decision, Error, Message, ProducerConfig, TransactionProducer};
 use protocol::RequestCode;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::trireme_fields;
+use trireme_client::{Client, Decision, Error, Message, ProducerConfig, TransactionProducer};
 
 use crate::support::{BodyRecorder, MockCluster, producer_config, wait_until};
 
 /// A producer whose check-backs do what the body says.
 async fn producer(client: &Client, checked: &BodyRecorder) -> TransactionProducer {
     let checked = checked.clone();
-    let check = move |half: client::MessageExt| {
+    let check = move |half: trireme_client::MessageExt| {
         checked.record(std::slice::from_ref(&half));
         async move {
             match &half.body[..] {

@@ -8,7 +8,7 @@ pub fn launch(name: &str) -> ExitCode {
     let shared = std::env::current_exe().unwrap_or_default().with_file_name("mqlocal");
     let error = Command::new(&shared).arg0(name).args(std::env::args_os().skip(1)).exec();
     eprintln!(
-        "{name}: cannot run {}: {error}. Install both packages: cargo install --git … local programs",
+        "{name}: cannot run {}: {error}. Install all programs again: cargo install --git URL trireme",
         shared.display()
     );
     ExitCode::from(127)

@@ -64,7 +64,8 @@ pub(crate) fn run_row(
     row: &MatrixRow,
     env: &mut TestEnv<'_>,
     checks: &mut Vec<CheckResult>,
-    (mode, has_tls): (BrokerTopology, bool),
+    mode: BrokerTopology,
+    has_tls: bool,
 ) -> anyhow::Result<()> {
     env.start_namesrv(Flavour::Trireme)?;
     let servers = if mode == BrokerTopology::Group {

@@ -81,7 +81,8 @@ pub(crate) fn run_row(
     row: &MatrixRow,
     env: &mut TestEnv<'_>,
     checks: &mut Vec<CheckResult>,
-    (origin, version): (SourceMode, &'static str),
+    origin: SourceMode,
+    version: &'static str,
 ) -> anyhow::Result<()> {
     let ports = [ports::allocate()?, ports::allocate()?, ports::allocate()?];
     let mut migration = Migration { origin, java: Flavour::Java(version), brokers: Vec::new(), ports };

@@ -70,7 +70,7 @@ fn run_plan(
         RowPlan::HandOver { brokers, end } => run_store_hand_over(run, row, env, checks, brokers, *end),
         RowPlan::Replica { master, slave } => run_replica(run, row, env, checks, master, slave),
         RowPlan::Migrate { from } => run_migrate(run, row, env, checks, from),
-        RowPlan::Import { origin, version } => import::run_row(run, row, env, checks, (*origin, version)),
+        RowPlan::Import { origin, version } => import::run_row(run, row, env, checks, *origin, version),
         RowPlan::Masters { samples, mode } => run_masters(run, row, env, checks, *samples, mode),
         RowPlan::Pair { scenarios } => run_pair(run, row, env, checks, scenarios),
         RowPlan::Group { flavour, scenarios } => run_group(run, row, env, checks, flavour, scenarios),
@@ -88,10 +88,10 @@ fn run_plan(
         }
         RowPlan::Suite { mode, part } => suite::run_row(run, row, env, checks, *mode, *part),
         RowPlan::Proxy { mode } => proxy::run_row(run, row, env, checks, *mode),
-        RowPlan::Grpc { mode, has_tls } => grpc::run_row(run, row, env, checks, (*mode, *has_tls)),
+        RowPlan::Grpc { mode, has_tls } => grpc::run_row(run, row, env, checks, *mode, *has_tls),
         RowPlan::Cluster(setup) => cluster::run_row(run, row, env, checks, setup),
         RowPlan::Streams(setup) => streams::run_row(run, row, env, checks, setup),
-        RowPlan::RustClient { broker, mode } => rust_client::run_row(run, row, env, checks, (broker, *mode)),
+        RowPlan::RustClient { broker, mode } => rust_client::run_row(run, row, env, checks, broker, *mode),
         RowPlan::Twin => twin::run_row(run, row, env, checks),
         RowPlan::CheckMigration => check_migration::run_row(run, row, env, checks),
     }
@@ -252,20 +252,21 @@ fn run_replica(
     let options = [("count", count.to_string()), ("size", size.to_string())];
     let load = ["load"];
     drive(run, row, env, checks, "while-there", &load, &options, 0)?;
-    checks.push(check_same_logs(row, env, ("broker", "slave"), "logs, followed from the start"));
+    checks.push(check_same_logs(row, env, "broker", "slave", "logs, followed from the start"));
     env.execute("stop slave")?;
     drive(run, row, env, checks, "while-away", &load, &options, 1)?;
     env.execute("start slave")?;
-    checks.push(check_same_logs(row, env, ("broker", "slave"), "logs, after the slave was away"));
+    checks.push(check_same_logs(row, env, "broker", "slave", "logs, after the slave was away"));
     drive(run, row, env, checks, "serves", &["slave-serves"], &[], 2)?;
-    checks.push(check_same_logs(row, env, ("broker", "slave"), "logs, after the master was away"));
+    checks.push(check_same_logs(row, env, "broker", "slave", "logs, after the master was away"));
     Ok(())
 }
 
 fn check_same_logs(
     row: &MatrixRow,
     env: &mut TestEnv<'_>,
-    (master, slave): (&str, &str),
+    master: &str,
+    slave: &str,
     name: &str,
 ) -> CheckResult {
     let started = Instant::now();
@@ -306,7 +307,7 @@ fn run_migrate(
         joining.join().unwrap_or_else(|_| anyhow::bail!("the slave's starter panicked"))
     })?;
     env.register(joined);
-    checks.push(check_same_logs(row, env, ("broker", "slave"), "logs, joined under load"));
+    checks.push(check_same_logs(row, env, "broker", "slave", "logs, joined under load"));
     let prefix = generation_prefix(0);
     let committed = committed_sum(&env.path().join("chapter0.txt"))?;
     env.execute(&format!("wait-offsets-on-disk slave {prefix}-store-t@{prefix}-store-g {committed}"))?;
@@ -320,7 +321,7 @@ fn run_migrate(
     drive(run, row, env, checks, &generation_prefix(1), &["store-write"], &written, 1)?;
     env.execute("stop broker")?;
     env.remove("broker");
-    let servers = replicas(env, &trireme, Some((port, &store)))?;
+    let servers = replicas(env, &trireme, Some(ExistingBroker { port, store: &store }))?;
     env.add_all(servers)?;
     drive(run, row, env, checks, &generation_prefix(1), &["store-check"], &written, 2)
 }
@@ -362,7 +363,7 @@ fn run_masters(
     // The driver misreads messages, not files.
     let comparable = if run.lie.is_none() { pairs } else { Vec::new() };
     for (master, slave) in comparable {
-        checks.push(check_same_logs(row, env, (master, &slave), &format!("logs of {master} and its slave")));
+        checks.push(check_same_logs(row, env, master, &slave, &format!("logs of {master} and its slave")));
     }
     Ok(())
 }
@@ -478,11 +479,18 @@ pub(crate) fn metrics_settings(port: u16) -> [(&'static str, String); 2] {
     [("metricsExporterType", "PROM".to_owned()), ("metricsPromExporterPort", metrics_port(port).to_string())]
 }
 
+/// The port and the store that a replica takes over from an earlier broker.
+#[derive(Clone, Copy)]
+pub(crate) struct ExistingBroker<'a> {
+    port: u16,
+    store: &'a std::path::Path,
+}
+
 /// Three replicas; the first may have a port and a store already.
 pub(crate) fn replicas(
     env: &TestEnv<'_>,
     flavour: &Flavour,
-    first: Option<(u16, &std::path::Path)>,
+    first: Option<ExistingBroker<'_>>,
 ) -> anyhow::Result<Vec<Server>> {
     named_replicas(env, flavour, BROKER_NAME, "", first, &[])
 }
@@ -493,17 +501,17 @@ pub(crate) fn named_replicas(
     flavour: &Flavour,
     name: &str,
     prefix: &str,
-    first: Option<(u16, &std::path::Path)>,
+    first: Option<ExistingBroker<'_>>,
     extra: &[(&'static str, String)],
 ) -> anyhow::Result<Vec<Server>> {
-    let known = first.map(|(port, _)| port);
+    let known = first.map(|existing| existing.port);
     let ports = [known.map_or_else(ports::allocate, Ok)?, ports::allocate()?, ports::allocate()?];
     let peers = ports::peers(&ports);
     let mut servers: Vec<Server> = Vec::new();
     for (n, port) in ports.into_iter().enumerate() {
         let server = format!("{prefix}n{n}");
         let own = env.path().join(format!("store-{server}"));
-        let store = first.filter(|_| n == 0).map_or(own.as_path(), |(_, store)| store);
+        let store = first.filter(|_| n == 0).map_or(own.as_path(), |existing| existing.store);
         let group_keys = launcher::replica_keys(name, &format!("n{n}"), &peers);
         let threads = [("sendMessageThreadPoolNums", "4".to_owned())];
         let all = [&group_keys[..], &threads, &metrics_settings(port), extra].concat();

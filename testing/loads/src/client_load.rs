@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bench::frames::GROUP;
 use bytes::Bytes;
-use client::{
-    Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Decision, Delivery, Message,
-    MessageExt, PopConfig, PopConsumer, Producer, ProducerConfig, PullConsumer, PushConsumer, SendStatus,
-    TransactionProducer,
-};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use trireme_client::{
+    Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Decision, Delivery, Message,
+    MessageExt, PopConfig, PopConsumer, Producer, ProducerConfig, PullConsumer, PushConsumer, SendStatus,
+    TransactionProducer,
+};
 
 /// The messages of a batch, and of a pop.
 const BATCH: usize = 32;

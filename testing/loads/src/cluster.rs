@@ -6,11 +6,11 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use client::{Admin, Client, ClientConfig};
 use launcher::{PortAllocator, Process, ServerSettings};
 use protocol::body::{Body, RaftStatusBody};
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
+use trireme_client::{Admin, Client, ClientConfig};
 
 pub(crate) const REPLICAS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -98,10 +98,10 @@ async fn run_worker(
             let _ = group.compare_exchange(round, round + 1, Relaxed, Relaxed);
             continue;
         }
-        let names = (name.as_str(), options.reading.topic.as_str(), options.broker_name.as_str());
-        let count = for_each_popped(&response, names, |_, header| {
-            frame::encode(&RemotingCommand::request_with(RequestCode::AckMessage, &header), &mut out);
-        })?;
+        let count =
+            for_each_popped(&response, &name, &options.reading.topic, &options.broker_name, |_, header| {
+                frame::encode(&RemotingCommand::request_with(RequestCode::AckMessage, &header), &mut out);
+            })?;
         writer.write_all_buf(&mut out).await?;
         let mut refused = 0;
         for _ in 0..count {

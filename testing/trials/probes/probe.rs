@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Message, Producer, ProducerConfig, PushConsumer,
 };
 

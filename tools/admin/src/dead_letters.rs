@@ -9,13 +9,13 @@
 use std::io;
 use std::ops::Range;
 
-use client::Message;
 use protocol::body::{Body, MessageQueue, SubscriptionGroupConfig};
 use protocol::header::{SendMessageRequestHeader, SendMessageResponseHeader};
 use protocol::message::{MessageExt, compress};
 use protocol::message_id::OffsetMessageId;
 use protocol::topic::{self, DEAD_LETTERS_GROUP};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag};
+use trireme_client::Message;
 
 use crate::error::AdminError;
 use crate::message_history::{Redelivery, RedeliveryPlan};

@@ -134,13 +134,13 @@ impl Session {
     }
 
     /// For a producer or consumer of the same cluster.
-    pub fn client_config(&self) -> Result<client::ClientConfig, AdminError> {
+    pub fn client_config(&self) -> Result<trireme_client::ClientConfig, AdminError> {
         let name_servers = self.name_servers()?.join(";");
         self.has_sent_request.store(true, Relaxed);
-        Ok(client::ClientConfig {
+        Ok(trireme_client::ClientConfig {
             tls: self.tls.clone(),
             credentials: self.credentials.clone(),
-            ..client::ClientConfig::new(&name_servers)
+            ..trireme_client::ClientConfig::new(&name_servers)
         })
     }
 

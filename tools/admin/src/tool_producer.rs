@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Client, ClientError, Message, MessageQueue, Producer, ProducerConfig, SendResult, SendStatus};
 use net::Resolver;
+use trireme_client::{
+    Client, ClientError, Message, MessageQueue, Producer, ProducerConfig, SendResult, SendStatus,
+};
 
 use crate::error::AdminError;
 use crate::offsets::queue_text;

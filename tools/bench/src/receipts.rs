@@ -10,7 +10,9 @@ use protocol::message::MessageView;
 /// Calls `each` with every message of an answer to a pop, and with the header that acknowledges it. Returns their number.
 pub fn for_each_popped(
     response: &RemotingCommand,
-    (group, topic, broker): (&str, &str, &str),
+    group: &str,
+    topic: &str,
+    broker: &str,
     mut each: impl FnMut(&MessageView<'_>, AckMessageRequestHeader),
 ) -> anyhow::Result<u64> {
     let popped: PopMessageResponseHeader = response.header().context("the answer to a pop")?;

@@ -5,7 +5,6 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 
 use broker::{Broker, Config, StartParams};
-use client::{Admin, Client, ClientConfig, Credentials};
 use daemon::Properties;
 use disk::RealDisk;
 use namesrv::NameServer;
@@ -15,6 +14,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
+use trireme_client::{Admin, Client, ClientConfig, Credentials};
 
 /// Starts a broker on a free port, with its store in this directory.
 async fn start_broker(directory: &Path, more: &[(&str, &str)]) -> Broker {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use admin::session::Session;
 use auth::Credentials;
-use client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig, SendResult};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use trireme_client::{Client, ClientTls, Message, MessageQueue, Producer, ProducerConfig, SendResult};
 
 use crate::error::ConsoleError;
 use crate::hang_prober::HangProber;

@@ -2,10 +2,10 @@
 
 use admin::AdminError;
 use admin::change::{ChangeError, PlanWarning};
-use client::ClientError;
 use daemon::DaemonError;
 use hyper::StatusCode;
 use protocol::NameError;
+use trireme_client::ClientError;
 
 use crate::error_causes::{describe, explain};
 

@@ -4,5 +4,5 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     daemon::version::set_commit(daemon::version::commit_id!());
-    console::run_command(std::env::args_os())
+    web_console::run_command(std::env::args_os())
 }

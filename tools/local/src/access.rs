@@ -5,9 +5,9 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 
 use anyhow::Context;
-use client::Credentials;
 use daemon::Properties;
 use protocol::Secret;
+use trireme_client::Credentials;
 
 use crate::layout::Node;
 

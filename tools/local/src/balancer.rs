@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use client::Admin;
 use daemon::Tasks;
 use futures_util::future::select_all;
 use protocol::{RemotingCommand, RequestCode, trireme_fields};
@@ -16,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use trireme_client::Admin;
 
 use crate::cluster::POLL_INTERVAL;
 use crate::layout::GroupAddress;

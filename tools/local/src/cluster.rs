@@ -4,11 +4,11 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use client::{Admin, Client, ClientConfig, MASTER_ID};
 use daemon::{Properties, Tasks};
 use futures_util::future::join_all;
 use launcher::Process;
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
+use trireme_client::{Admin, Client, ClientConfig, MASTER_ID};
 
 use crate::access::BrokerAccess;
 use crate::balancer;

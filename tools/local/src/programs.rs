@@ -12,7 +12,7 @@ pub(crate) fn run_by_name() -> Option<ExitCode> {
         "mqnamesrv" => || namesrv::run_command(args_os()),
         "mqbroker" => || broker::run_command(args_os()),
         "mqproxy" => || broker::run_proxy_command(args_os()),
-        "mqconsole" => || console::run_command(args_os()),
+        "mqconsole" => || web_console::run_command(args_os()),
         "mqadmin" => || admin::run_program(args().skip(1)),
         "mqshutdown" => daemon::process::run_command,
         "mqbench" => || std::process::Termination::report(bench::run_program()),

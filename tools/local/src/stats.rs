@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use client::Admin;
 use protocol::body::{Body, KVTable, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode};
+use trireme_client::Admin;
 
 use crate::layout::Topology;
 

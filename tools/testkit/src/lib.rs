@@ -5,10 +5,10 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! let broker = testkit::start(testkit::Options::single().topic("Orders").group("billing"))?;
+//! let broker = trireme_testkit::start(trireme_testkit::Options::single().topic("Orders").group("billing"))?;
 //! println!("connect the client to {}", broker.namesrv_addr());
 //! broker.advance_clock(Duration::from_secs(30 * 60))?;
-//! # Ok::<(), testkit::Error>(())
+//! # Ok::<(), trireme_testkit::Error>(())
 //! ```
 
 mod broker;

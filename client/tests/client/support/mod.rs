@@ -10,10 +10,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClientConfig, ConsumerConfig, MessageExt, ProducerConfig};
 use net::Network;
 use parking_lot::Mutex;
 use remoting::{Handler, Server, ServerConfig};
+use trireme_client::{Client, ClientConfig, ConsumerConfig, MessageExt, ProducerConfig};
 
 pub use broker::{MockBroker, MockStore};
 pub use features::{CHANGED_AT, POPPED_AT};
@@ -127,7 +127,7 @@ pub fn producer_config(group: &str) -> ProducerConfig {
 /// A consumer with short intervals.
 pub fn consumer_config(group: &str) -> ConsumerConfig {
     ConsumerConfig {
-        from_where: client::ConsumeFromWhere::ConsumeFromFirstOffset,
+        from_where: trireme_client::ConsumeFromWhere::ConsumeFromFirstOffset,
         persist: Duration::from_millis(50),
         hold_max: Duration::from_millis(300),
         suspend: Duration::from_millis(5),

@@ -13,7 +13,7 @@ pub fn child_command(test: &str, name_server: &str) -> Command {
 }
 
 /// A client of the parent's cluster, if this is such a process.
-pub fn child_client() -> Option<client::Client> {
+pub fn child_client() -> Option<trireme_client::Client> {
     let name_server = std::env::var(NAME_SERVER).ok()?;
-    Some(client::Client::start(client::ClientConfig::new(&name_server)).unwrap())
+    Some(trireme_client::Client::start(trireme_client::ClientConfig::new(&name_server)).unwrap())
 }

@@ -1,5 +1,5 @@
 //! The launcher of `mqadmin`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqadmin")
+    trireme::launch("mqadmin")
 }

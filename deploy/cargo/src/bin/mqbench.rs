@@ -1,5 +1,5 @@
 //! The launcher of `mqbench`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqbench")
+    trireme::launch("mqbench")
 }

@@ -1,5 +1,5 @@
 //! The launcher of `mqbroker`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqbroker")
+    trireme::launch("mqbroker")
 }

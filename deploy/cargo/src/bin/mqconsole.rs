@@ -1,5 +1,5 @@
 //! The launcher of `mqconsole`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqconsole")
+    trireme::launch("mqconsole")
 }

@@ -1,5 +1,5 @@
 //! The launcher of `mqnamesrv`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqnamesrv")
+    trireme::launch("mqnamesrv")
 }

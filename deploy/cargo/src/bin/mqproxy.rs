@@ -1,5 +1,5 @@
 //! The launcher of `mqproxy`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqproxy")
+    trireme::launch("mqproxy")
 }

@@ -1,5 +1,5 @@
 //! The launcher of `mqshutdown`.
 
 fn main() -> std::process::ExitCode {
-    programs::launch("mqshutdown")
+    trireme::launch("mqshutdown")
 }

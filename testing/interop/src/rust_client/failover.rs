@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use client::{
+use trireme_client::{
     ConsumeOutcome, ConsumerConfig, Decision, Message, PopConfig, PopConsumer, Producer, PullConsumer,
     PushConsumer, TransactionProducer,
 };
@@ -37,7 +37,7 @@ pub(super) async fn run_failover(
     };
     let (committing, idle) = (transactions("committing").await?, transactions("idle").await?);
     let (pushed, mut deliveries) = tokio::sync::mpsc::channel(1_024);
-    let listen = move |delivery: client::Delivery| {
+    let listen = move |delivery: trireme_client::Delivery| {
         let _ = pushed.try_send(text(&delivery[0]));
         async { ConsumeOutcome::Success }
     };

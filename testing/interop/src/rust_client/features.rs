@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use client::{
+use trireme_client::{
     Client, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Decision, Message, PopConfig, PopConsumer,
     Producer, PullConsumer, PushConsumer, TransactionProducer,
 };
@@ -180,7 +180,7 @@ pub(super) async fn request(cluster: &ClusterHandle) -> anyhow::Result<String> {
 pub(super) async fn start_responder(client: &Client, topic: &str) -> anyhow::Result<PushConsumer> {
     let producer = Arc::new(Producer::start(client, producer_config("replying"))?);
     let config = from_first_offset(&format!("{topic}-responders")).subscribe(topic, "*");
-    let respond = move |requests: client::Delivery| {
+    let respond = move |requests: trireme_client::Delivery| {
         let producer = producer.clone();
         async move {
             match producer.reply(&requests[0], text(&requests[0]).to_uppercase()).await {

@@ -6,7 +6,7 @@ mod features;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use client::{Admin, Client, ClientConfig, MessageExt, PopConsumer, Received, TopicConfig};
+use trireme_client::{Admin, Client, ClientConfig, MessageExt, PopConsumer, Received, TopicConfig};
 
 use crate::matrix::{BrokerTopology, MatrixRow};
 use crate::report::{self, CheckResult};
@@ -28,7 +28,8 @@ pub(crate) fn run_row(
     row: &MatrixRow,
     env: &mut TestEnv<'_>,
     checks: &mut Vec<CheckResult>,
-    (broker, mode): (&Flavour, BrokerTopology),
+    broker: &Flavour,
+    mode: BrokerTopology,
 ) -> anyhow::Result<()> {
     let flavour = row.effective_flavour(broker, run.reference);
     env.start_namesrv(row.effective_flavour(&Flavour::Trireme, run.reference))?;
@@ -123,8 +124,11 @@ impl ClusterHandle {
     }
 }
 
-fn producer_config(group: &str) -> client::ProducerConfig {
-    client::ProducerConfig { send_timeout: Duration::from_secs(20), ..client::ProducerConfig::new(group) }
+fn producer_config(group: &str) -> trireme_client::ProducerConfig {
+    trireme_client::ProducerConfig {
+        send_timeout: Duration::from_secs(20),
+        ..trireme_client::ProducerConfig::new(group)
+    }
 }
 
 fn text(message: &MessageExt) -> String {

@@ -162,7 +162,8 @@ impl DifferentialTest<'_> {
         stats: &mut ThemeStats,
     ) -> anyhow::Result<()> {
         let (leaders, at_start) = (self.leaders()?, rng.clone());
-        let sides = leaders.iter().map(|ports| Side::connect(*ports, prefix, theme == "fifo"));
+        let sides =
+            leaders.iter().map(|&(namesrv, broker)| Side::connect(namesrv, broker, prefix, theme == "fifo"));
         let mut sides = sides.collect::<anyhow::Result<Vec<_>>>()?;
         let mut times = Vec::new();
         for (number, step) in

@@ -34,11 +34,7 @@ pub(super) struct Side {
 }
 
 impl Side {
-    pub(super) fn connect(
-        (namesrv, broker): (u16, u16),
-        prefix: &str,
-        is_ordered: bool,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn connect(namesrv: u16, broker: u16, prefix: &str, is_ordered: bool) -> anyhow::Result<Self> {
         let connect = |port| wire::connect(port, RESPONSE_TIMEOUT);
         Ok(Self {
             namesrv: connect(namesrv)?,

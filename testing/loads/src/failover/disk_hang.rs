@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bench::gap_tracker::AckGapTracker;
-use client::{Client, ClientConfig, Producer, ProducerConfig};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::task::JoinSet;
+use trireme_client::{Client, ClientConfig, Producer, ProducerConfig};
 
 use super::{WAIT_MAX, load};
 use crate::cluster::LocalCluster;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bench::gap_tracker::AckGapTracker;
-use client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 use tokio::task::JoinHandle;
+use trireme_client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 
 use super::WAIT_MAX;
 

@@ -11,10 +11,10 @@ mod verify;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use client::{Admin, Client, ClientConfig, Producer, ProducerConfig};
 use hdrhistogram::Histogram;
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
+use trireme_client::{Admin, Client, ClientConfig, Producer, ProducerConfig};
 
 use crate::cluster::{ClusterOptions, LocalCluster};
 use disk_hang::DiskHang;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use client::{ConsumerConfig, MessageQueue, PullConsumer, PullStatus};
+use trireme_client::{ConsumerConfig, MessageQueue, PullConsumer, PullStatus};
 
 use super::load::{AckedMessage, TOPIC};
 use crate::cluster::LocalCluster;

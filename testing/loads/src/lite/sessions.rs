@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use client::{Admin, Client, ClientConfig, SubscriptionGroupConfig, TopicConfig};
 use protocol::{light_queue, perm, topic};
+use trireme_client::{Admin, Client, ClientConfig, SubscriptionGroupConfig, TopicConfig};
 
 use super::Options;
 

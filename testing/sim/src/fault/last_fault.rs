@@ -11,7 +11,7 @@ use workloads::history::Completion;
 use workloads::view::{ClusterView, Member};
 use workloads::workload::BrokerClient;
 
-use super::operator::{FILLER_TOPIC, FILLERS};
+use super::injector::operator::{FILLER_TOPIC, FILLERS};
 use crate::world::{BrokerGroup, ELECTION_TIMEOUT_MAX, SimCluster, address};
 
 /// Within this time brokers with full disks must accept messages again.

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{
-    Client, ClientConfig, ClientError, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message,
-    Producer, ProducerConfig, PushConsumer, SendStatus,
-};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use trireme_client::{
+    Client, ClientConfig, ClientError, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message,
+    Producer, ProducerConfig, PushConsumer, SendStatus,
+};
 use workloads::view::{ClusterView, Probe, User};
 
 const TOPIC: &str = "Library";

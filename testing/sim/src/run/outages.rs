@@ -22,6 +22,14 @@ struct ServingProcess {
     term: Option<u64>,
 }
 
+/// The state of a broker name that is being served.
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    process: ServingProcess,
+    /// Whether the process has committed all of its entries.
+    has_committed: bool,
+}
+
 /// What the samples of one broker name have shown.
 #[derive(Debug, Default)]
 struct OutageDetector {
@@ -57,15 +65,16 @@ pub(super) async fn record_during<T>(
 }
 
 /// The process that serves, and whether it has committed all of its entries.
-fn sample(cluster: &SimCluster, group: BrokerGroup) -> Option<(ServingProcess, bool)> {
+fn sample(cluster: &SimCluster, group: BrokerGroup) -> Option<Sample> {
     let machine = cluster.leader_of(group)?;
     let broker = cluster.machine(machine).broker_of(group)?;
     let serving = ServingProcess { machine, starts: cluster.machine(machine).starts(), term: None };
-    let Some(log) = broker.raft_log() else { return Some((serving, true)) };
+    let Some(log) = broker.raft_log() else { return Some(Sample { process: serving, has_committed: true }) };
     let status = log.status().borrow().clone();
-    broker
-        .has_lease()
-        .then_some((ServingProcess { term: Some(status.term), ..serving }, status.committed == status.last))
+    broker.has_lease().then_some(Sample {
+        process: ServingProcess { term: Some(status.term), ..serving },
+        has_committed: status.committed == status.last,
+    })
 }
 
 /// Whether this process still leads in its term, without a lease.
@@ -80,14 +89,9 @@ fn has_lease_expired(cluster: &SimCluster, group: BrokerGroup, leader: ServingPr
 
 impl OutageDetector {
     /// Returns the outage that ends with this sample.
-    fn add(
-        &mut self,
-        group: BrokerGroup,
-        sample: Option<(ServingProcess, bool)>,
-        now: u64,
-    ) -> Option<Outage> {
+    fn add(&mut self, group: BrokerGroup, sample: Option<Sample>, now: u64) -> Option<Outage> {
         let was_interrupted = std::mem::replace(&mut self.is_interrupted, sample.is_none());
-        let (next, has_committed) = sample?;
+        let Sample { process: next, has_committed } = sample?;
         let (lost, from) =
             (self.last.replace(next).filter(|last| *last != next || was_interrupted), self.last_progress);
         if has_committed {
@@ -114,8 +118,13 @@ mod tests {
     fn samples_tell_how_a_leader_or_master_was_lost() {
         let kind = |one, next, after| {
             let mut detector = OutageDetector::default();
-            assert_eq!(detector.add(BrokerGroup::FIRST, Some((one, true)), 7), None);
-            detector.add(BrokerGroup::FIRST, Some((next, true)), 7 + after).map(|outage| outage.kind)
+            assert_eq!(
+                detector.add(BrokerGroup::FIRST, Some(Sample { process: one, has_committed: true }), 7),
+                None
+            );
+            detector
+                .add(BrokerGroup::FIRST, Some(Sample { process: next, has_committed: true }), 7 + after)
+                .map(|outage| outage.kind)
         };
         let master = |all, after_crash| ServingProcess {
             machine: 1,

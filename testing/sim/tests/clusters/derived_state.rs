@@ -311,7 +311,10 @@ fn the_limits_of_the_leader_decide_which_topics_and_groups_exist() {
             sleep(SECOND).await;
             for machine in 1..=3 {
                 let broker = fixture.cluster.machine(machine).broker().expect("it runs");
-                assert_eq!((broker.topics.read().len(), broker.groups.read().len()), (101, 101));
+                assert_eq!(
+                    (broker.metadata.topics.read().len(), broker.metadata.groups.read().len()),
+                    (101, 101)
+                );
             }
         },
     );
@@ -370,6 +373,7 @@ fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
                 .machine(fixture.leader)
                 .broker()
                 .expect("it runs")
+                .metadata
                 .topics
                 .get(&topic)
                 .is_some();
@@ -392,7 +396,7 @@ fn a_transaction_ends_on_a_replica_that_has_deleted_its_half_message() {
         fixture.kill(fixture.victim).await;
         fixture.start(fixture.victim).await;
         let open = |machine| {
-            fixture.cluster.machine(machine).broker().expect("it runs").transaction_table.open_count()
+            fixture.cluster.machine(machine).broker().expect("it runs").transaction.table.open_count()
         };
         assert_eq!([1, 2, 3].map(open), [1; 3], "a restart changes no table");
         fixture.commit(half).await;
@@ -426,7 +430,7 @@ fn a_commit_that_starts_a_segment_ends_its_transaction_without_the_segment_befor
         }
         fixture.start(fixture.victim).await;
         let broker = fixture.cluster.machine(fixture.victim).broker().expect("it runs");
-        assert_eq!(broker.transaction_table.open_count(), 0);
+        assert_eq!(broker.transaction.table.open_count(), 0);
         assert_eq!(broker.integrity().expect("a replica").divergences, 0);
     });
 }

@@ -187,8 +187,8 @@ fn a_replica_that_starts_with_other_tables_takes_those_of_the_majority() {
         }
         assert_eq!(group.rebuilt(), [divergent]);
         assert!(
-            group.parts(divergent).groups.get("G").is_some()
-                && group.parts(divergent).groups.get("H").is_none()
+            group.parts(divergent).metadata.groups.get("G").is_some()
+                && group.parts(divergent).metadata.groups.get("H").is_none()
         );
     });
 }
@@ -206,7 +206,7 @@ fn no_replica_leads_with_other_tables_after_all_were_stopped() {
             for _ in 0..1_000 {
                 sleep(SECOND / 100).await;
                 if probe.state(member(divergent)).await.is_some_and(|state| state.is_serving) {
-                    assert!(group.parts(divergent).groups.get("G").is_some());
+                    assert!(group.parts(divergent).metadata.groups.get("G").is_some());
                 }
             }
             assert_eq!(group.rebuilt(), [divergent]);
@@ -224,7 +224,7 @@ fn of_two_replicas_that_differ_one_serves_and_both_keep_their_states_until_the_t
         group.cluster.machine_mut(divergent).start();
         sleep(20 * SECOND).await;
         assert_eq!(group.integrity(divergent).state, IntegrityState::Disputed);
-        assert!(group.parts(divergent).groups.get("H").is_some());
+        assert!(group.parts(divergent).metadata.groups.get("H").is_some());
         group.send(1).await;
         group.cluster.start_all();
         sleep(10 * SECOND).await;

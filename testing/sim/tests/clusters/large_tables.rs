@@ -56,7 +56,7 @@ async fn few_changes_of_a_large_table(shape: ClusterShape, file: &Path) {
     assert!(journal.len() < 8 << 10, "{} bytes", journal.len());
     restart(&mut cluster).await;
     for number in cluster.brokers() {
-        let offsets = Arc::clone(&cluster.machine(number).broker().expect("it runs").offsets);
+        let offsets = Arc::clone(&cluster.machine(number).broker().expect("it runs").metadata.offsets);
         assert_eq!(
             [0, 1, 2, 3, 4].map(|index| offsets.get(&group(index), "T", 0)),
             [1, 0, 2, 3, 4].map(Some)

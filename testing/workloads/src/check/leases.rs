@@ -58,7 +58,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents, is_ordered: bool) 
             terminations.iter().any(|ended| (*ended + 1..*ended + DELIVERY_TIMEOUT_US).contains(&at));
         let visible_by = if is_released { at + FIRST_LEASE_US } else { at };
         quiet.iter().any(|quiet| {
-            let until = first_loss(&disconnects, unheld_since, (at.min(quiet.end), visible_by));
+            let until = first_loss(&disconnects, unheld_since, at.min(quiet.end), visible_by);
             until.saturating_sub(unheld_since.max(quiet.start)) > LEASE_US + DELIVERY_TIMEOUT_US
         })
     };
@@ -114,7 +114,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents, is_ordered: bool) 
 
 /// A response that is in flight at a disconnect is lost, and its messages come one first lease later. Returns when a message that was
 /// hidden at `hidden_at` and came at `at` may have been delivered and lost; `hidden_at` if no disconnect explains it.
-fn first_loss(disconnects: &[u64], since: u64, (hidden_at, at): (u64, u64)) -> u64 {
+fn first_loss(disconnects: &[u64], since: u64, hidden_at: u64, at: u64) -> u64 {
     let explains = |lost: &&u64| {
         let visible_at = **lost + FIRST_LEASE_US;
         (since..hidden_at).contains(*lost)
@@ -122,7 +122,7 @@ fn first_loss(disconnects: &[u64], since: u64, (hidden_at, at): (u64, u64)) -> u
             && visible_at <= at + DELIVERY_TIMEOUT_US
     };
     let losses = disconnects.iter().filter(explains);
-    losses.map(|lost| first_loss(disconnects, since, (*lost, *lost))).min().unwrap_or(hidden_at)
+    losses.map(|lost| first_loss(disconnects, since, *lost, *lost)).min().unwrap_or(hidden_at)
 }
 
 fn return_time(operation: &Operation) -> u64 {

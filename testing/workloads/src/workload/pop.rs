@@ -80,14 +80,14 @@ async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
         if is_drain {
             // The lane that alone consumed this topic has ended.
             let recreated = recreated_topic(&ctx);
-            for message in &consumer.pop(&recreated).await {
-                consumer.ack_or_skip(&recreated, 0, message, false).await;
+            for (op, message) in &consumer.pop(&recreated).await {
+                consumer.ack_or_skip(&recreated, 0, *op, message, false).await;
             }
         }
         let messages = consumer.pop(&topic).await;
-        for message in &messages {
+        for (op, message) in &messages {
             let should_skip = !is_drain && consumer.rng.chance(10);
-            consumer.ack_or_skip(&topic, 0, message, should_skip).await;
+            consumer.ack_or_skip(&topic, 0, *op, message, should_skip).await;
         }
         if messages.is_empty() {
             ctx.pause(Duration::from_millis(30)).await;
@@ -101,9 +101,9 @@ pub(super) async fn consume_late(ctx: WorkloadContext) {
     let mut consumer = PopConsumer::new(&ctx, rng.chance(50), &rng);
     ctx.pause(Duration::from_millis(rng.between(2_000, 10_000))).await;
     while !ctx.is_stopped() {
-        for message in &consumer.pop(&ctx.cluster.topic).await {
+        for (op, message) in &consumer.pop(&ctx.cluster.topic).await {
             let should_skip = rng.chance(10);
-            consumer.ack_or_skip(&ctx.cluster.topic, 0, message, should_skip).await;
+            consumer.ack_or_skip(&ctx.cluster.topic, 0, *op, message, should_skip).await;
         }
         ctx.pause(Duration::from_millis(100)).await;
     }
@@ -154,7 +154,8 @@ impl PopConsumer {
         &mut self,
         topic: &str,
         retries: u32,
-        (op, message): &(u64, PoppedMessage),
+        op: u64,
+        message: &PoppedMessage,
         should_skip: bool,
     ) {
         let mut completion = Completion::Fail("it was left alone".to_owned());
@@ -173,7 +174,7 @@ impl PopConsumer {
         } else {
             self.selector.switch();
         }
-        self.ctx.recorder.complete(self.process, *op, &completion);
+        self.ctx.recorder.complete(self.process, op, &completion);
     }
 }
 
@@ -221,10 +222,10 @@ async fn recreate_topics(ctx: WorkloadContext) {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !missing.is_empty() && Instant::now() < deadline && !ctx.is_stopped() {
             let messages = consumer.pop(&topic).await;
-            for message in &messages {
-                missing.retain(|value| *value != message.1.value);
-                consumer.ack_or_skip(&topic, 3, message, false).await;
-                late.push(message.1.clone());
+            for (op, message) in &messages {
+                missing.retain(|value| *value != message.value);
+                consumer.ack_or_skip(&topic, 3, *op, message, false).await;
+                late.push(message.clone());
             }
             if messages.is_empty() {
                 tokio::time::sleep(Duration::from_millis(30)).await;

@@ -14,8 +14,8 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, topic};
 
 use super::error::ChangeError;
 use super::fields::AclRule;
+use super::plan_builder::user::{UserAccount, username_in_subject};
 use super::targets::{ChangeTargets, MissedBroker, TargetMaster};
-use super::user::{UserAccount, username_in_subject};
 use crate::error::AdminError;
 use crate::session::{Session, read_body};
 use crate::{export, topics};
@@ -179,6 +179,13 @@ impl BrokerResourceState {
             self.send_limits = read_send_limits(session, &self.master, &settings).await?;
         }
         Ok(())
+    }
+
+    /// The queues that a topic's order configuration lists in place of the write queues. `None` if a name server has the write
+    /// queues, because the others have then missed a change.
+    pub(crate) fn custom_order_queues(&self, config: &TopicConfig) -> Option<i32> {
+        let listed = self.order_queues.get(&config.topic_name).filter(|_| config.order)?;
+        listed[0].filter(|_| !listed.contains(&Some(config.write_queue_nums)))
     }
 }
 

@@ -11,7 +11,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::group::retry_policy;
+use super::retry_policy::{RetryPolicy, deserialize_policy};
 
 /// Attributes by name, without a sign. `None` removes one.
 pub(crate) type Attributes = BTreeMap<String, Option<String>>;
@@ -58,6 +58,13 @@ pub struct TopicFields {
     pub brokers: BTreeMap<String, Self>,
 }
 
+impl TopicFields {
+    /// The `order_queue_nums` that hold at one broker name.
+    pub(super) fn order_queues_at(&self, broker: &str) -> Option<i32> {
+        self.brokers.get(broker).and_then(|overrides| overrides.order_queue_nums).or(self.order_queue_nums)
+    }
+}
+
 /// The fields of a consumer group.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -77,7 +84,7 @@ pub struct GroupFields {
     /// The most retries of a message.
     pub retry_max_times: Option<i32>,
     /// How retries are delayed.
-    #[serde(deserialize_with = "retry_policy")]
+    #[serde(deserialize_with = "deserialize_policy")]
     pub group_retry_policy: Option<RetryPolicy>,
     /// The id of the broker that it reads from.
     pub broker_id: Option<i64>,
@@ -95,19 +102,6 @@ pub struct GroupFields {
     /// The values of single broker names.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
-}
-
-/// How the retries of a consumer group are delayed. It changes as a whole.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct RetryPolicy {
-    /// `CUSTOMIZED`, which is RocketMQ's default, or `EXPONENTIAL`.
-    #[serde(rename = "type", default = "customized")]
-    pub kind: String,
-    /// The delays for `CUSTOMIZED`.
-    pub customized_retry_policy: Option<Value>,
-    /// The delays for `EXPONENTIAL`.
-    pub exponential_retry_policy: Option<Value>,
 }
 
 /// The fields of a user.
@@ -136,6 +130,13 @@ pub struct UserFields {
     /// The values of single broker names.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
+}
+
+impl UserFields {
+    /// Whether they have a password, for all broker names or for one.
+    pub(super) fn has_password(&self) -> bool {
+        self.password.is_some() || self.brokers.values().any(Self::has_password)
+    }
 }
 
 /// What a user may or may not do with one resource.
@@ -212,10 +213,6 @@ fn attributes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, 
         }
         None => Ok(attributes),
     }
-}
-
-fn customized() -> String {
-    "CUSTOMIZED".to_owned()
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<AclRule>>, D::Error> {

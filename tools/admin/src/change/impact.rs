@@ -10,8 +10,8 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use runtime::Runtime;
 
 use super::ResourceKind;
-use super::deletion::offsets_label;
 use super::plan::PlanWarning;
+use super::plan_builder::deletion::offsets_label;
 use super::targets::TargetMaster;
 use crate::doctor::formatting::{one_line, pluralize};
 use crate::error::AdminError;

@@ -6,33 +6,27 @@
 //! Always true: a field that is not named keeps its value, a plan with an error changes nothing, and a repeat completes the rest.
 
 mod absent_brokers;
-mod acl_rules;
-mod apply;
 pub(crate) mod cluster_state;
-mod deletion;
-mod deny_rules;
 mod error;
 pub(crate) mod fields;
 pub(crate) mod former_password;
-mod group;
 mod impact;
-mod order_conf;
 mod plan;
 mod plan_builder;
-mod send_limit;
+mod retry_policy;
 mod targets;
-mod topic;
-pub(crate) mod user;
 
-pub use apply::{AppliedBroker, ApplyOutcome};
 use auth::PolicyType;
 use config::LimitScope;
 pub use error::ChangeError;
-pub use fields::{AclRule, GroupFields, RetryPolicy, SendRates, TopicFields, UserFields};
+pub use fields::{AclRule, GroupFields, SendRates, TopicFields, UserFields};
 pub(crate) use impact::fetch_usage;
-pub(crate) use order_conf::{OrderConfMode, read_order_confs};
+pub use plan::apply::{AppliedBroker, ApplyOutcome};
 pub use plan::{ChangePlan, ChangeVerb, PlanWarning, ResourceDiff};
+pub(crate) use plan_builder::order_conf::{OrderConfMode, read_order_confs};
+pub(crate) use plan_builder::user;
 use protocol::Secret;
+pub use retry_policy::RetryPolicy;
 pub use targets::{ChangeTargets, MissedBroker};
 
 /// A change of one resource.

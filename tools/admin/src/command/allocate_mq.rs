@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{MessageQueue, allocate_averagely};
 use protocol::json::Json;
+use trireme_client::{MessageQueue, allocate_averagely};
 
 use crate::command_context::{Command, CommandContext};
 use crate::offsets::readable_queues;

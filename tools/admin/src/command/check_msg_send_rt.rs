@@ -1,6 +1,6 @@
 //! `checkMsgSendRT`: sends messages to each queue of a topic in turn, and shows how long each took.
 
-use client::Message;
+use trireme_client::Message;
 
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;

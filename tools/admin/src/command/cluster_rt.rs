@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use client::Message;
 use jiff::tz::{Offset, TimeZone};
+use trireme_client::Message;
 
 use super::check_msg_send_rt::average;
 use crate::command_context::{Command, CommandContext};

@@ -4,8 +4,8 @@ use anyhow::ensure;
 use protocol::body::TopicList;
 use protocol::{RemotingCommand, RequestCode};
 
-use super::apply_changes::ensure_complete;
 use crate::change::ResourceChange;
+use crate::command_context::apply_changes::ensure_complete;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 

@@ -2,8 +2,8 @@
 
 use protocol::ResponseCode;
 
-use super::apply_changes::ensure_complete;
 use crate::change::ResourceChange;
+use crate::command_context::apply_changes::ensure_complete;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::{topics, warn};

@@ -3,7 +3,6 @@
 pub(crate) mod accounts;
 pub(crate) mod acls;
 pub(crate) mod allocate_mq;
-pub(crate) mod apply_changes;
 pub(crate) mod broker_consume_stats;
 pub(crate) mod broker_status;
 pub(crate) mod check_msg_send_rt;

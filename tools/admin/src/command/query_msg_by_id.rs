@@ -1,9 +1,9 @@
 //! `queryMsgById`: one message by the id that says where it lies, or by its unique key.
 
-use client::Message;
 use protocol::message::MessageExt;
 use protocol::properties::{self, Properties};
 use protocol::topic;
+use trireme_client::Message;
 
 use super::consume_directly;
 use crate::command_context::{Command, CommandContext};

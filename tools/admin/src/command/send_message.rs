@@ -1,8 +1,8 @@
 //! `sendMessage`: sends one message.
 
 use anyhow::bail;
-use client::{Message, MessageQueue, SendResult};
 use protocol::topic;
+use trireme_client::{Message, MessageQueue, SendResult};
 
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;

@@ -1,6 +1,6 @@
 //! `sendMsgStatus`: sends messages to one broker, through the topic that is named like it, and shows what it answered.
 
-use client::Message;
+use trireme_client::Message;
 
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;

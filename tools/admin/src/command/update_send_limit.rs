@@ -4,8 +4,8 @@ use anyhow::{bail, ensure};
 use config::{LimitScope, SEND_LIMITS, SendLimit, SendLimits};
 use daemon::ConfigValue;
 
-use super::apply_changes::ensure_complete;
 use crate::change::{ChangePlan, ChangeTargets, ResourceChange, SendRates};
+use crate::command_context::apply_changes::ensure_complete;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 

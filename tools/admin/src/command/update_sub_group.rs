@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 
-use super::apply_changes::ensure_complete;
 use crate::change::fields::parse_signed_attributes;
 use crate::change::{GroupFields, ResourceChange, ResourceSpec, RetryPolicy, WriteMode};
+use crate::command_context::apply_changes::ensure_complete;
 use crate::command_context::{Command, CommandContext};
 use crate::groups::config_text;
 use crate::options::{Opt, ParsedArgs};

@@ -2,10 +2,10 @@
 
 use anyhow::Context;
 
-use super::apply_changes::{FORCE, ensure_complete};
 use super::tiered_status;
 use crate::change::fields::parse_signed_attributes;
 use crate::change::{OrderConfMode, ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::apply_changes::{FORCE, ensure_complete};
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::output::JsonObject;

@@ -4,10 +4,10 @@ use anyhow::{Context, anyhow, bail};
 use config::json_file;
 use protocol::body::{TopicConfig, TopicConfigSerializeWrapper};
 
-use super::apply_changes::FORCE;
 use super::config_list;
 use crate::change::fields::{ResourceFields, parse_signed_attributes};
 use crate::change::{OrderConfMode, ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::apply_changes::FORCE;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 

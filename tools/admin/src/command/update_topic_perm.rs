@@ -2,8 +2,8 @@
 
 use protocol::body::TopicRouteData;
 
-use super::apply_changes::{FORCE, ensure_complete};
 use crate::change::{ResourceChange, ResourceSpec, TopicFields, WriteMode};
+use crate::command_context::apply_changes::{FORCE, ensure_complete};
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::topics::config_text;

@@ -72,7 +72,7 @@ pub(super) async fn fill_metadata(
         }
     }
     let mut progress: Vec<GroupProgress> =
-        offsets.iter().map(|(key, queues)| group_progress(key, queues)).collect();
+        offsets.iter().map(|((group, topic), queues)| group_progress(group, topic, queues)).collect();
     progress.sort_by_key(|progress| Reverse(progress.lag));
     metadata.messages.is_truncated = !read_first_unconsumed(server, &mut progress).await;
     let patience_ms = options.patience_ms();
@@ -84,7 +84,7 @@ pub(super) async fn fill_metadata(
         let pause = RESAMPLE_DELAY.min(options.patience);
         tokio::time::sleep(pause).await;
         let later = self::fetch_offsets(server).await?;
-        progress.iter_mut().for_each(|progress| apply_second_sample(progress, (&offsets, &later), pause));
+        progress.iter_mut().for_each(|progress| apply_second_sample(progress, &offsets, &later, pause));
     }
     let stalled: BTreeSet<&String> =
         progress.iter().filter(|one| is_suspect(one)).map(|one| &one.group).collect();
@@ -141,7 +141,7 @@ async fn fetch_offsets(server: ServerClient<'_>) -> Result<GroupOffsets, Request
     Ok(all)
 }
 
-fn group_progress((group, topic): &(String, String), queues: &BTreeMap<u32, OffsetWrapper>) -> GroupProgress {
+fn group_progress(group: &str, topic: &str, queues: &BTreeMap<u32, OffsetWrapper>) -> GroupProgress {
     let lagging = queues.iter().filter(|(_, offsets)| offsets.consumer_offset != offsets.broker_offset);
     let lag = |(queue, offsets): (&u32, &OffsetWrapper)| QueueLag {
         queue: *queue,
@@ -154,7 +154,13 @@ fn group_progress((group, topic): &(String, String), queues: &BTreeMap<u32, Offs
     };
     let queues: Vec<QueueLag> = lagging.map(lag).collect();
     let lag = queues.iter().map(|queue| queue.lag).sum();
-    GroupProgress { group: group.clone(), topic: topic.clone(), lag, queues, ..GroupProgress::default() }
+    GroupProgress {
+        group: group.to_owned(),
+        topic: topic.to_owned(),
+        lag,
+        queues,
+        ..GroupProgress::default()
+    }
 }
 
 /// The members of a group. The only member's subscriptions are the group's.
@@ -286,7 +292,8 @@ async fn read_first_unconsumed(server: ServerClient<'_>, progress: &mut [GroupPr
 /// Takes rates and stalls from two looks at the offsets.
 fn apply_second_sample(
     progress: &mut GroupProgress,
-    (before, after): (&GroupOffsets, &GroupOffsets),
+    before: &GroupOffsets,
+    after: &GroupOffsets,
     pause: Duration,
 ) {
     let key = (progress.group.clone(), progress.topic.clone());

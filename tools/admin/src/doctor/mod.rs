@@ -10,7 +10,6 @@ mod fallback;
 mod finding;
 pub(crate) mod formatting;
 mod group_address;
-mod pods;
 mod rules;
 mod snapshot;
 

@@ -5,9 +5,9 @@
 //!
 //! Always true: a redelivery that is known not to arrive is refused.
 
-use client::Message;
 use protocol::message::MessageExt;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
+use trireme_client::Message;
 
 use super::copies::{ClusterBrokers, message_request};
 use super::group_facts::{GroupFacts, GroupMessageState};

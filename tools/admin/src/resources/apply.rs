@@ -14,8 +14,8 @@ use crate::change::{
     ChangeError, ChangePlan, ChangeTargets, MissedBroker, PlanWarning, ResourceChange, ResourceDiff,
     ResourceSpec, UserFields, WriteMode,
 };
-use crate::command::apply_changes::ensure_complete;
 use crate::command::doctor::ExitWithCode;
+use crate::command_context::apply_changes::ensure_complete;
 use crate::command_context::{Command, CommandContext};
 use crate::doctor::formatting::{format_list, pluralize};
 use crate::options::Opt;

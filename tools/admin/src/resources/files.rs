@@ -67,9 +67,9 @@ impl ResourceFiles {
         let documents = yaml::documents(text).map_err(|error| anyhow!("{}, {error}", file.display()))?;
         for Document { topics, groups, users } in documents {
             let locations = &mut self.locations;
-            add(&mut self.topics, locations, (ResourceKind::Topic, file), topics, |_| Ok(()))?;
-            add(&mut self.groups, locations, (ResourceKind::Group, file), groups, |_| Ok(()))?;
-            add(&mut self.users, locations, (ResourceKind::User, file), users, |fields| {
+            add(&mut self.topics, locations, ResourceKind::Topic, file, topics, |_| Ok(()))?;
+            add(&mut self.groups, locations, ResourceKind::Group, file, groups, |_| Ok(()))?;
+            add(&mut self.users, locations, ResourceKind::User, file, users, |fields| {
                 read_password(fields, file)
             })?;
         }
@@ -81,7 +81,8 @@ impl ResourceFiles {
 fn add<F: Default>(
     section: &mut Section<F>,
     locations: &mut Locations,
-    (kind, file): (ResourceKind, &Path),
+    kind: ResourceKind,
+    file: &Path,
     entries: SectionEntries<F>,
     complete: impl Fn(&mut F) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {

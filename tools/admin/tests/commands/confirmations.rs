@@ -6,10 +6,10 @@ use admin::change::{
     ChangeError, ChangePlan, ChangeTargets, ResourceChange, ResourceSpec, TopicFields, WriteMode,
 };
 use admin::session::Session;
-use client::{
+use protocol::{RemotingCommand, RequestCode, sys_flag};
+use trireme_client::{
     Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Message, Producer, ProducerConfig, PushConsumer,
 };
-use protocol::{RemotingCommand, RequestCode, sys_flag};
 
 use crate::cli_fixture::{CliFixture, eventually};
 

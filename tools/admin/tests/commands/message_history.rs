@@ -8,10 +8,6 @@ use std::time::{Duration, Instant};
 use admin::message_history::{self, ConsumptionState, MessageHistory, MessageStatus, Redelivery};
 use admin::session::Session;
 use broker::{Broker, Config, StartParams};
-use client::{
-    Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message, MessageModel,
-    MessageQueue, Producer, ProducerConfig, PushConsumer, SendResult,
-};
 use daemon::Properties;
 use protocol::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, CreateTopicRequestHeader,
@@ -21,6 +17,10 @@ use protocol::message::decode_all;
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use tempfile::TempDir;
+use trireme_client::{
+    Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message, MessageModel,
+    MessageQueue, Producer, ProducerConfig, PushConsumer, SendResult,
+};
 
 /// Longer than any step takes, unless it hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -330,7 +330,7 @@ async fn a_popped_message_is_followed_through_its_attempts_and_redelivered_alone
     }
     assert!(cluster.pop("G", SQL, false).await.is_empty());
     cluster.await_state(&sent[0], "G", ConsumptionState::DeadLettered, Some(17)).await;
-    let offsets = Arc::clone(&cluster.brokers[1].parts().offsets);
+    let offsets = Arc::clone(&cluster.brokers[1].parts().metadata.offsets);
     retry_until_ok(async || (offsets.get("G", "T", 0) == Some(4)).then_some(()).ok_or("not committed")).await;
 
     for popped in cluster.pop("fifo", SQL, true).await {
@@ -355,7 +355,7 @@ async fn a_popped_message_is_followed_through_its_attempts_and_redelivered_alone
     popped = cluster.pop("G", SQL, false).await;
     assert_eq!(bodies(&popped), ["good"]);
     cluster.acknowledge("G", &popped[0]).await;
-    let offsets = Arc::clone(&cluster.brokers[1].parts().offsets);
+    let offsets = Arc::clone(&cluster.brokers[1].parts().metadata.offsets);
     retry_until_ok(async || (offsets.get("G", "T", 0) == Some(4)).then_some(()).ok_or("not committed")).await;
     cluster.stop().await;
 }

@@ -73,7 +73,7 @@ fn an_export_from_a_slave_warns_that_messages_may_be_missing() {
     cli.create_topic("kept", 1);
     let root = cli.directory.path().join("slave").display().to_string();
     cli.start_broker("a", &[("brokerRole", "SLAVE"), ("brokerId", "1"), ("storePathRootDir", &root)]);
-    eventually("the slave has the topic", || cli.brokers[1].parts().topics.get("kept").is_some());
+    eventually("the slave has the topic", || cli.brokers[1].parts().metadata.topics.get("kept").is_some());
     cli.succeed("tail kept -e", b"");
     cli.brokers.swap(0, 1);
     cli.stop_broker();

@@ -1,10 +1,10 @@
 //! `exportResources` and `applyResources`.
 
 use admin::session::Session;
-use client::Credentials;
 use protocol::body::{Body, UserInfo};
 use protocol::trireme_fields::{FORMER_PASSWORD_TTL, REPLACED_BY_HAND};
 use protocol::{RemotingCommand, RequestCode, Secret};
+use trireme_client::Credentials;
 
 use crate::cli_fixture::{CliFixture, CommandOutput, eventually};
 use crate::denials::{USERS, sign_as};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Admin, Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Message, PopConfig, PopConsumer, Producer,
     ProducerConfig, PushConsumer, StreamExt,
 };

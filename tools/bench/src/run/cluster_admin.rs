@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use client::{Admin, Client, ClientConfig, ClientError, MASTER_ID, MessageQueue};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use protocol::body::{ClusterInfo, SubscriptionGroupConfig, TopicConfig, TopicOffset};
@@ -12,6 +11,7 @@ use protocol::header::{
     UpdateConsumerOffsetRequestHeader,
 };
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, perm};
+use trireme_client::{Admin, Client, ClientConfig, ClientError, MASTER_ID, MessageQueue};
 
 /// So many topics are made or removed at once: a broker writes them together.
 const ADMIN_CONCURRENCY: usize = 64;

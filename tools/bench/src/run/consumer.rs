@@ -171,9 +171,8 @@ impl Consumer {
             }
             (MessageSource::Pop { topic }, Some(ResponseCode::Success)) => {
                 let load = &self.ctx.load;
-                let names =
-                    (self.group.as_str(), load.topics[*topic].as_str(), self.ctx.target.broker.name.as_str());
-                for_each_popped(&response, names, |message, header| {
+                let (topic, broker) = (&load.topics[*topic], &self.ctx.target.broker.name);
+                for_each_popped(&response, &self.group, topic, broker, |message, header| {
                     let mut request = RemotingCommand::request_with(RequestCode::AckMessage, &header);
                     request.opaque = ACK_OPAQUE;
                     load.encode(request, out);

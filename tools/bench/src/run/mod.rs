@@ -26,10 +26,10 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use auth::Credentials;
-use client::ClientConfig;
 use net::{Network, Tls};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
+use trireme_client::ClientConfig;
 
 use crate::gap_tracker::AckGapTracker;
 use crate::results::{Latency, RunResults, describe, new_histogram, page};

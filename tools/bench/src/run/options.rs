@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Context;
 use auth::Credentials;
 use clap::value_parser;
-use client::ClientTls;
 use serde::Serialize;
 use serde_json::Value;
+use trireme_client::ClientTls;
 
 use super::cluster_admin::Discovery;
 use super::template::RequestShape;

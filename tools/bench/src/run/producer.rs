@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use bytes::BytesMut;
-use client::{ClientError, Failure};
 use protocol::{RemotingCommand, ResponseCode};
 use tokio::sync::Notify;
+use trireme_client::{ClientError, Failure};
 
 use super::connection::{Connection, ConnectionEvent};
 use super::counters::Counters;

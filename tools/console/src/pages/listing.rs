@@ -174,7 +174,8 @@ impl QueueReader {
 pub(super) async fn read_queues(
     console: &Console,
     topic: &str,
-    (order, bounds): (ScanOrder, &ReadBounds),
+    order: ScanOrder,
+    bounds: &ReadBounds,
     filter: &ContentFilter,
 ) -> Result<MessageListing, ConsoleError> {
     let at = now_ms();
@@ -236,7 +237,7 @@ pub(super) async fn by_key(
     let (header, mut unresponsive) = (&key_query::header(topic, key), UnresponsiveBrokers::default());
     let brokers = session::broker_addresses(&*ranges::route(console, topic, &mut unresponsive.late).await?);
     let outcomes = call_all(brokers, |(broker, address)| async move {
-        let outcome = with_key(console, (&broker, &address), header, filter).await;
+        let outcome = with_key(console, &broker, &address, header, filter).await;
         (broker, outcome)
     });
     let mut listing = MessageListing::default();
@@ -253,7 +254,8 @@ pub(super) async fn by_key(
 /// A line for each message of one broker with a key, `None` for one that the filter excludes, and whether there may be more.
 async fn with_key(
     console: &Console,
-    (broker, address): (&str, &str),
+    broker: &str,
+    address: &str,
     header: &QueryMessageRequestHeader,
     filter: &ContentFilter,
 ) -> Result<(Vec<Option<MessageRow>>, bool), AdminError> {
@@ -347,22 +349,21 @@ mod tests {
         });
         let console = Console::start(&namesrv.local_addr().to_string(), None, None);
         let all = ContentFilter::new(None);
-        let list =
-            read_queues(&console, "T", (ScanOrder::Latest, &ReadBounds::default()), &all).await.unwrap();
+        let list = read_queues(&console, "T", ScanOrder::Latest, &ReadBounds::default(), &all).await.unwrap();
         let times: Vec<i64> = list.rows.iter().map(|line| line.stored).collect();
         let end = MESSAGES_PER_QUEUE * i64::from(QUEUES);
         assert_eq!(times, (end - 64..end).rev().collect::<Vec<_>>());
         assert!(returned.load(Ordering::Relaxed) < 256, "{returned:?} messages were read");
         assert_eq!(list.late, LateBrokers::default());
         let again =
-            read_queues(&console, "T", (ScanOrder::Latest, &ReadBounds::default()), &all).await.unwrap();
+            read_queues(&console, "T", ScanOrder::Latest, &ReadBounds::default(), &all).await.unwrap();
         assert!(again.rows.len() == 64 && again.late != LateBrokers::default(), "the name server is busy");
 
         // Each page continues exactly where the one before it has ended.
         for order in [ScanOrder::Latest, ScanOrder::Earliest] {
             let (mut bounds, mut times) = (ReadBounds::default(), Vec::new());
             for _ in 0..3 {
-                let page = read_queues(&console, "T", (order, &bounds), &all).await.unwrap();
+                let page = read_queues(&console, "T", order, &bounds, &all).await.unwrap();
                 times.extend(page.rows.iter().map(|line| line.stored));
                 assert_eq!(page.remaining, end - times.len() as i64);
                 let cursor =

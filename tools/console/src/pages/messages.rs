@@ -51,8 +51,7 @@ pub(super) async fn find(console: &Console, query: &QueryString) -> Result<Messa
         }
     };
     let bounds = ReadBounds { count: query.number("count")?, ..bounds };
-    let mut listing =
-        listing::read_queues(console, query.require("topic")?, (order, &bounds), &filter).await?;
+    let mut listing = listing::read_queues(console, query.require("topic")?, order, &bounds, &filter).await?;
     listing.rows.iter_mut().for_each(|line| line.mark_if_resent(&console.resent));
     Ok(listing)
 }

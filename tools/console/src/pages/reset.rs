@@ -56,7 +56,11 @@ pub(super) struct PreviewResponse {
 }
 
 /// A broker name, with its address and its part of a reset.
-type BrokerPreview = (String, String, reset::ResetPreview);
+struct BrokerPreview {
+    broker: String,
+    address: String,
+    preview: reset::ResetPreview,
+}
 
 impl ResetEffect {
     fn add(&mut self, preview: &reset::ResetPreview) {
@@ -74,7 +78,7 @@ impl ResetEffect {
 
     fn from_parts(parts: &[BrokerPreview]) -> Self {
         let mut effect = Self::default();
-        parts.iter().for_each(|(.., preview)| effect.add(preview));
+        parts.iter().for_each(|part| effect.add(&part.preview));
         effect
     }
 
@@ -97,7 +101,7 @@ pub(super) async fn preview(console: &Console, query: &QueryString) -> Result<Pr
         &down,
     )
     .await?;
-    let filters = call_all(&parts, |(_, address, _)| filter_at(console, address, group, topic)).await;
+    let filters = call_all(&parts, |part| filter_at(console, &part.address, group, topic)).await;
     let filter = filters.into_iter().flatten().next();
     Ok(PreviewResponse { effect: ResetEffect::from_parts(&parts), filter, late: LateBrokers::missing(&down) })
 }
@@ -135,7 +139,7 @@ async fn preview_brokers(
     brokers.retain(|broker, _| !down.contains(broker));
     let parts = call_all(brokers, |(broker, address)| async move {
         match reset.preview(&console.session, &address, None, None).await {
-            Ok(preview) => Ok((broker, address, preview)),
+            Ok(preview) => Ok(BrokerPreview { broker, address, preview }),
             Err(error) => Err(ConsoleError::for_broker(&broker, error)),
         }
     });
@@ -190,14 +194,14 @@ pub(super) async fn reset(
     let (mut done, mut reason) = (ResetEffect::default(), "a broker name is down".to_owned());
     for part in &parts {
         match apply(console, &reset, part).await {
-            Ok(()) => done.add(&part.2),
+            Ok(()) => done.add(&part.preview),
             // A repeat would be refused too.
             Err(error) if done.queues.is_empty() && missed.is_empty() && !error.is_unavailable() => {
                 return Err(error.into());
             }
             Err(error) => {
                 reason = describe(&error);
-                missed.push(part.0.clone());
+                missed.push(part.broker.clone());
             }
         }
     }
@@ -212,7 +216,7 @@ pub(super) async fn reset(
 fn clamp_to_previewed_ends(parts: &mut [BrokerPreview], shown: &ResetEffect) -> bool {
     let ends =
         BTreeMap::from_iter(shown.queues.iter().map(|step| ((step.broker.as_str(), step.id), step.then)));
-    for step in parts.iter_mut().flat_map(|(.., preview)| &mut preview.queues) {
+    for step in parts.iter_mut().flat_map(|part| &mut part.preview.queues) {
         let Some(end) = ends.get(&(step.queue.broker_name.as_str(), step.queue.queue_id)) else {
             return false;
         };
@@ -224,7 +228,7 @@ fn clamp_to_previewed_ends(parts: &mut [BrokerPreview], shown: &ResetEffect) -> 
 async fn apply(
     console: &Console,
     reset: &OffsetReset<'_>,
-    (broker, address, preview): &BrokerPreview,
+    BrokerPreview { broker, address, preview }: &BrokerPreview,
 ) -> Result<(), AdminError> {
     let session = &console.session;
     if reset.timestamp != AT_END || preview.queues.is_empty() {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use admin::concurrency::call_all;
 use admin::message_history::{self, Redelivery};
 use admin::{message_json, session};
-use client::{ClientError, Message, MessageQueue};
 use protocol::body::TopicRouteData;
 use protocol::message_group::queue_of_group;
 use protocol::{ResponseCode, perm, properties, topic};
 use serde::{Deserialize, Serialize};
+use trireme_client::{ClientError, Message, MessageQueue};
 
 use crate::console::Console;
 use crate::error::ConsoleError;

@@ -8,11 +8,11 @@ mod results;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, ClientError, Probe, TopicRouteData};
 use daemon::Tasks;
 use futures_util::future::{join, join_all};
 use protocol::topic::SELF_TEST;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
+use trireme_client::{Client, ClientError, Probe, TopicRouteData};
 
 use results::ProbeOutcome;
 pub(crate) use results::{Availability, ProbeResults};

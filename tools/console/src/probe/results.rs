@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{MASTER_ID, TopicRouteData};
 use protocol::perm;
 use runtime::Histogram;
 use serde::Serialize;
+use trireme_client::{MASTER_ID, TopicRouteData};
 
 use crate::monitor::{ChartPoint, TimeSeries};
 
@@ -192,7 +192,7 @@ impl BrokerProbeStats {
 
 #[cfg(test)]
 mod tests {
-    use client::{BrokerData, QueueData};
+    use trireme_client::{BrokerData, QueueData};
 
     use super::*;
 

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use client::{
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use trireme_client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Message, Producer,
     ProducerConfig, PushConsumer,
 };
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use super::body::{self, BodyCheck};
 use super::ledger::{Ledger, encode_location};
@@ -130,7 +130,7 @@ async fn start_consumer(
         ..ConsumerConfig::new(GROUP).subscribe(TOPIC, "*")
     };
     let ledger = ledger.clone();
-    let listen = move |delivery: client::Delivery| {
+    let listen = move |delivery: trireme_client::Delivery| {
         let now = clock.now();
         for message in delivery.iter() {
             match body::read(&message.body, plan.run_id, plan.messages, plan.size) {

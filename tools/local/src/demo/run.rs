@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
-use client::ClientError;
 use daemon::Shutdown;
 use indicatif::ProgressBar;
 use protocol::body::TopicConfig;
 use protocol::{perm, topic};
+use trireme_client::ClientError;
 
 use crate::cluster::{LocalCluster, POLL_INTERVAL};
 use crate::format;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use client::{Admin, Client, ClientConfig};
 use futures_util::future::{join_all, try_join, try_join_all};
 use namesrv::NameServer;
 use protocol::body::{SubscriptionGroupConfig, TopicConfig};
 use protocol::{perm, topic};
 use tempfile::TempDir;
-use testkit::wire::Addresses;
-use testkit::{Group, Options, Topic};
+use trireme_client::{Admin, Client, ClientConfig};
+use trireme_testkit::wire::Addresses;
+use trireme_testkit::{Group, Options, Topic};
 
 use super::ports::ReservedPorts;
 use super::replica::ReplicaCommand;

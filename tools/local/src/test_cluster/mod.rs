@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use clap::Parser;
 use daemon::Shutdown;
-use testkit::wire::{Request, Response};
+use trireme_testkit::wire::{Request, Response};
 
 use self::cluster::TestCluster;
 

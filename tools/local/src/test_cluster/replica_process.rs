@@ -30,7 +30,7 @@ impl ReplicaProcess {
     pub(super) fn spawn(directory: &Path, number: usize) -> anyhow::Result<Self> {
         let name = format!("n{number}");
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg0("mqlocal").args([testkit::wire::MODE, "--replica-in"]).arg(directory);
+        command.arg0("mqlocal").args([trireme_testkit::wire::MODE, "--replica-in"]).arg(directory);
         let mut process = Process::new(&name, command, directory.join(&name).with_extension("log"));
         let (commands, responses) = process.start_piped()?;
         Ok(Self { process, commands, responses: json_lines::read(&name, responses, || {})?, pending: 0 })

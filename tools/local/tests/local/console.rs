@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::browser::Browser;
 use crate::console_users::WITH_USERS;
-use client::{
+use rustix::process::{Pid, Signal, kill_process};
+use trireme_client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, PushConsumer,
 };
-use rustix::process::{Pid, Signal, kill_process};
 
 /// What `mqlocal` prints: names, addresses and process ids.
 struct MqlocalCluster {

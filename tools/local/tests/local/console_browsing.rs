@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use client::{Client, ClientConfig, Message, MessageQueue, Producer, ProducerConfig};
 use serde_json::json;
+use trireme_client::{Client, ClientConfig, Message, MessageQueue, Producer, ProducerConfig};
 
 use crate::browser::Browser;
 use crate::console_messages::{ROWS, download};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Delivery, Message, Producer, ProducerConfig,
     PushConsumer,
 };

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use admin::change::{
     ChangePlan, ChangeTargets, GroupFields, ResourceChange, ResourceSpec, TopicFields, WriteMode,
 };
-use client::{Client, Message, PopConfig, PopConsumer, Producer, ProducerConfig};
 use protocol::{RemotingCommand, RequestCode};
 use rustix::process::Signal;
 use serde_json::json;
+use trireme_client::{Client, Message, PopConfig, PopConsumer, Producer, ProducerConfig};
 
 use crate::console_freshness::{AS_ADMIN, ConsoleFixture, MAIN, READ_WRITE, STATES, numbered, wait_until};
 use crate::console_messages::download;

@@ -2,11 +2,13 @@
 
 use admin::change::PlanWarning;
 use admin::session::Session;
-use client::{Client, ClientTls, ConsumeOutcome, ConsumerConfig, Credentials, Delivery, PushConsumer};
 use protocol::header::{SendMessageRequestHeader, UpdateConsumerOffsetRequestHeader};
 use protocol::{RemotingCommand, RequestCode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use trireme_client::{
+    Client, ClientTls, ConsumeOutcome, ConsumerConfig, Credentials, Delivery, PushConsumer,
+};
 
 use crate::browser::Browser;
 use crate::console_users::{AS_ADMIN, WITH_USERS, confirm, post, submit};

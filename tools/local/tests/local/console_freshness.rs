@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use admin::offsets;
 use admin::session::Session;
-use client::{ClientTls, Credentials};
 use protocol::body::{Body, MessageQueue, SubscriptionGroupConfig};
 use protocol::header::{CreateTopicRequestHeader, SendMessageRequestHeader};
 use protocol::{RemotingCommand, RequestCode, perm};
 use rustix::process::Signal;
 use serde_json::json;
+use trireme_client::{ClientTls, Credentials};
 
 use crate::browser::Browser;
 use crate::console_messages::{ROWS, download};

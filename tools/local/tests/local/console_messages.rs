@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::{
+use serde_json::{Value, json};
+use trireme_client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, Message, Producer,
     ProducerConfig, PushConsumer,
 };
-use serde_json::{Value, json};
 
 use crate::browser::Browser;
 use crate::servers::TestServers;

@@ -1,12 +1,12 @@
 //! The console in a browser, for brokers with users and TLS: it asks before it ends a password or spreads a resource.
 
 use admin::session::Session;
-use client::{ClientTls, Credentials};
 use protocol::body::{Body, UserInfo};
 use protocol::header::UserRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use rustix::process::Signal;
 use serde_json::json;
+use trireme_client::{ClientTls, Credentials};
 
 use crate::console_freshness::{ConsoleFixture, READ_WRITE};
 use crate::console_users::{confirm, post, submit};

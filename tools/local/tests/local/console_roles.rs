@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use client::{Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Delivery, PushConsumer};
 use serde_json::{Value, json};
+use trireme_client::{Client, ClientConfig, ConsumeOutcome, ConsumerConfig, Delivery, PushConsumer};
 
 use crate::browser::Browser;
 use crate::servers::TestServers;

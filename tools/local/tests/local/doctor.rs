@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 use rustix::process::Signal;
 use serde_json::Value;
+use trireme_client::{Client, ClientConfig, Message, Producer, ProducerConfig};
 
 use crate::console_findings::metrics;
 use crate::ports::free_port;

@@ -71,7 +71,7 @@ Servers read a properties file (`-c FILE`), and `--set key=value` overrides it. 
     table(&mut page, "Broker: users and permissions", &[&broker.auth], is_shared);
     let namesrv = namesrv::Config::default();
     table(&mut page, "Name server", &[&namesrv.namesrv, &namesrv.netty, &namesrv.guard], |_| false);
-    table(&mut page, "Console", &[&console::ConsoleKeys::default()], |_| false);
+    table(&mut page, "Console", &[&web_console::ConsoleKeys::default()], |_| false);
     table(&mut page, "TLS, in all programs", &[&broker.tls], |_| false);
     assert_current("configuration.md", &page);
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use client::{Client, ClientConfig, Credentials, Message, Producer, ProducerConfig};
 use rustix::process::Signal;
 use serde_json::Value;
+use trireme_client::{Client, ClientConfig, Credentials, Message, Producer, ProducerConfig};
 
 use crate::console_users::WITH_USERS;
 use crate::ports::free_port;

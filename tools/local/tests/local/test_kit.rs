@@ -8,10 +8,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use client::{
-    Admin, Client, ClientConfig, ClientError, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, MASTER_ID,
-    Message, MessageQueue, Producer, ProducerConfig, PushConsumer, Which,
-};
 use protocol::body::Body;
 use protocol::body::{LockBatchRequestBody, LockBatchResponseBody};
 use protocol::header::{EndTransactionRequestHeader, PopMessageRequestHeader, SendMessageRequestHeader};
@@ -20,8 +16,12 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, sys_flag, topic};
 use remoting::{Connection, Handler, RemotingClient};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
-use testkit::{Broker, Error, Options, Topic};
 use tokio::sync::mpsc;
+use trireme_client::{
+    Admin, Client, ClientConfig, ClientError, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, MASTER_ID,
+    Message, MessageQueue, Producer, ProducerConfig, PushConsumer, Which,
+};
+use trireme_testkit::{Broker, Error, Options, Topic};
 
 const MQLOCAL: &str = env!("CARGO_BIN_EXE_mqlocal");
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ struct Fixture {
 impl Fixture {
     fn start(options: Options) -> Self {
         let options = options.program(MQLOCAL).topic(Topic { queues: 1, .."Orders".into() }).group("billing");
-        let broker = testkit::start(options).unwrap();
+        let broker = trireme_testkit::start(options).unwrap();
         let client = Client::start(ClientConfig::new(broker.namesrv_addr())).unwrap();
         let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
         Self { broker, admin: Admin::new(&client), client, producer }
@@ -336,7 +336,7 @@ async fn an_invisible_time_survives_a_kill_that_follows_at_once() {
 
 #[test]
 fn clusters_run_side_by_side_and_leave_nothing_when_they_are_dropped() {
-    let start = || testkit::start(Options::group_of_three().program(MQLOCAL)).unwrap();
+    let start = || trireme_testkit::start(Options::group_of_three().program(MQLOCAL)).unwrap();
     let brokers: Vec<Broker> =
         [(); 3].map(|()| std::thread::spawn(start)).map(|thread| thread.join().unwrap()).into();
     for broker in brokers {
@@ -361,10 +361,10 @@ fn a_mistake_is_explained() {
         (single().setting("maxMessageSize", "large"), "maxMessageSize"),
         (single().program("/no/mqlocal"), "TRIREME_MQLOCAL"),
     ] {
-        let error = testkit::start(options).unwrap_err().to_string();
+        let error = trireme_testkit::start(options).unwrap_err().to_string();
         assert!(error.contains(explanation), "{error}");
     }
-    let broker = testkit::start(single()).unwrap();
+    let broker = trireme_testkit::start(single()).unwrap();
     assert!(
         matches!(broker.advance_clock(Duration::MAX), Err(Error::Refused { reason }) if reason.contains("50 years"))
     );

@@ -5,7 +5,6 @@
 mod disks;
 mod operator;
 mod permanent_faults;
-mod plan;
 mod slow_disks;
 
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use workloads::view::{ClusterView, Probe};
 use workloads::workload::{Canary, body};
 
 use self::disks::DiskSize;
-pub use self::plan::{Liveness, MinorityFault, NameServerFault, RejoinDisk};
+pub use self::permanent_faults::{MinorityFault, NameServerFault};
 use crate::fault::{FaultInjector, STORM_DURATION, draw_storm};
 use crate::world::{BrokerGroup, Machine, SEGMENT_BYTES, SimCluster};
 
@@ -34,6 +33,32 @@ const FAULT_DURATION_MIN: Duration = Duration::from_secs(75);
 const DELETION_TIMEOUT: Duration = Duration::from_secs(400);
 /// The time for any other step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The plan of the phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Liveness {
+    /// The fault that stays on the replica outside the majority.
+    pub outsider: MinorityFault,
+    /// The same for each name server.
+    pub names: [NameServerFault; 2],
+    /// Whether a replica of the majority ends in the middle of a write to its log.
+    pub tears: bool,
+    /// How the outsider returns in the end.
+    pub comeback: RejoinDisk,
+    /// Whether the brokers get `cleanFileForciblyEnable=true`. Otherwise they keep the generated setting, and may delete nothing.
+    pub deletes_early: bool,
+}
+
+/// The disk with which a replica returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RejoinDisk {
+    /// Its own.
+    OwnDisk,
+    /// An empty one.
+    EmptyDisk,
+    /// An empty one at first, and its own after another restart.
+    LateMount,
+}
 
 /// The machines of the replicas.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +78,23 @@ struct LivenessPhase<'a> {
 }
 
 impl Liveness {
+    pub(super) fn draw(rng: &mut Rng, is_generated: bool) -> Self {
+        use MinorityFault::{
+            Crashing, Crowded, Dark, Deaf, Down, Frozen, HalfConnected, Hanging, Isolated, Mute,
+        };
+        use NameServerFault::{Blank, Foreign, Gone, Silent, Sound, Stale};
+        Self {
+            outsider: one_of(
+                rng,
+                &[Down, Dark, Frozen, Isolated, Deaf, Mute, HalfConnected, Hanging, Crowded, Crashing],
+            ),
+            names: [(); 2].map(|()| one_of(rng, &[Sound, Stale, Blank, Foreign, Silent, Gone])),
+            tears: rng.chance(50),
+            comeback: one_of(rng, &[RejoinDisk::OwnDisk, RejoinDisk::EmptyDisk, RejoinDisk::LateMount]),
+            deletes_early: !is_generated || rng.chance(60),
+        }
+    }
+
     /// Carries it out on a healthy group of three. The error is a finding.
     pub(super) async fn run(
         self,
@@ -286,4 +328,8 @@ fn log_start(cluster: &Mutex<SimCluster>, machine: u8) -> u64 {
 
 fn status(cluster: &Mutex<SimCluster>, machine: u8) -> Option<Status> {
     Some(cluster.lock().machine(machine).broker()?.raft_log()?.status().borrow().clone())
+}
+
+fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    *rng.pick(choices).expect("there are choices")
 }

@@ -1,4 +1,4 @@
-//! Carries out the faults that stay.
+//! The faults that last through the liveness phase.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,12 +9,36 @@ use runtime::Runtime;
 use tokio::time::sleep;
 use workloads::Rng;
 
-use super::plan::{MinorityFault, NameServerFault};
 use super::{ReplicaRoles, disks};
 use crate::world::{ClusterShape, ConfigKeys, Machine, SimCluster, address};
 
 /// Within this time a new group has a leader that its name server knows.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The lasting fault of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MinorityFault {
+    /// Its process has ended, and its machine refuses connections.
+    Down,
+    /// Its machine has no power.
+    Dark,
+    /// Its process stands still.
+    Frozen,
+    /// It reaches only clients and name servers.
+    Isolated,
+    /// It gets no packet of the other replicas.
+    Deaf,
+    /// They get none of its packets.
+    Mute,
+    /// It reaches one of them.
+    HalfConnected,
+    /// Its disk hangs.
+    Hanging,
+    /// Another program takes all space of its disk, again and again.
+    Crowded,
+    /// It is killed and restarted every few seconds.
+    Crashing,
+}
 
 impl MinorityFault {
     /// Strikes again and again, until it is dropped.
@@ -52,6 +76,23 @@ impl MinorityFault {
             Self::Crashing => machine.kill(),
         }
     }
+}
+
+/// The lasting state of a name server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameServerFault {
+    /// It works.
+    Sound,
+    /// It restarts from an old copy of its disk.
+    Stale,
+    /// It restarts with an empty disk.
+    Blank,
+    /// It restarts with the record of another group of this broker name.
+    Foreign,
+    /// It accepts connections, and answers nothing.
+    Silent,
+    /// Its process has ended.
+    Gone,
 }
 
 impl NameServerFault {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::Decision;
 use diagnostics::UnreadMessages;
 use futures_util::future::join_all;
 use protocol::body::SubscriptionGroupConfig;
@@ -12,6 +11,7 @@ use protocol::{RemotingCommand, RequestCode};
 use serde_json::json;
 use sim::run::ServerLogs;
 use sim::world::{Machine, SEGMENT_BYTES};
+use trireme_client::Decision;
 
 use super::guarantees::fail_once;
 use crate::fixture::*;

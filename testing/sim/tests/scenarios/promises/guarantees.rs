@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use client::Decision;
 use protocol::body::SubscriptionGroupConfig;
 use protocol::{RemotingCommand, RequestCode};
 use sim::world::is_self_exit;
+use trireme_client::Decision;
 
 use crate::fixture::*;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::Decision;
 use protocol::{RemotingCommand, RequestCode, topic};
 use tokio::time::Instant;
+use trireme_client::Decision;
 
 use super::guarantees::send_ordered;
 use crate::fixture::*;
@@ -195,7 +195,8 @@ async fn an_undecided_transaction_is_parked_and_can_still_be_committed(cell: Mat
     assert_eq!(shop.checks().len(), 15);
 
     let parked = leader().store.message_in_queue(topic::TRANSACTION_CHECK_MAX_TIME, 0, 0);
-    let parked = client::MessageExt::decode(&parked.expect("readable").expect("a copy")).expect("a record");
+    let parked =
+        trireme_client::MessageExt::decode(&parked.expect("readable").expect("a copy")).expect("a record");
     let id = protocol::message_id::OffsetMessageId {
         store_host: parked.store_host,
         physical_offset: parked.physical_offset,

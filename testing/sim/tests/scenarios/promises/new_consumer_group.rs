@@ -210,7 +210,7 @@ async fn a_change_that_adds_no_queue_copies_nothing_from_other_broker_names(cell
     for (queues, copied) in [(2, 0), (3, 3)] {
         cluster.create_topic(ORDERS, queues).await;
         let second = cluster.leader(BROKER_B).and_then(|machine| machine.broker()).expect("a leader");
-        assert_eq!(second.offsets.queue_offsets(BILLING, ORDERS).len(), copied);
+        assert_eq!(second.metadata.offsets.queue_offsets(BILLING, ORDERS).len(), copied);
     }
     sleep_secs(ROUTE_REFRESH_SECS).await;
     cluster.send(&numbered("new", 12)).await;

@@ -1,11 +1,11 @@
 //! "Parked transactions" in `docs/develop/message-kinds.md`
 
-use client::Decision;
 use diagnostics::{ParkedTransaction, ParkedTransactions};
 use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
 use protocol::topic::TRANSACTION_CHECK_MAX_TIME;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
+use trireme_client::Decision;
 
 use super::full_disk::TIERED;
 use crate::fixture::*;

@@ -17,7 +17,7 @@ const BOTH_TOPICS_CONSUMER: ConsumerSpec = ConsumerSpec { topics: &[ORDERS, CLIC
 /// Checks that no broker has an offset of `billing` in `Clicks`, and that each has those in `Orders`.
 fn assert_offsets_deleted(cluster: &TestCluster) {
     for broker in cluster.machines(BROKER_A).iter().filter_map(Machine::broker) {
-        let topics = broker.offsets.topics_of(BILLING);
+        let topics = broker.metadata.offsets.topics_of(BILLING);
         assert!(topics.contains(ORDERS) && !topics.contains(CLICKS), "{topics:?}");
     }
 }

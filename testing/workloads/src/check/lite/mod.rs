@@ -4,7 +4,6 @@
 //! choice of these moments.
 
 mod deliveries;
-mod faults;
 pub mod layout;
 mod messages;
 mod subscriptions;

@@ -20,7 +20,7 @@ pub(super) fn mixed_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
     let count = Pacer::worker_count(ctx.rate);
     let group = |value: u64| value.is_multiple_of(GROUPED_ONE_IN).then(|| format!("group {}", value % 16));
     let send = |value| Call::Send { queue: 0, value };
-    box_workers(0..count, |worker| produce(ctx.clone(), (worker, count), group, send)).collect()
+    box_workers(0..count, |worker| produce(ctx.clone(), worker, count, group, send)).collect()
 }
 
 /// Producers of one message group each.
@@ -28,7 +28,7 @@ pub(super) fn ordered_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
     let count = Pacer::worker_count(ctx.rate);
     let producer = |stream| {
         let group = move |_| Some(format!("group {stream}"));
-        produce(ctx.clone(), (stream, count), group, move |value| Call::SendOrdered { stream, value })
+        produce(ctx.clone(), stream, count, group, move |value| Call::SendOrdered { stream, value })
     };
     box_workers(0..count, producer).collect()
 }
@@ -37,7 +37,8 @@ pub(super) fn ordered_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
 /// says of it.
 async fn produce(
     ctx: WorkloadContext,
-    (worker, worker_count): (u32, u32),
+    worker: u32,
+    worker_count: u32,
     message_group: impl Fn(u64) -> Option<String>,
     call: impl Fn(u64) -> Call,
 ) {

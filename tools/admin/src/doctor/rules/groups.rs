@@ -28,7 +28,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
         check_missing(ctx, name, group, &configs);
         check_disabled(ctx, name, group, &configs);
         check_config_mismatch(ctx, name, &configs);
-        check_fifo_without_order(ctx, name, group, configs[0]);
+        check_fifo_without_order(ctx, name, group, configs[0].1);
     }
 }
 
@@ -199,7 +199,7 @@ fn check_fifo_without_order(
     ctx: &mut RuleContext<'_>,
     name: &str,
     group: &ConsumerGroup<'_>,
-    (_, config): GroupOnBroker<'_>,
+    config: &SubscriptionGroupConfig,
 ) {
     if config.consume_message_orderly || !group.consumers.values().any(|consumer| consumer.is_grpc) {
         return;

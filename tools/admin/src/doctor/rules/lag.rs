@@ -61,7 +61,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
                 group
                     .progress
                     .iter()
-                    .map(|(topic, per_broker)| GroupTopicLag::new(ctx, (name, group), topic, per_broker)),
+                    .map(|(topic, per_broker)| GroupTopicLag::new(ctx, name, group, topic, per_broker)),
             );
         }
     }
@@ -93,7 +93,8 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
 impl<'a> GroupTopicLag<'a> {
     fn new(
         ctx: &RuleContext<'_>,
-        (name, group): (&'a str, &'a ConsumerGroup<'a>),
+        name: &'a str,
+        group: &'a ConsumerGroup<'a>,
         topic: &'a str,
         per_broker: &'a [(&'a BrokerSnapshot, &'a BrokerMetadata, &'a GroupProgress)],
     ) -> Self {
@@ -228,7 +229,7 @@ impl<'a> GroupTopicLag<'a> {
         let finding = ctx.add(severity, "consumer-stuck", self.subject_of(lagging), summary);
         finding.advice("a consumer hangs in this message, or does not acknowledge or commit. Restart it: the message is then delivered again.");
         self.suggest_inspection(finding, lagging);
-        finding.suggest_query_message(lagging.broker, self.topic, (lagging.queue.queue, lagging.offset()))
+        finding.suggest_query_message(lagging.broker, self.topic, lagging.queue.queue, lagging.offset())
     }
 
     /// Adds the command that shows what a consumer does.
@@ -346,8 +347,8 @@ fn check_blocked(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bo
         finding
             .evidence(format!("the group consumes in order; the lag of this queue is {}", queue.lag))
             .advice("the consumer fails on this message or hangs in it. Look at the message, and fix the consumer. The last command skips the message for good; restart a consumer that hangs after it.")
-            .suggest_query_message(lagging.broker, group_lag.topic, (queue.queue, lagging.offset()))
-            .suggest_offset_reset(lagging.broker, (group_lag.name, group_lag.topic, queue.queue), lagging.offset() + 1);
+            .suggest_query_message(lagging.broker, group_lag.topic, queue.queue, lagging.offset())
+            .suggest_offset_reset(lagging.broker, group_lag.name, group_lag.topic, queue.queue, lagging.offset() + 1);
     }
     !blocked.is_empty()
 }

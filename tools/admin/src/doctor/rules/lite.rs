@@ -21,7 +21,8 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     let mut lags = BTreeMap::<&str, Vec<(&BrokerSnapshot, &LiteLag)>>::new();
     for (broker, metadata) in ctx.snapshot.broker_metadata() {
         check_enabled(ctx, broker, metadata);
-        bound_groups(metadata).for_each(|binding| check_binding(ctx, broker, metadata, binding));
+        bound_groups(metadata)
+            .for_each(|(group, parent)| check_binding(ctx, broker, metadata, group, parent));
         check_quotas(ctx, broker, metadata);
         for (group, lag) in &metadata.messages.lite.groups {
             lags.entry(group).or_default().push((broker, lag));
@@ -65,7 +66,8 @@ fn check_binding(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
     metadata: &BrokerMetadata,
-    (group, parent): (&str, &str),
+    group: &str,
+    parent: &str,
 ) {
     let subject = FindingSubject::group(group).in_topic(parent).on_broker(&broker.name);
     let is_elsewhere = || ctx.snapshot.broker_metadata().any(|(_, other)| other.topics.contains_key(parent));

@@ -84,7 +84,7 @@ fn report_poison_message(
         max => format!("it is dead-lettered after {max} retries, unless the consumer sets another limit"),
     });
     match message.position {
-        Some(position) => finding.suggest_query_message(broker, &message.topic, position),
+        Some((queue, offset)) => finding.suggest_query_message(broker, &message.topic, queue, offset),
         None => finding.mqadmin("queryMsgByUniqueKey", &[("-t", &message.topic), ("-i", &message.id)]),
     };
     finding.advice("look at the message, and fix the consumer.");

@@ -3,7 +3,6 @@
 mod consumers;
 mod disk_space;
 mod filter_wait;
-mod fix_commands;
 mod former_passwords;
 mod grants;
 mod group_address;

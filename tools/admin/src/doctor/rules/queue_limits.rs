@@ -25,7 +25,9 @@ pub(super) fn check_offset_range(ctx: &mut RuleContext<'_>, group_lag: &GroupTop
             .advice("move it back to the end:")
             .suggest_offset_reset(
                 broker,
-                (group_lag.name, group_lag.topic, queue.queue),
+                group_lag.name,
+                group_lag.topic,
+                queue.queue,
                 queue.max,
             );
         }
@@ -51,7 +53,7 @@ pub(super) fn check_offset_range(ctx: &mut RuleContext<'_>, group_lag: &GroupTop
             );
         }
         for (broker, _, queue) in expired {
-            finding.suggest_offset_reset(broker, (group_lag.name, group_lag.topic, queue.queue), queue.min);
+            finding.suggest_offset_reset(broker, group_lag.name, group_lag.topic, queue.queue, queue.min);
         }
     }
 }

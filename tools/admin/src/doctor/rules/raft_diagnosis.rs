@@ -57,7 +57,7 @@ fn check_leaderless_group(ctx: &mut RuleContext<'_>, views: &[GroupView], proces
         && leaderless_ms.is_none_or(|ms| ms < ELECTION_MS)
         && diagnostics.clone().count() > 0;
     let since = leaderless_ms.map(|ms| format!(" for {}", format_duration(ms))).unwrap_or_default();
-    let (present, voters) = view.voter_counts();
+    let (present, voters) = raft_rules::voter_counts(&view);
     let summary =
         format!("no leader{since}, so it accepts no messages: {present} of {voters} replicas respond");
     let finding = ctx.add(
@@ -72,9 +72,9 @@ fn check_leaderless_group(ctx: &mut RuleContext<'_>, views: &[GroupView], proces
         )),
         None => {
             if diagnosis.cause == DiagnosisCause::NoMajority && view.own.options.is_some() {
-                finding.suggest_starting_absent(&view);
+                suggest_starting_absent(finding, &view);
             }
-            finding.add_diagnosis(&diagnosis);
+            add_diagnosis(finding, &diagnosis);
         }
     }
 }
@@ -93,7 +93,7 @@ fn check_replica_with_leader(ctx: &mut RuleContext<'_>, view: &GroupView, leader
     let (Some(diagnosis), own) = (diagnose(&view).or(not_bootstrapped), &view.own) else { return };
     let group = FindingSubject::broker(&own.broker);
     let finding = if diagnosis.cause == DiagnosisCause::TooFewVoters {
-        let voters = pluralize(view.voter_counts().1, "voter");
+        let voters = pluralize(raft_rules::voter_counts(&view).1, "voter");
         ctx.add(
             Warning,
             "too-few-voters",
@@ -110,39 +110,28 @@ fn check_replica_with_leader(ctx: &mut RuleContext<'_>, view: &GroupView, leader
         };
         ctx.add(Warning, "replica-needs-operator", subject, summary)
     };
-    finding.add_diagnosis(&diagnosis);
+    add_diagnosis(finding, &diagnosis);
 }
 
-impl Finding {
-    /// The diagnosis has such commands only for the packaged service, because no replica knows the files of another one.
-    fn suggest_starting_absent(&mut self, view: &GroupView) {
-        let members = view.own.peers.iter().filter(|peer| peer.is_member);
-        for peer in members.filter(|peer| view.all().all(|replica| replica.node != peer.node)) {
-            self.host_command(
-                host_of(&peer.address),
-                &format!("mqbroker -c CONFIGURATION_OF_n{}", peer.node),
-            );
+/// The diagnosis has such commands only for the packaged service, because no replica knows the files of another one.
+fn suggest_starting_absent(finding: &mut Finding, view: &GroupView) {
+    let members = view.own.peers.iter().filter(|peer| peer.is_member);
+    for peer in members.filter(|peer| view.all().all(|replica| replica.node != peer.node)) {
+        finding.host_command(host_of(&peer.address), &format!("mqbroker -c CONFIGURATION_OF_n{}", peer.node));
+    }
+}
+
+fn add_diagnosis(finding: &mut Finding, diagnosis: &Diagnosis) {
+    let hint =
+        diagnosis.last_resort.as_ref().map_or("", |_| " For that, run the commands that are commented out.");
+    finding.evidence(&diagnosis.reason).advice(diagnosis.advice() + hint);
+    for ShellCommand { host, line } in &diagnosis.step.commands {
+        match host {
+            Some(host) => _ = finding.host_command(host, line),
+            None => finding.commands.push(one_line(line)),
         }
     }
-
-    fn add_diagnosis(&mut self, diagnosis: &Diagnosis) {
-        let hint = diagnosis
-            .last_resort
-            .as_ref()
-            .map_or("", |_| " For that, run the commands that are commented out.");
-        self.evidence(&diagnosis.reason).advice(diagnosis.advice() + hint);
-        for ShellCommand { host, line } in &diagnosis.step.commands {
-            match host {
-                Some(host) => _ = self.host_command(host, line),
-                None => self.commands.push(one_line(line)),
-            }
-        }
-        for ShellCommand { host, line } in
-            diagnosis.last_resort.iter().flat_map(|resort| &resort.step.commands)
-        {
-            self.last_resort(
-                &host.as_ref().map_or_else(|| line.clone(), |host| format!("on {host}: {line}")),
-            );
-        }
+    for ShellCommand { host, line } in diagnosis.last_resort.iter().flat_map(|resort| &resort.step.commands) {
+        finding.last_resort(&host.as_ref().map_or_else(|| line.clone(), |host| format!("on {host}: {line}")));
     }
 }

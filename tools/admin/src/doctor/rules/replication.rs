@@ -65,7 +65,7 @@ fn replication_facts(process: &ProcessSnapshot) -> Option<&ReplicationFacts> {
 fn check_raft_group(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     if let Some((leader, status)) = broker.leader().and_then(|leader| Some((leader, leader.raft.as_ref()?))) {
         for peer in status.peers.iter().filter(|peer| peer.node != status.node && !peer.is_standby) {
-            check_follower(ctx, broker, (leader, status), peer);
+            check_follower(ctx, broker, leader, status, peer);
         }
     }
     for process in &broker.processes {
@@ -89,7 +89,8 @@ fn check_raft_group(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
 fn check_follower(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
-    (leader, status): (&ProcessSnapshot, &RaftStatusBody),
+    leader: &ProcessSnapshot,
+    status: &RaftStatusBody,
     peer: &RaftPeerStatus,
 ) {
     let address = address_of(ctx.snapshot, broker, status, peer);

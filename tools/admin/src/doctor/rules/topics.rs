@@ -46,9 +46,9 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
         subscribed: ctx.groups.values().flat_map(ConsumerGroup::subscribed_topics).collect(),
     };
     for (name, configs) in topics {
-        for &one in &configs {
-            check_unreadable_queues(ctx, one);
-            check_permission(ctx, one, &configs);
+        for &(broker, metadata, config) in &configs {
+            check_unreadable_queues(ctx, broker, metadata, config);
+            check_permission(ctx, broker, config, &configs);
         }
         check_missing_on_brokers(ctx, name, &configs);
         check_message_types(ctx, name, &configs);
@@ -116,7 +116,12 @@ fn is_mistyped(one: &str, other: &str) -> bool {
     one == other || (is_near() && letters(one) != letters(other))
 }
 
-fn check_unreadable_queues(ctx: &mut RuleContext<'_>, (broker, metadata, config): TopicOnBroker<'_>) {
+fn check_unreadable_queues(
+    ctx: &mut RuleContext<'_>,
+    broker: &BrokerSnapshot,
+    metadata: &BrokerMetadata,
+    config: &TopicConfig,
+) {
     let (name, read, write) = (config.topic_name.as_str(), config.read_queue_nums, config.write_queue_nums);
     let activity = metadata.messages.topics.get(name);
     if write > read {
@@ -161,7 +166,8 @@ fn check_unreadable_queues(ctx: &mut RuleContext<'_>, (broker, metadata, config)
 
 fn check_permission(
     ctx: &mut RuleContext<'_>,
-    (broker, _, config): TopicOnBroker<'_>,
+    broker: &BrokerSnapshot,
+    config: &TopicConfig,
     all: &[TopicOnBroker<'_>],
 ) {
     let is_writable = |config: &TopicConfig| perm::is_writable(config.perm) && config.write_queue_nums > 0;

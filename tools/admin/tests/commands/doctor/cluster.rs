@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use broker::{Broker, Config, StartParams};
-use client::{
-    Client, ClientConfig, ConsumeFromWhere, ConsumerConfig, Message, MessageQueue, Producer, ProducerConfig,
-};
 use daemon::Properties;
 use doubles::MemDisk;
 use namesrv::NameServer;
 use net::Network;
 use runtime::Runtime;
 use serde_json::Value;
+use trireme_client::{
+    Client, ClientConfig, ConsumeFromWhere, ConsumerConfig, Message, MessageQueue, Producer, ProducerConfig,
+};
 
 use crate::ports::free_port;
 

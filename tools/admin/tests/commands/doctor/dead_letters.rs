@@ -149,7 +149,7 @@ async fn a_refused_dead_letter_stays_open_and_the_later_ones_are_delivered_once(
     assert_eq!(fixture.open_count().await, 2);
     let drain = "drainBroker broker-a --dryRun";
     assert!(cluster.run(drain).await.contains("2 dead letters of group billing"));
-    assert!(cluster.brokers[0].parts().offsets.groups_of("%DLQ%billing").is_empty());
+    assert!(cluster.brokers[0].parts().metadata.offsets.groups_of("%DLQ%billing").is_empty());
     assert!(!cluster.mqadmin("consumerProgress -g CID_RMQ_SYS_DEAD_LETTERS").await.1.contains("%DLQ%"));
     expect_results(cluster, "--dismiss -b broker-a --through 1", &["dismissed"], true).await;
     expect_results(cluster, "--resend", &["already resent"], true).await;

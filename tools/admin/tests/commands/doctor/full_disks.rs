@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 use broker::{Broker, Config, StartParams};
-use client::{Message, MessageQueue, Producer, ProducerConfig};
 use daemon::Properties;
 use disk::{Disk, OpenMode};
 use doubles::MemDisk;
 use runtime::{Clock, Runtime, SystemClock};
 use serde_json::Value;
+use trireme_client::{Message, MessageQueue, Producer, ProducerConfig};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 use super::servers::start_group;
@@ -109,8 +109,9 @@ async fn a_group_whose_disks_are_all_full_gets_a_retention_that_spares_its_consu
             let parts = || cluster.brokers.iter().map(Broker::parts);
             parts()
                 .filter(|parts| parts.has_lease())
-                .for_each(|parts| parts.offsets.buffer(group, "orders", 0, offset));
-            let is_stored = parts().all(|parts| parts.offsets.get(group, "orders", 0) == Some(offset));
+                .for_each(|parts| parts.metadata.offsets.buffer(group, "orders", 0, offset));
+            let is_stored =
+                parts().all(|parts| parts.metadata.offsets.get(group, "orders", 0) == Some(offset));
             is_stored.then_some(()).ok_or("the offset is not stored")
         })
         .await;
@@ -159,9 +160,9 @@ async fn a_group_that_holds_the_log_is_a_note_until_a_filling_disk_deletes_its_m
     retry_until_ok(async || {
         parts()
             .filter(|parts| parts.has_lease())
-            .for_each(|parts| parts.offsets.buffer("billing", "orders", 0, 0));
+            .for_each(|parts| parts.metadata.offsets.buffer("billing", "orders", 0, 0));
         parts()
-            .all(|parts| parts.offsets.get("billing", "orders", 0).is_some())
+            .all(|parts| parts.metadata.offsets.get("billing", "orders", 0).is_some())
             .then_some(())
             .ok_or("no offset")
     })

@@ -2,7 +2,6 @@
 
 use admin::session::Session;
 use auth::{Credentials, SigningKey};
-use client::{ConsumeOutcome, PushConsumer};
 use data_encoding::HEXUPPER;
 use futures_util::{StreamExt, stream};
 use grpc::messages::receive_message_response::Content;
@@ -10,6 +9,7 @@ use grpc::messages::telemetry_command::Command;
 use grpc::messages::*;
 use grpc::{Client, ResponseStream};
 use net::Network;
+use trireme_client::{ConsumeOutcome, PushConsumer};
 
 use super::cluster::{TestCluster, billing_config, retry_until_ok, text};
 use super::dead_letters;
@@ -210,7 +210,7 @@ async fn a_message_that_a_push_consumer_keeps_holding_is_found_while_later_ones_
     };
     tokio::select! {
         biased;
-        finding = cluster.expect("warning", "consumer-stuck") => {
+        finding = cluster.expect_finding("warning", "consumer-stuck") => {
             assert!(text(&finding, "summary").contains("message id-hang (offset 0, client c)"), "{finding}");
         }
         () = consume => unreachable!(),

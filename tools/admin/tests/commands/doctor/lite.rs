@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use admin::session::Session;
-use client::{Message, MessageQueue, Producer, ProducerConfig};
 use protocol::body::{Body, LiteSubscription, LiteSubscriptionAction, LiteSubscriptionCtlRequestBody};
 use protocol::header::{PopLiteMessageRequestHeader, PopLiteMessageResponseHeader};
 use protocol::{RemotingCommand, RequestCode, properties};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use trireme_client::{Message, MessageQueue, Producer, ProducerConfig};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 

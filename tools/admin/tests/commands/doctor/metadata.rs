@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::{ConsumeOutcome, PushConsumer};
+use trireme_client::{ConsumeOutcome, PushConsumer};
 
 use super::cluster::{TestCluster, billing_config, text};
 

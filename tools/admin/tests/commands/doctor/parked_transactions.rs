@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use client::{Decision, Message, ProducerConfig, TransactionProducer};
 use serde_json::Value;
+use trireme_client::{Decision, Message, ProducerConfig, TransactionProducer};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use client::{
+use trireme_client::{
     Client, ConsumeOutcome, ConsumerConfig, Delivery, Message, Producer, ProducerConfig, PushConsumer,
 };
 

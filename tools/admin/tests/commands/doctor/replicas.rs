@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::Broker;
-use client::{Message, Producer, ProducerConfig};
 use doubles::MemDisk;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use trireme_client::{Message, Producer, ProducerConfig};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 use super::servers::start_group;

@@ -8,10 +8,10 @@ use admin::doctor::{DoctorOptions, collect, evaluate};
 use admin::session::Session;
 use auth::Credentials;
 use broker::{Broker, StartParams};
-use client::{ConsumeOutcome, Message, Producer, ProducerConfig, PushConsumer};
 use doubles::MemDisk;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use runtime::{Clock, Runtime, SystemClock};
+use trireme_client::{ConsumeOutcome, Message, Producer, ProducerConfig, PushConsumer};
 
 use super::cluster::{TestCluster, billing_config, name_server, name_server_with, retry_until_ok, text};
 

@@ -2,7 +2,6 @@
 //!
 //! It only describes. Whether something is wrong is decided by the rules of [`admin::doctor`].
 
-mod absent;
 mod events;
 mod rates;
 mod view;

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use admin::AdminError;
+use admin::doctor::ClusterSnapshot;
+use admin::peer_address::is_address_of;
 use admin::session::{MASTER_ID, Session};
 use futures_util::future::join_all;
 use protocol::body::{Body, ClusterInfo, KVTable, RaftStatusBody};
@@ -15,7 +17,6 @@ use protocol::trireme_fields::MIDNIGHT;
 use protocol::{RemotingCommand, RequestCode};
 use serde::Serialize;
 
-use crate::monitor::cluster::absent::{add_members, name_unresponsive};
 use crate::monitor::cluster::rates::CounterRates;
 use crate::monitor::now_ms;
 
@@ -24,7 +25,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Polls in a row that a server misses before it counts as down: less than ten seconds.
 const MISSES_MAX: u32 = 3;
 /// How long a server stays in the view after the last name server has removed it.
-pub(super) const UNLISTED_TTL_MS: i64 = 10 * 60_000;
+const UNLISTED_TTL_MS: i64 = 10 * 60_000;
 
 /// The cluster at one point in time.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -43,6 +44,22 @@ impl ClusterView {
         let replicas = self.brokers.iter().flat_map(|broker| &broker.replicas);
         self.name_servers.iter().any(|server| server.is_alive && server.missed > 0)
             || replicas.into_iter().any(ReplicaView::is_late)
+    }
+
+    /// Adds the processes whose departure the name servers have reported to the doctor. No poll asks them.
+    pub fn add_departed(&mut self, snapshot: &ClusterSnapshot) {
+        for (cluster, name, address) in snapshot.absent_processes(UNLISTED_TTL_MS) {
+            let at = self.brokers.iter().position(|broker| broker.name == name).unwrap_or_else(|| {
+                let (cluster, name) = (cluster.to_owned(), name.to_owned());
+                self.brokers.push(BrokerView { cluster, name, ..BrokerView::default() });
+                self.brokers.len() - 1
+            });
+            // A Raft group names its members itself.
+            let BrokerView { is_raft, replicas, .. } = &mut self.brokers[at];
+            if !*is_raft && replicas.iter().all(|replica| replica.address != address) {
+                replicas.push(ReplicaView { address: address.to_owned(), ..ReplicaView::default() });
+            }
+        }
     }
 }
 
@@ -472,6 +489,30 @@ fn reconcile(broker: &mut BrokerView) {
         responsive.for_each(|replica| replica.behind = end - replica.log_end);
     }
     replicas.sort_by(|one, other| one.name.cmp(&other.name));
+}
+
+/// Gives the listed replicas that have never responded the names that they have in a member's status.
+fn name_unresponsive(broker: &mut BrokerView, status: &RaftStatusBody) {
+    for replica in broker.replicas.iter_mut().filter(|replica| replica.seen == 0) {
+        // A process that has never answered has not told its id. A follower registers with its number + 1.
+        let Some(id) = replica.listed_id else { continue };
+        let by_address = status.peers.iter().find(|peer| is_address_of(peer, &replica.address));
+        let by_id = || status.peers.iter().find(|peer| peer.node == format!("n{}", id.saturating_sub(1)));
+        if let Some(peer) = by_address.or_else(by_id) {
+            replica.name.clone_from(&peer.node);
+        }
+    }
+}
+
+/// Adds the members that the view lacks. A member whose broker port its group does not know has the address of its Raft port.
+fn add_members(broker: &mut BrokerView, status: &RaftStatusBody) {
+    for peer in status.peers.iter().filter(|peer| !peer.is_standby) {
+        if broker.replicas.iter().all(|replica| replica.name != peer.node) {
+            let address = if peer.broker_address.is_empty() { &peer.address } else { &peer.broker_address };
+            let (name, address) = (peer.node.clone(), address.clone());
+            broker.replicas.push(ReplicaView { name, address, ..ReplicaView::default() });
+        }
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let broker = testkit::start(testkit::Options::group_of_three().topic("Orders").group("billing"))?;
+    let broker = trireme_testkit::start(trireme_testkit::Options::group_of_three().topic("Orders").group("billing"))?;
     broker.advance_clock(Duration::from_secs(30 * 60))?;
     broker.kill_leader()?;
     TcpStream::connect(broker.namesrv_addr())?;

@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use broker::{Broker, RecoveryOptions, StartParams, force_recovery};
-use client::{Message, Producer, ProducerConfig};
 use disk::{Disk, OpenMode};
 use doubles::MemDisk;
 use raft_rules::{GroupView, MembershipStatus, ReplicaFacts, diagnose};
 use serde_json::Value;
 use tokio::task::JoinHandle;
+use trireme_client::{Message, Producer, ProducerConfig};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 

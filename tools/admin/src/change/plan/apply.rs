@@ -1,0 +1,276 @@
+//! Sends the requests of a plan.
+//!
+//! Always true: a broker name that fails gets no further request, and does not keep the change from the others.
+
+use futures_util::future::join_all;
+use protocol::body::{
+    Body, CreateTopicListRequestBody, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfig,
+};
+use protocol::header::{DeleteKVConfigRequestHeader, DeleteTopicFromNamesrvRequestHeader};
+use protocol::{RemotingCommand, RequestCode, ResponseCode};
+
+use super::ChangePlan;
+use crate::change::error::ChangeError;
+use crate::change::targets::{ChangeTargets, MissedBroker, NAME_SERVER, TargetMaster};
+use crate::error::AdminError;
+use crate::session::Session;
+use crate::topics::{self, ORDER_NAMESPACE};
+
+/// The most topics or groups of one request.
+const BATCH_MAX: usize = 100;
+
+/// Where a plan was applied, and where not.
+#[derive(Debug)]
+#[must_use = "a broker name may have missed the change"]
+pub struct ApplyOutcome {
+    /// The broker names that have taken all their requests. One that needed none is not among them.
+    pub applied: Vec<AppliedBroker>,
+    /// The broker names that lack the change, or a part of it.
+    pub missed: Vec<MissedBroker>,
+    /// The harm that was confirmed, with its figures at the moment of the change.
+    pub impacts: Vec<String>,
+    /// The parts of order configurations that were written, as in `broker-a:8;broker-b:8`.
+    pub(crate) orders: Vec<String>,
+}
+
+/// A broker name that has a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppliedBroker {
+    /// Its name.
+    pub broker: String,
+    /// The address of its leader or master.
+    pub address: String,
+    /// What its processes have remarked in their responses, each after its address.
+    pub remarks: Vec<(String, String)>,
+}
+
+/// The requests for one broker name.
+#[derive(Debug)]
+pub(in crate::change) struct BrokerWork {
+    master: TargetMaster,
+    /// With the changes of their attributes, as requests have them.
+    pub groups: Vec<SubscriptionGroupConfig>,
+    pub topics: Vec<TopicConfig>,
+    /// All others, each with the address of its process.
+    pub requests: Vec<(String, RemotingCommand)>,
+}
+
+/// What the name servers do after the brokers.
+#[derive(Debug)]
+pub(in crate::change) struct NameServerWork {
+    cluster: Option<String>,
+    is_single_broker: bool,
+    pub orders: Vec<OrderConfUpdate>,
+    /// The topics whose routes and order configurations go.
+    pub deleted: Vec<String>,
+    /// The servers that delete them for the session's user.
+    route_servers: Vec<String>,
+}
+
+/// The new write queues in the order configuration of a topic.
+#[derive(Debug)]
+pub(in crate::change) struct OrderConfUpdate {
+    pub topic: String,
+    /// Whether it is created if the topic has none. In a whole cluster, the other broker names then leave it.
+    pub creates_conf: bool,
+    /// By broker name.
+    pub queues: Vec<(String, i32)>,
+}
+
+impl ChangePlan {
+    /// Makes the changes at all broker names at once. Fails only if a confirmation is missing, and then changes nothing.
+    pub async fn apply(self, session: &Session, is_confirmed: bool) -> Result<ApplyOutcome, ChangeError> {
+        let Self { warnings, mut missed, mut work, name_servers, .. } = self;
+        let impacts =
+            Vec::from_iter(warnings.into_iter().filter(|item| item.needs_confirmation).map(|item| item.text));
+        if !impacts.is_empty() && !is_confirmed {
+            return Err(ChangeError::Unconfirmed { warnings: impacts });
+        }
+        work.retain(|work| !work.is_empty());
+        let sent = join_all(Vec::from_iter(work.iter().map(|work| work.send(session)))).await;
+        let mut applied = Vec::new();
+        let mut without_topics = Vec::new();
+        for (BrokerWork { master: TargetMaster { broker, address, .. }, .. }, (has_topics, sent)) in
+            work.into_iter().zip(sent)
+        {
+            without_topics.extend((!has_topics).then(|| broker.clone()));
+            match sent {
+                Ok(remarks) => applied.push(AppliedBroker { broker, address, remarks }),
+                Err(error) => missed.push(MissedBroker { broker, error }),
+            }
+        }
+        let (mut orders, is_complete) = (Vec::new(), missed.is_empty());
+        let name_server_result = async {
+            for order in &name_servers.orders {
+                orders.extend(
+                    name_servers.write_order_conf(session, order, &without_topics, is_complete).await?,
+                );
+            }
+            if applied.is_empty() { Ok(()) } else { name_servers.delete_routes(session).await }
+        };
+        if let Err(error) = name_server_result.await {
+            missed.retain(|item| item.broker != NAME_SERVER);
+            missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
+        }
+        Ok(ApplyOutcome { applied, missed, impacts, orders })
+    }
+
+    /// The topic of the last request, for a command that prints it.
+    pub(crate) fn last_topic(&self) -> Option<&TopicConfig> {
+        self.work.iter().rev().find_map(|work| work.topics.last())
+    }
+
+    /// The consumer group of the last request, for a command that prints it.
+    pub(crate) fn last_group(&self) -> Option<&SubscriptionGroupConfig> {
+        self.work.iter().rev().find_map(|work| work.groups.last())
+    }
+}
+
+impl ApplyOutcome {
+    /// The broker names that have the change, or an error if any has missed it.
+    pub fn into_result(self) -> Result<Vec<AppliedBroker>, ChangeError> {
+        if self.missed.is_empty() {
+            return Ok(self.applied);
+        }
+        let applied = self.applied.into_iter().map(|applied| applied.broker).collect();
+        Err(ChangeError::Incomplete { applied, missed: self.missed })
+    }
+}
+
+impl BrokerWork {
+    pub fn new(master: &TargetMaster) -> Self {
+        Self { master: master.clone(), groups: Vec::new(), topics: Vec::new(), requests: Vec::new() }
+    }
+
+    /// Adds a request for the master.
+    pub fn push(&mut self, request: RemotingCommand) {
+        self.requests.push((self.master.address.clone(), request));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.topics.is_empty() && self.requests.is_empty()
+    }
+
+    /// Returns whether the broker may have its topics now, so that a repeat would not see their change, and the remarks of the
+    /// responses.
+    async fn send(&self, session: &Session) -> (bool, Result<Vec<(String, String)>, AdminError>) {
+        match self.send_configs(session).await {
+            Ok(()) => (true, self.send_requests(session).await),
+            Err(error) => (error.is_unavailable(), Err(error)),
+        }
+    }
+
+    /// Groups go first, because consumers come as soon as their topics exist.
+    async fn send_configs(&self, session: &Session) -> Result<(), AdminError> {
+        for groups in self.groups.chunks(BATCH_MAX) {
+            let list = SubscriptionGroupList { group_config_list: groups.to_vec() }.encode();
+            let list =
+                RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroupList).with_body(list);
+            self.send_list(session, list, groups, group_request).await?;
+        }
+        for topics in self.topics.chunks(BATCH_MAX) {
+            let list = CreateTopicListRequestBody { topic_config_list: topics.to_vec() }.encode();
+            let list = RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(list);
+            self.send_list(session, list, topics, topics::put_request).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_requests(&self, session: &Session) -> Result<Vec<(String, String)>, AdminError> {
+        let mut remarks = Vec::new();
+        for (address, request) in &self.requests {
+            let remark = session.call(address, request.clone()).await?.remark.filter(|text| !text.is_empty());
+            remarks.extend(remark.map(|text| (address.clone(), text)));
+        }
+        remarks.dedup();
+        Ok(remarks)
+    }
+
+    /// Only later releases of RocketMQ take a list.
+    async fn send_list<C>(
+        &self,
+        session: &Session,
+        list: RemotingCommand,
+        configs: &[C],
+        single: fn(&C) -> RemotingCommand,
+    ) -> Result<(), AdminError> {
+        if configs.len() > 1 {
+            match session.call(&self.master.address, list).await {
+                Err(error) if error.has_code(ResponseCode::RequestCodeNotSupported) => {}
+                response => return response.map(drop),
+            }
+        }
+        for config in configs {
+            session.call(&self.master.address, single(config)).await?;
+        }
+        Ok(())
+    }
+}
+
+impl NameServerWork {
+    pub fn new(targets: &ChangeTargets) -> Self {
+        let ChangeTargets { cluster, is_single_broker, .. } = targets.clone();
+        Self { cluster, is_single_broker, orders: Vec::new(), deleted: Vec::new(), route_servers: Vec::new() }
+    }
+
+    /// Checks that all name servers respond and accept the session's user, so that a deletion does not stop halfway.
+    pub async fn prepare(&mut self, session: &Session, work: &[BrokerWork]) -> Result<(), ChangeError> {
+        if let Some((topic, first)) = self.deleted.first().zip(work.first()) {
+            let servers =
+                topics::check_deletion(session, std::slice::from_ref(&first.master.address), topic).await;
+            self.route_servers = servers.map_err(ChangeError::RouteNotDeletable)?;
+        }
+        Ok(())
+    }
+
+    async fn delete_routes(&self, session: &Session) -> Result<(), AdminError> {
+        for topic in &self.deleted {
+            let cluster_name = self.cluster.as_deref().map(Into::into);
+            let route = DeleteTopicFromNamesrvRequestHeader { topic: topic.as_str().into(), cluster_name };
+            let order =
+                DeleteKVConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.as_str().into() };
+            for address in &self.route_servers {
+                session
+                    .call(address, RemotingCommand::request_with(RequestCode::DeleteTopicInNamesrv, &route))
+                    .await?;
+                session
+                    .call(address, RemotingCommand::request_with(RequestCode::DeleteKvConfig, &order))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the queues of the broker names that have not refused their topics, and returns that part of the order configuration.
+    async fn write_order_conf(
+        &self,
+        session: &Session,
+        order: &OrderConfUpdate,
+        refusing_brokers: &[String],
+        is_complete: bool,
+    ) -> Result<Option<String>, AdminError> {
+        let mut conf = match topics::order_conf(session, &order.topic).await {
+            Ok(_) if order.creates_conf && is_complete && !self.is_single_broker => String::new(),
+            Ok(Some(existing)) => existing,
+            existing if order.creates_conf => existing?.unwrap_or_default(),
+            _ => return Ok(None),
+        };
+        let mut written = String::new();
+        for (broker, queues) in &order.queues {
+            if !refusing_brokers.contains(broker) {
+                let broker =
+                    if self.is_single_broker { session.name_of(broker).await? } else { broker.clone() };
+                written = topics::with_broker_queues(&written, &broker, *queues);
+                conf = topics::with_broker_queues(&conf, &broker, *queues);
+            }
+        }
+        if !written.is_empty() {
+            topics::put_kv_config(session, ORDER_NAMESPACE, &order.topic, &conf).await?;
+        }
+        Ok((!written.is_empty()).then_some(written))
+    }
+}
+
+fn group_request(config: &SubscriptionGroupConfig) -> RemotingCommand {
+    RemotingCommand::request(RequestCode::UpdateAndCreateSubscriptionGroup).with_body(config.encode())
+}

@@ -1,0 +1,65 @@
+//! A command of mqadmin, and the [`CommandContext`] with which it runs. `commands` has the table of commands, `command/` their code.
+
+pub(crate) mod apply_changes;
+
+use std::pin::Pin;
+
+use anyhow::bail;
+
+use crate::broker_options::{find_broker, is_address};
+use crate::options::{Opt, ParsedArgs};
+use crate::output::Output;
+use crate::session::Session;
+
+/// A running command.
+pub(crate) type CommandFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
+
+/// One command of mqadmin.
+pub(crate) struct Command {
+    /// RocketMQ's name.
+    pub name: &'static str,
+    /// One line for the list of commands.
+    pub about: &'static str,
+    /// Its options beside `-h`, `-n` and `--json`.
+    pub options: &'static [Opt],
+    /// Runs the command.
+    pub run: for<'a> fn(CommandContext<'a>) -> CommandFuture<'a>,
+}
+
+/// One run of a command.
+pub(crate) struct CommandContext<'a> {
+    /// The connections to brokers and name servers.
+    pub session: &'a Session,
+    /// The options as typed.
+    pub args: &'a ParsedArgs,
+    /// Where the output goes.
+    pub out: &'a mut dyn Output,
+}
+
+impl CommandContext<'_> {
+    /// The master that `-b` names, or those of the cluster that `-c` names.
+    pub async fn masters(&self) -> anyhow::Result<Vec<String>> {
+        if let Some(address) = self.args.value("b") {
+            return Ok(vec![address.to_owned()]);
+        }
+        match self.args.value("c") {
+            Some(cluster) => Ok(self.session.masters(cluster).await?),
+            None => bail!("option -b or -c is needed"),
+        }
+    }
+
+    /// The processes that `-b` names, or all of the cluster that `-c` names, masters before their slaves.
+    pub async fn brokers(&self) -> anyhow::Result<Vec<String>> {
+        match self.args.value("b") {
+            Some(address) if is_address(address) => return Ok(vec![address.to_owned()]),
+            Some(name) => {
+                return Ok(find_broker(self.session, name).await?.broker_addrs.into_values().collect());
+            }
+            None => {}
+        }
+        match self.args.value("c") {
+            Some(cluster) => Ok(self.session.replicas(cluster).await?),
+            None => bail!("option -b or -c is needed"),
+        }
+    }
+}
