@@ -5,189 +5,105 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// Crate, and its modules, the lowest first. Only `lib.rs`, `main.rs` and tests are not bound.
-const MODULE_ORDER: &[(&str, &[&str])] = &[
+/// A folder, and its modules, the lowest first. `lib.rs`, `main.rs`, the folder's own `mod.rs` and tests may import any of them.
+const MODULE_ORDER: &[(&str, &str)] = &[
     (
-        "broker",
-        &[
-            "config",
-            "error",
-            "other_machines",
-            "clock_advance",
-            "catch_up",
-            "stats",
-            "health",
-            "request",
-            "consumer_offset",
-            "feature",
-            "auth",
-            "consumer_group",
-            "topic",
-            "shared_config",
-            "name_server",
-            "beginning",
-            "client",
-            "held",
-            "message",
-            "pop",
-            "lite",
-            "delivery",
-            "timer",
-            "delay",
-            "transaction",
-            "floor",
-            "tiered",
-            "grpc",
-            "callbacks",
-            "start",
-            "migrations",
-            "parts",
-            "admin",
-            "metrics",
-            "lifecycle",
-            "broker",
-            "test_broker",
-            "proxy",
-            "proxy_file",
-            "rehearsal",
-            "import_command",
-            "forced_recovery",
-            "restore_backup",
-            "restore_command",
-            "command",
-            "proxy_command",
-        ],
+        "broker/src",
+        "config error stats request metadata feature auth clients produce consume scheduled transaction retention grpc parts \
+         admin metrics server cli",
+    ),
+    ("broker/src/metadata", "consumer_offset consumer_group topic shared_config name_server initial_offset"),
+    ("broker/src/consume", "locks offset_requests held pull queries pop lite"),
+    ("broker/src/scheduled", "delivery timer delay"),
+    ("broker/src/retention", "pin tiered"),
+    ("broker/src/server", "lifecycle broker proxy"),
+    (
+        "broker/src/cli",
+        "proxy_file rehearsal import_command forced_recovery restore_backup restore_command broker_command proxy_command",
     ),
     (
-        "broker-log",
-        &[
-            "group_version",
-            "leadership",
-            "store_config",
-            "state",
-            "recovery",
-            "error",
-            "owner",
-            "broker_log",
-            "creations",
-            "local",
-            "raft",
-            "opening",
-        ],
+        "broker/crates/broker-log/src",
+        "group_version leadership store_config state recovery error owner broker_log pending_creations local raft open",
     ),
     (
-        "store",
-        &[
-            "config",
-            "download",
-            "error",
-            "waiting",
-            "index",
-            "consume_queue",
-            "light",
-            "remote",
-            "unread",
-            "hooks",
-            "state",
-            "commit_log",
-            "read",
-            "recovery",
-            "maintenance",
-            "store",
-        ],
+        "crates/store/src",
+        "config download error pending read_request index consume_queue light remote unread hooks state commit_log recovery \
+         maintenance store",
     ),
     (
-        "raft-log",
-        &[
-            "error",
-            "status",
-            "fatal",
-            "stages",
-            "bulk",
-            "waiting",
-            "storage",
-            "config",
-            "net",
-            "membership",
-            "repair",
-            "consensus",
-            "migrations",
-            "host",
-            "start",
-            "raft_log",
-            "proposals",
-            "retention",
-            "questions",
-            "member_changes",
-            "rejoining",
-            "configured_members",
-            "identity",
-            "inquiry",
-            "survey",
-            "stalls",
-            "leading",
-            "backfill",
-        ],
+        "raft-log/src",
+        "error status fatal stage_latencies bulk wait_diagnostics storage config net membership repair consensus migrations \
+         executor start raft_log take_over_poll",
     ),
 ];
 
-/// The same for the files of the gRPC endpoint.
+/// The order of the gRPC endpoint's files, whichever subfolder they are in.
 const GRPC_ENDPOINT_ORDER: (&str, &str) = (
     "broker/src/grpc",
-    "status names authorization known_clients filter settings long_polling transaction_id delivered popped send_properties \
-     recent_changes command_queue client_commands cluster authenticator admission shared demand \
-     received_filters client dismissal refusals route send transaction offsets lite pop sources leases renewals acknowledge delivery \
-     receive lite_subscription heartbeat streams telemetry session endpoint mod",
+    "status name_checks credentials known_clients filter settings long_polling transaction_id stored_message popped_message \
+     send_properties recent_lite_changes command_queue client_commands cluster authenticator admission endpoint_state \
+     connection_activity receive_filters client client_shedding refusals route send transaction offsets lite pop_request \
+     pop_fan_out leases lease_confirmations acknowledge delivery receive lite_subscription heartbeat telemetry_streams \
+     telemetry session endpoint mod",
 );
 
-/// The same for a replica: its parts, the struct that holds them, what works on that, and its start.
+/// The order of a replica's files, whichever subfolder they are in: its parts, the struct that holds them, what works on that, and its start.
 const RAFT_REPLICA_ORDER: (&str, &str) = (
-    "crates/broker-log/src/raft",
-    "keys group_room retention_state answered in_flight appends leader_state room_search succession group_clock group_history \
-     group_record naming change_lock log_start version_table replica_addresses state_file snapshot derived_state integrity role apply \
-     stamper replica saving size_limits questions read_fence noted loss leader_transfer step_down group_view group_identity name_servers \
-     diagnosis obstacles membership configured_peers founding rejoining clock_comparison hand_over support term retention comparison \
-     answers start_log classic_store migrations upgrade watcher tasks replica_log salvage new_group startup mod",
+    "broker/crates/broker-log/src/raft",
+    "replica_config group_space retention_state ack_watermark in_flight append_state leader_state space_search succession \
+     group_clock group_history group_monitor broker_name_state membership_lock log_start version_table replica_addresses \
+     state_file snapshot derived_state integrity role applier stamper saver size_limits member_request read_fence \
+     buffered_changes loss leader_transfer step_down group_view group_identity name_servers diagnosis obstacles membership \
+     configured_peers bootstrap rejoining clock_comparison auto_transfer leader_probe term retention comparison \
+     request_handler log_starter classic_store migrations upgrade role_watcher tasks replica_log salvage new_group startup \
+     mod",
 );
 
-/// The known imports that point to the right: crate, file, and the imported module.
+/// The known imports that point to the right: folder, file, and the imported module.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("broker-log", "broker_log.rs", "local"),
-    ("broker-log", "broker_log.rs", "raft"),
-    ("broker-log", "group_version.rs", "error"),
-    ("store", "config.rs", "consume_queue"),
-    ("store", "config.rs", "maintenance"),
-    ("store", "consume_queue/filter_bitmaps.rs", "read"),
-    ("store", "consume_queue/queue.rs", "read"),
-    ("store", "state/mod.rs", "commit_log"),
-    ("store", "state/mod.rs", "maintenance"),
-    ("store", "state/mod.rs", "read"),
+    ("broker/crates/broker-log/src", "broker_log.rs", "local"),
+    ("broker/crates/broker-log/src", "broker_log.rs", "raft"),
+    ("broker/crates/broker-log/src", "group_version.rs", "error"),
+    ("crates/store/src", "config.rs", "consume_queue"),
+    ("crates/store/src", "config.rs", "maintenance"),
+    ("crates/store/src", "consume_queue/filter_bitmaps.rs", "read"),
+    ("crates/store/src", "consume_queue/queue.rs", "read"),
+    ("crates/store/src", "state/mod.rs", "commit_log"),
+    ("crates/store/src", "state/mod.rs", "maintenance"),
+    ("crates/store/src", "state/mod.rs", "read"),
 ];
 
 /// Every import that points to the right, every module that the table does not know, and every exception that is not needed.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     let mut unused: BTreeSet<_> = EXCEPTIONS.iter().collect();
-    for (name, modules) in MODULE_ORDER {
-        let sources = crate::workspace::directory(root, name)?.join("src");
-        let exports = paths(&std::fs::read_to_string(sources.join("lib.rs"))?, "use ");
+    for (folder, order) in MODULE_ORDER {
+        let sources = root.join(folder);
+        let modules: Vec<&str> = order.split_whitespace().collect();
+        let (parent_file, parent_path) = match folder.split_once("/src/") {
+            Some((_, module)) => ("mod.rs", format!("crate::{}::", module.replace('/', "::"))),
+            None => ("lib.rs", "crate::".to_owned()),
+        };
+        let exports = paths(&std::fs::read_to_string(sources.join(parent_file))?, "use ");
         for path in checked_files(&sources)? {
             let file = path.strip_prefix(&sources)?.to_string_lossy();
+            if file == parent_file {
+                continue;
+            }
             let module = file.split(['/', '.']).next().unwrap_or_default();
             let Some(level) = modules.iter().position(|known| *known == module) else {
                 violations
-                    .push(format!("{name}/src/{module} is missing from the order in xtask/src/folders.rs"));
+                    .push(format!("{folder}/{module} is missing from the order in xtask/src/folders.rs"));
                 continue;
             };
             let depth = file.split('/').filter(|part| *part != "mod.rs").count();
-            for import in imports(&std::fs::read_to_string(&path)?, depth, &exports) {
+            for import in imports(&std::fs::read_to_string(&path)?, &parent_path, depth, &exports) {
                 if !modules[level + 1..].contains(&&*import) {
                     continue;
                 }
-                match EXCEPTIONS.iter().find(|known| **known == (*name, &*file, &*import)) {
+                match EXCEPTIONS.iter().find(|known| **known == (*folder, &*file, &*import)) {
                     Some(exception) => drop(unused.remove(exception)),
-                    None => violations
-                        .push(format!("{name}/src/{file} imports crate::{import}, which is above it")),
+                    None => violations.push(format!("{folder}/{file} imports {import}, which is above it")),
                 }
             }
         }
@@ -243,11 +159,11 @@ fn checked_files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The top-level modules that a file names. It is `depth` modules below the root, which re-exports `exports`.
-fn imports(text: &str, depth: usize, exports: &[Vec<String>]) -> BTreeSet<String> {
+/// The children of the module `parent_path` that a file names. The file is `depth` modules below that one, which re-exports `exports`.
+fn imports(text: &str, parent_path: &str, depth: usize, exports: &[Vec<String>]) -> BTreeSet<String> {
     let code = production_code(text);
     let from_root =
-        ["crate::".to_owned(), "super::".repeat(depth)].into_iter().flat_map(|root| paths(&code, &root));
+        [parent_path.to_owned(), "super::".repeat(depth)].into_iter().flat_map(|root| paths(&code, &root));
     let module = |path: Vec<String>| {
         let export = exports.iter().find(|export| export.last() == path.first());
         export.unwrap_or(&path).first().cloned()
@@ -308,7 +224,9 @@ mod tests {
     use super::*;
 
     fn imported_modules(text: &str) -> Vec<String> {
-        imports(text, 2, &paths("pub use parts::{BrokerParts, Start};", "use ")).into_iter().collect()
+        imports(text, "crate::", 2, &paths("pub use parts::{BrokerParts, Start};", "use "))
+            .into_iter()
+            .collect()
     }
 
     #[test]

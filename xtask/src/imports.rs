@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// Room, its level, and, where the design names them, the only rooms it may import.
+/// Each crate, its level, and, where the design restricts them further, the only crates that it may import.
 const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
     ("protocol", 0, Some(&[])),
     ("filter", 0, Some(&[])),
@@ -12,7 +12,7 @@ const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
     ("raft-rules", 0, Some(&[])),
     ("runtime", 0, Some(&[])),
     ("net", 0, Some(&[])),
-    ("testkit", 0, Some(&[])),
+    ("trireme-testkit", 0, Some(&[])),
     ("launcher", 0, Some(&[])),
     ("commit-id", 0, Some(&[])),
     ("auth", 1, Some(&["protocol"])),
@@ -49,9 +49,9 @@ const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
     ("import", 4, Some(&["config", "daemon", "disk", "protocol", "runtime", "store", "store-dir"])),
     ("broker", 5, None),
     ("namesrv", 4, None),
-    ("client", 5, None),
+    ("trireme-client", 5, None),
     ("local", 8, None),
-    ("console", 7, None),
+    ("web-console", 7, None),
     ("admin", 6, None),
     ("bench", 6, None),
     ("workloads", 6, None),
@@ -62,7 +62,7 @@ const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
     ("xtask", 6, Some(&[])),
 ];
 
-/// Libraries that one room alone may name.
+/// Libraries that only one crate may depend on.
 const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
     &[("openraft", "raft-log"), ("bincode", "raft-log"), ("memmap2", "disk")];
 
@@ -124,7 +124,7 @@ mod tests {
     fn an_edge_that_points_upwards_is_a_violation() {
         assert!(violation("store", "broker").is_some());
         assert!(violation("store", "raft-log").is_some());
-        assert!(violation("broker", "client").is_some());
+        assert!(violation("broker", "trireme-client").is_some());
         assert!(violation("broker", "openraft").is_some());
         assert!(violation("broker", "store").is_none());
         assert!(violation("raft-log", "openraft-rt").is_none());

@@ -1,17 +1,18 @@
-//! The house rules that a machine can check.
+//! Checks the coding rules that can be automated.
 //!
 //! `cargo run -p xtask -- check` reads manifests and sources and fails on an import edge that points upwards, between crates or
-//! between the modules of one, on a file without its `//!` header or with too many lines, and on a word that marks unfinished work.
-//! The same checks run as tests, so `cargo test --workspace` holds them too.
+//! between the modules of one, on a file without its `//!` header, on a word that marks unfinished work, and if `cargo install`
+//! would build something else than the workspace does. `cargo test --workspace` runs the same checks.
 //!
 //! `cargo run -p xtask -- features` fails if a command with `-p` would compile a library again.
 //! `cargo run -p xtask -- promises target/debug` holds libraries and programs against those of the last release.
 //! `cargo run -p xtask -- record-promises target/debug` replaces those promises by what they offer today, for a release.
-//! `cargo run -p xtask -- public-items client` prints what a library offers today.
+//! `cargo run -p xtask -- public-items trireme_client` prints what a library offers today.
 
 mod features;
 mod folders;
 mod imports;
+mod install_package;
 mod planted;
 mod promises;
 mod recording;
@@ -44,6 +45,7 @@ fn check(root: &Path) -> anyhow::Result<()> {
     violations.extend(sources::violations(root)?);
     violations.extend(skipped_tests::violations(root)?);
     violations.extend(planted::violations(root)?);
+    violations.extend(install_package::violations(root)?);
     report(&violations)
 }
 
@@ -51,7 +53,7 @@ fn report(violations: &[String]) -> anyhow::Result<()> {
     if violations.is_empty() {
         return Ok(());
     }
-    anyhow::bail!("{} house rules broken:\n  {}", violations.len(), violations.join("\n  "))
+    anyhow::bail!("{} violations:\n  {}", violations.len(), violations.join("\n  "))
 }
 
 /// The workspace this binary was built from.

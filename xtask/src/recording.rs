@@ -15,7 +15,7 @@ const COMMANDS: [&str; 4] = ["mqbroker import", "mqbroker restore", "mqlocal", "
 /// The command lines that list subcommands, and the indentation of those.
 const SUBCOMMAND_LISTS: [(&str, &str); 2] = [("mqadmin help", "   "), ("mqbench help", "  ")];
 /// The libraries that are promised whole. Of the others, only the types that their lists already name are.
-const WHOLE_LIBRARIES: [&str; 2] = ["client", "testkit"];
+const WHOLE_LIBRARIES: [&str; 2] = ["trireme_client", "trireme_testkit"];
 /// What derived traits add for the compiler's own use, and another toolchain may not.
 const COMPILER_INTERNALS: [&str; 2] = ["assert_fields_are_eq", "TrivialClone"];
 

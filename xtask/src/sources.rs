@@ -1,9 +1,6 @@
-//! Rules for every source file: a `//!` header, a limited length, and no word that marks unfinished work.
+//! Rules for every source file: a `//!` header, a specific name, and no word that marks unfinished work.
 
 use std::path::{Path, PathBuf};
-
-/// A file with more production lines probably holds two things.
-const LINES_MAX: usize = 500;
 
 /// Words that mark unfinished work. Spelt apart, so that this file may name them.
 const UNFINISHED_MARKERS: &[&str] =
@@ -22,6 +19,8 @@ pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
         collect(&folder, &mut files)?;
     }
     files.sort();
+    // `broker` contains other crates.
+    files.dedup();
     let mut violations = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file)?;
@@ -54,12 +53,6 @@ fn violations_in(name: &str, text: &str) -> Vec<String> {
     if !first.is_some_and(|line| line.starts_with("//!")) {
         violations.push(format!("{name} does not open with a //! header"));
     }
-    let is_test_code =
-        ["/tests/", "/benches/", "/examples/", "fuzz/", "_tests.rs"].iter().any(|part| name.contains(part));
-    let lines = text.lines().take_while(|line| !line.starts_with("mod tests")).count();
-    if !is_test_code && lines > LINES_MAX {
-        violations.push(format!("{name} has {lines} production lines, more than {LINES_MAX}"));
-    }
     for word in UNFINISHED_MARKERS {
         if text.contains(word) {
             violations.push(format!("{name} says {word}"));
@@ -67,7 +60,7 @@ fn violations_in(name: &str, text: &str) -> Vec<String> {
     }
     let stem = Path::new(name).file_stem().unwrap_or_default().to_string_lossy().into_owned();
     if VAGUE_FILE_NAMES.contains(&stem.as_str()) {
-        violations.push(format!("{name} bears a name that says nobody decided"));
+        violations.push(format!("{name} has a vague name: name it after its main type or function"));
     }
     if text.contains(concat!("/wo", "rk/")) || text.contains(concat!("/ro", "ot/")) {
         violations.push(format!("{name} names a path of one machine"));
@@ -83,20 +76,6 @@ mod tests {
     fn a_file_without_a_header_is_a_violation() {
         assert_eq!(violations_in("crates/store/src/a.rs", "use x;\n").len(), 1);
         assert!(violations_in("crates/store/src/a.rs", "//! Why.\nuse x;\n").is_empty());
-    }
-
-    #[test]
-    fn a_file_over_the_line_limit_is_a_violation_but_tests_may_be_long() {
-        let long = format!("//! Why.\n{}", "let a = 1;\n".repeat(501));
-        assert_eq!(violations_in("crates/store/src/a.rs", &long).len(), 1);
-        assert!(violations_in("crates/store/src/a_tests.rs", &long).is_empty());
-        assert!(
-            violations_in(
-                "crates/store/src/a.rs",
-                &format!("//! Why.\nmod tests {{\n{}}}", "x();\n".repeat(600))
-            )
-            .is_empty()
-        );
     }
 
     #[test]

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 /// The directories that hold crates.
-const PARENTS: &[&str] = &["", "crates", "tools", "testing"];
+const PARENTS: &[&str] = &["", "crates", "broker/crates", "tools", "testing"];
 
-/// The directory of every crate. Each has its crate's name.
+/// The directory of every crate.
 pub(crate) fn crates(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut crates = Vec::new();
     for parent in PARENTS.iter().map(|parent| root.join(parent)) {
@@ -19,8 +19,9 @@ pub(crate) fn crates(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(crates)
 }
 
-/// The directory of one crate.
+/// The directory of one crate. It has the name of the package, without the prefix that some packages have.
 pub(crate) fn directory(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let name = name.trim_start_matches("trireme-").trim_start_matches("web-");
     let found = crates(root)?.into_iter().find(|directory| directory.ends_with(name));
     found.with_context(|| format!("crate {name} not found"))
 }
