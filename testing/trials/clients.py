@@ -18,12 +18,11 @@ MAVEN = "mkdir -p src/main/java && mv *.java src/main/java && mvn -q -B"
 @dataclass(frozen=True)
 class Client:
     title: str
-    # The project in examples/ whose dependencies the probe has.
+    # The project in examples/ whose dependencies the program has.
     example: str
     sources: str
     build: str
     run: str
-    kinds: tuple[str, ...] = ("plain",)
 
 
 def shell(commands: str, directory: Path | None = None) -> None:

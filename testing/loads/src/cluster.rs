@@ -1,4 +1,4 @@
-//! A name server and three replicas as child processes, and their kills, restarts and hand-overs.
+//! A name server and three replicas as child processes, and their kills and restarts.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use launcher::{PortAllocator, Process, ServerSettings};
 use protocol::body::{Body, RaftStatusBody};
-use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
 use trireme_client::{Admin, Client, ClientConfig};
 
@@ -144,12 +143,6 @@ impl LocalCluster {
         bail!("no leader that all follow within {WAIT_MAX:?}")
     }
 
-    /// Whether one of the other replicas leads. This one is not asked.
-    pub(crate) async fn is_led_by_other_than(&self, number: usize) -> bool {
-        let others = (0..REPLICAS).filter(|other| *other != number).map(|other| self.status(other));
-        futures_util::future::join_all(others).await.into_iter().flatten().any(|status| status.ready)
-    }
-
     /// SIGKILL.
     pub(crate) fn kill(&mut self, number: usize) -> anyhow::Result<()> {
         Ok(self.brokers[number].send_sigkill()?)
@@ -185,14 +178,6 @@ impl LocalCluster {
             broker.try_wait();
             broker.start()?;
         }
-        Ok(())
-    }
-
-    /// Makes the leader hand over to another replica.
-    pub(crate) async fn transfer_leader(&self, leader: usize) -> anyhow::Result<()> {
-        let header = RaftTransferLeaderRequestHeader { node: None };
-        let request = RemotingCommand::request_with(RequestCode::RaftTransferLeader, &header);
-        self.admin.ask_raw(&self.addresses[leader], request).await?;
         Ok(())
     }
 

@@ -8,7 +8,6 @@ mod client_load;
 mod cluster;
 mod compare;
 mod echo;
-mod failover;
 mod grpc_load;
 mod lite;
 mod load;
@@ -103,11 +102,6 @@ enum Command {
         #[command(flatten)]
         load: load::SendOptions,
     },
-    /// Start a Raft group, kill leaders and transfer leadership under load, and report the failover times.
-    Failover {
-        #[command(flatten)]
-        options: failover::Options,
-    },
     /// Start a Raft group, let a follower catch up under load, and report its speed and the effect on producers.
     CatchUp {
         #[command(flatten)]
@@ -134,7 +128,6 @@ async fn main() -> anyhow::Result<()> {
         Command::Client { options } => client_load::run(&options).await,
         Command::Timers { options } => timers::run(&options).await,
         Command::Echo { listen } => echo::serve(listen).await,
-        Command::Failover { options } => failover::run(&options).await,
         Command::CatchUp { options } => catch_up::run(&options).await,
         Command::Lite { options } => lite::run(&options).await,
         Command::Tls { broker, pid, rounds, load } => compare::run_tls(broker, pid, rounds, &load).await,

@@ -38,7 +38,11 @@ abstract class Application {
     }
 
     void run(String[] arguments) throws Exception {
-        Sends.exitIfMainFails();
+        // A client that fails to start leaves threads behind, which would keep the process alive.
+        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+            error.printStackTrace();
+            Runtime.getRuntime().halt(1);
+        });
         var clients = new AutoCloseable[arguments.length - 1];
         for (var index = 0; index < clients.length; index++) {
             var parts = arguments[index + 1].split("=");

@@ -74,7 +74,7 @@ STOP = "for pid in $(cat /opt/rocketmq/*.pid); do kill $pid; tail --pid $pid -f 
 # The number of a message is the time at which the application was told to send it. The caller sets NAMESRV_ADDR.
 NOW = "date +%s%3N"
 BEGIN_TRAFFIC = f"""
-{written(*(TRIALS / f"{name}.java" for name in ("applications/Application", "applications/RemotingApplication", "probes/Sends")))}
+{written(*(TRIALS / f"{name}.java" for name in ("applications/Application", "applications/RemotingApplication")))}
 javac -cp '/opt/rocketmq/lib/*' *.java
 export ACCESS_KEY=shop-app SECRET_KEY=shop-secret FILTER='*' NAMESRV_ADDR
 orders() {{

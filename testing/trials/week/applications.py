@@ -31,7 +31,7 @@ STARTS_MAX = 5
 
 def java(title: str, protocol: str, build: str, options: str) -> Client:
     main = f"{protocol}Application"
-    sources = f"applications/{main}.java applications/Application.java probes/Sends.java"
+    sources = f"applications/{main}.java applications/Application.java"
     return Client(
         title, f"java-{protocol.lower()}", sources, build, f"{JAVA} -Xmx128m -XX:-UsePerfData {options} {main}"
     )

@@ -10,7 +10,7 @@ from .applications import Applications
 from .events import EVENTS, Week
 from .history import Cause, Period
 from .installation import install
-from .judge import Cost, cost_of, missed_targets
+from .judge import Cost, cost_of, excess_failures, missed_targets
 from .site import Site
 from .traffic import Traffic
 from .waiting import Stuck, wait
@@ -29,6 +29,9 @@ class Plan:
     installed: Path
     upgrade: Path
     home: Path
+    is_quick: bool
+    watch_seconds: float
+    failed_max: int
 
 
 @dataclass(frozen=True)
@@ -38,15 +41,20 @@ class Outcome:
 
 
 def live(plan: Plan) -> Outcome:
-    site = Site(plan.home, plan.has_balancer)
+    site = Site(plan.home, plan.has_balancer, has_one_group=plan.is_quick)
     traffic = Traffic(plan.clients, plan.seed, plan.rate, plan.home / "messages.log")
-    week = Week(site, Applications(traffic, plan.home, site.address), traffic, Random(plan.seed), plan.upgrade)
+    applications = Applications(traffic, plan.home, site.address)
+    week = Week(site, applications, traffic, Random(plan.seed), plan.upgrade, watch_seconds=plan.watch_seconds)
     periods: list[Period] = []
     stuck = []
     try:
         site.download(plan.installed)
-        install(site, plan.clients)
-        go_through(week, ["start", *plan.events, "space"], periods)
+        install(site, plan.clients, fills_disks=not plan.is_quick)
+        if plan.is_quick:
+            go_through(week, ["start", *plan.events], periods)
+            applications.resume_transaction_checks()
+        else:
+            go_through(week, ["start", *plan.events, "space"], periods)
     except Stuck as error:
         stuck.append(str(error))
     traffic.stop()
@@ -54,7 +62,8 @@ def live(plan: Plan) -> Outcome:
     ends = [*(period.start for period in periods[1:]), time.monotonic()]
     periods = [replace(period, end=end) for period, end in zip(periods, ends, strict=False)]
     costs = [cost_of(period, traffic.messages, plan.clients) for period in periods]
-    return Outcome(costs, stuck + missed_targets(costs, week.names_added))
+    missed = missed_targets(costs, week.names_added, plan.is_quick) + excess_failures(costs, plan.failed_max)
+    return Outcome(costs, stuck + missed)
 
 
 def go_through(week: Week, names: list[str], periods: list[Period]) -> None:

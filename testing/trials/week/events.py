@@ -40,6 +40,8 @@ class Week:
     package: Path
     # When `addBroker` ended.
     names_added: list[float] = field(default_factory=list)
+    # The minimum duration of a fault in `LASTING`.
+    watch_seconds: float = 0
 
     def machine_in_use(self) -> Machine:
         """A machine that leads a Raft group or has the virtual IP: clients would not miss another one."""
@@ -51,6 +53,10 @@ class Week:
     def wait_for_traffic(self) -> None:
         now = time.monotonic()
         need("the messages of all applications", lambda: self.traffic.flows(now))
+
+    def wait_for_failover(self) -> None:
+        time.sleep(self.watch_seconds)
+        self.wait_for_traffic()
 
     def wait_for_queue(self, part: str) -> None:
         """Waits until each client that reports queues has got a message from one with this in its name."""
@@ -67,9 +73,13 @@ def unplugged(machine: Machine) -> Iterator[None]:
     run("ip", "link", "set", cable, "master", BRIDGE)
 
 
+def broker_pid(machine: Machine) -> int:
+    return int((machine.root / "run/mqbroker.pid").read_text())
+
+
 def kill_broker(machine: Machine, meanwhile: Callable[[], None] = lambda: None) -> None:
     """Its unit starts it again."""
-    pid, failed = int((machine.root / "run/mqbroker.pid").read_text()), machine.root / "var/log/failed-units"
+    pid, failed = broker_pid(machine), machine.root / "var/log/failed-units"
     os.kill(pid, signal.SIGSTOP)
     meanwhile()
     os.kill(pid, signal.SIGKILL)
@@ -95,6 +105,31 @@ def freeze(week: Week) -> None:
     with unplugged(machine):
         time.sleep(FREEZE_SECONDS)
     machine.signal_all(signal.SIGCONT)
+
+
+def kill_until_failover(week: Week) -> None:
+    machine = week.machine_in_use()
+    # handbook/systemctl does not restart a unit while this file exists.
+    stopping = machine.root / "run/mqbroker.stopping"
+    stopping.touch()
+    kill_broker(machine)
+    need("the unit to stop", lambda: not (machine.root / "run/mqbroker.pid").exists())
+    week.wait_for_failover()
+    stopping.unlink()
+    week.site.shell(machine, "systemctl start mqbroker")
+
+
+def hang_until_failover(week: Week) -> None:
+    """Only the broker is frozen, so its kernel still accepts connections."""
+    pid = broker_pid(week.machine_in_use())
+    os.kill(pid, signal.SIGSTOP)
+    week.wait_for_failover()
+    os.kill(pid, signal.SIGCONT)
+
+
+def drop_until_failover(week: Week) -> None:
+    with unplugged(week.machine_in_use()):
+        week.wait_for_failover()
 
 
 def reboot(week: Week) -> None:
@@ -277,7 +312,13 @@ SHUFFLED = {
     "user": Event(Cause.APPLICATIONS, change_user),
 }
 NEED_BALANCER = {"failed-checks", "reload", "short-cut", "long-cut", "cuts-in-filter"}
-EVENTS = SHUFFLED | {
+# These faults last until all clients have resumed without the failed broker. They run only if --events names them.
+LASTING = {
+    "kill": Event(Cause.FAULT, kill_until_failover),
+    "hang": Event(Cause.FAULT, hang_until_failover),
+    "drop": Event(Cause.FAULT, drop_until_failover),
+}
+EVENTS = SHUFFLED | LASTING | {
     "start": Event(Cause.APPLICATIONS, start),
     "upgrade": Event(Cause.SERVERS, upgrade, changes_routes=True),
     "space": Event(Cause.SERVERS, add_space),

@@ -21,9 +21,12 @@ RETRIES = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000]}}'
 FULL = 0.855
 
 
-def install(site: Site, clients: list[str]) -> None:
+def install(site: Site, clients: list[str], fills_disks: bool) -> None:
     first = site.servers[0]
     start_cluster(site, allows_plain_clients="go" in clients)
+    if not fills_disks:
+        create_resources(site, clients)
+        return
     bench = "mqbench run --tls --topic last-week --keep-topics --size 100000 --rate 300 --warmup 0 --seconds 5"
     site.shell(first, f"NAMESRV_ADDR=mq0:9876 ROCKETMQ_HOME=~/.trireme {bench}")
     for machine in site.servers:
@@ -50,7 +53,7 @@ def start_cluster(site: Site, allows_plain_clients: bool) -> None:
     site.operate(follow(INSTALL, "Install the package"))
     files = follow(OPTIONS, "Use a load balancer") if site.has_balancer else follow(INSTALL, "Write the files")
     plain = {"--out": "--allow-plain-clients --out"} if allows_plain_clients else {}
-    site.operate(files, plain | {" --data-dir /data/mq": ""})
+    site.operate(files, plain | {" --data-dir /data/mq": "", "--groups 3": f"--groups {len(site.ports)}"})
     # These are the printed steps, so that the brokers get their small disks before they start.
     services = "mqnamesrv mqbroker" if site.has_balancer else "mqnamesrv mqbroker keepalived"
     for machine in site.servers:

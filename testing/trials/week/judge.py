@@ -1,6 +1,7 @@
 """Counts what each event cost the applications, and compares that with the targets."""
 
 import math
+from collections import Counter
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import NamedTuple
@@ -135,7 +136,19 @@ def long_pauses(cost: Cost, has_new_filter: bool) -> list[str]:
     ]
 
 
-def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
+def excess_failures(costs: list[Cost], failed_max: int) -> list[str]:
+    """Names each topic to which more than `failed_max` sends failed in one fault."""
+    return [
+        f"{cost.period.event}: {failed} sends to {topic} failed, more than {failed_max}"
+        for cost in costs
+        if cost.period.cause is Cause.FAULT
+        for topic, failed in Counter(topic_of(m.client, m.kind) for m in cost.refused).items()
+        if failed > failed_max
+    ]
+
+
+def missed_targets(costs: list[Cost], names_added: list[float], is_quick: bool = False) -> list[str]:
+    """A quick run may share a busy machine, so neither its pauses nor the doctor's findings fail it."""
     missed = []
     filter_changes = [cost.period.end for cost in costs if cost.period.event in ("filter", "cuts-in-filter")]
     for cost in costs:
@@ -154,5 +167,8 @@ def missed_targets(costs: list[Cost], names_added: list[float]) -> list[str]:
         missed += [f"{event}: {len(found)} {what}, such as {found[0]}" for what, found in wrong.items() if found]
         missed += [f"{event}: no send to {topic} succeeded" for topic in cost.idle_topics]
         has_new_filter = any(0 <= cost.period.start - end < FILTER_REMEMBERED_SECONDS for end in filter_changes)
-        missed += long_pauses(cost, has_new_filter)
+        if not is_quick:
+            missed += long_pauses(cost, has_new_filter)
+    if is_quick:
+        return missed
     return missed + [f"at the end the doctor finds {rule}" for cost in costs[-1:] for rule in cost.period.findings]

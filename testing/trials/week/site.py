@@ -46,11 +46,11 @@ def in_namespaces(script: str, plan: object, seconds_max: int) -> subprocess.Com
 class Site:
     """Must be made in new network, mount and process namespaces, and ends with them."""
 
-    def __init__(self, home: Path, has_balancer: bool) -> None:
+    def __init__(self, home: Path, has_balancer: bool, has_one_group: bool = False) -> None:
         self.home, self.has_balancer = home, has_balancer
         self.address = "lb" if has_balancer else VIRTUAL_IP
         # Those of the installed Raft groups.
-        self.ports = (10911, 10921, 10931) if has_balancer else (10911,)
+        self.ports = (10911, 10921, 10931) if has_balancer and not has_one_group else (10911,)
         # What this site has in place of the manual's examples.
         self.values = {'"Topic:orders"': '"Topic:orders*"', '"Group:billing"': '"Group:billing*"'}
         mount_memory(Path("/run/netns"), 1)

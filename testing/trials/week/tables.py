@@ -6,7 +6,14 @@ from collections.abc import Iterable
 from .history import CUT_SECONDS, Cause, Message
 from .judge import Cost, Pauses
 
-FAULTS = {"crash": "a process crashes", "freeze": "a machine freezes", "empty-disk": "a disk is lost"}
+FAULTS = {
+    "crash": "a process crashes",
+    "freeze": "a machine freezes",
+    "empty-disk": "a disk is lost",
+    "kill": "a process stays down",
+    "hang": "a process hangs",
+    "drop": "a machine's packets are dropped",
+}
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:
@@ -41,7 +48,8 @@ def of_events(costs: list[Cost]) -> str:
 
 
 def longest(columns: dict[str, list[Cost]], titles: dict[str, str]) -> str:
-    """Each client's longest pauses in the events of each column."""
+    """Each client's longest pauses in the events of each column. A column without events is left out."""
+    columns = {title: column for title, column in columns.items() if column}
     rows = [
         [title, *(cell(cost.pauses[client] for cost in column) for column in columns.values())]
         for client, title in titles.items()

@@ -7,7 +7,7 @@ from . import tables
 from .applications import CLIENTS
 from .events import EVENTS
 from .history import CUT_SECONDS, KINDS, Cause, Message, Period
-from .judge import Cost, Pauses, cost_of, missed_targets
+from .judge import Cost, Pauses, cost_of, excess_failures, missed_targets
 
 
 class Judge(unittest.TestCase):
@@ -101,6 +101,18 @@ class Judge(unittest.TestCase):
         self.expect()
         self.periods[1] = replace(self.periods[1], findings=("blocked-queue",))
         self.expect("at the end the doctor finds blocked-queue")
+
+    def test_failed_sends_are_limited_for_each_topic_in_a_fault(self) -> None:
+        for message in self.topics["plain"][7:10] + self.topics["ordered"][7:9] + self.topics["plain"][60:70]:
+            message.error = "timeout"
+        self.assertEqual(excess_failures(self.costs(), 3), [])
+        self.assertEqual(excess_failures(self.costs(), 2), ["crash: 3 sends to orders-go-plain failed, more than 2"])
+
+    def test_a_quick_run_fails_for_a_loss_but_not_for_a_pause_or_a_finding(self) -> None:
+        self.topics["plain"][60].arrived = 90
+        self.periods[1] = replace(self.periods[1], findings=("blocked-queue",))
+        self.topics["plain"][7].handled = []
+        self.assertEqual(missed_targets(self.costs(), [], is_quick=True), ["crash: 1 lost, such as orders-go-plain 7"])
 
     def test_pauses_span_failed_sends(self) -> None:
         self.topics["plain"][7].error = self.topics["plain"][8].error = "timeout"

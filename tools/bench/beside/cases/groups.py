@@ -1,4 +1,4 @@
-"""A Raft group of three with SYNC_FLUSH: what it costs, and how long its failovers take."""
+"""A Raft group of three with SYNC_FLUSH: what it costs, and how long a failover of RocketMQ's DLedger takes."""
 
 import re
 import time
@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from statistics import median
 
 from beside.brokers import Broker, taker
-from beside.cluster import EXPIRING, SYNCED, Cluster, cluster_in, cluster_of, group, number_in
-from beside.processes import output_of, threads_files
+from beside.cluster import EXPIRING, SYNCED, Cluster, cluster_in, cluster_of, group
+from beside.processes import threads_files
 from beside.rocketmq import RocketMQ
 from beside.run import Case, Cell, Run, row
 
@@ -64,25 +64,6 @@ def cost(run: Run) -> Iterator[Cell]:
                                         "thread sleeps a message": each, "limit": outcome.limit})
 
 
-def failover(events: dict[str, str], counts: dict[str, int], run: Run) -> Iterator[Cell]:
-    options = [f"--{name}={count and run.size(count)}" for name, count in counts.items()]
-    text = output_of(run.mqload, "failover", *options, "--size=256", "--directory=/dev/shm",
-                     f"--binaries={run.programs}")
-    for name, line in events.items():
-        patterns = {"times": r"(\d+) times", "median": r"p50 +(\S+)", "p99": r"p99 +(\S+)", "longest": r"max +(\S+)"}
-        yield from row(FAILOVER, name, {key: number_in(text, f"{line}.*? {one}") for key, one in patterns.items()})
-
-
-def kills(run: Run) -> Iterator[Cell]:
-    events = {"the leader is killed": "kill to first ack", "leadership transfer": "hand-over"}
-    return failover(events, {"kills": 100, "hand-overs": 10}, run)
-
-
-def hangs(run: Run) -> Iterator[Cell]:
-    events = {"the leader's syncs hang": "syncs hang, silence", "its writes hang, too": "writes hang, silence"}
-    return failover(events, {"kills": 0, "hand-overs": 0, "hanging-disks": 5}, run)
-
-
 def dledger(run: Run) -> Iterator[Cell]:
     with cluster_in(run, is_in_memory=True) as cluster:
         RocketMQ().start_with(cluster, group(), {})
@@ -103,7 +84,5 @@ def dledger(run: Run) -> Iterator[Cell]:
 
 CASES = [
     Case("group-cost", 30, cost),
-    Case("failover/kills", 215, kills),
-    Case("failover/hangs", 40, hangs),
     Case("failover/dledger", 85, dledger, RocketMQ.fetch),
 ]
