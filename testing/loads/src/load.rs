@@ -88,35 +88,18 @@ pub(crate) struct WorkerStats {
     pub(crate) refused: u64,
 }
 
-/// The phase of the load to which a reply belongs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LoadPhase {
-    /// A time that is not measured.
-    Unmeasured,
-    /// The measurement with this number.
-    Measured(usize),
-    /// The load ends.
-    Finished,
-}
-
 /// Runs the load against one address and accounts the CPU of `pids`.
 pub(crate) async fn run(server: SocketAddr, pids: &[u32], load: &SendOptions) -> anyhow::Result<LoadResult> {
     let (start, end) = cpu::measurement_window(load.warmup, load.seconds);
     let mut workers = Vec::new();
     for number in 0..load.connections {
         let stream = connect(server, load.tls).await?;
-        let phase = move |now| match now {
-            now if now >= end => LoadPhase::Finished,
-            now if now >= start => LoadPhase::Measured(0),
-            _ => LoadPhase::Unmeasured,
-        };
-        workers.push(tokio::spawn(run_worker(stream, load.clone(), number, 1, phase)));
+        workers.push(tokio::spawn(run_worker(stream, load.clone(), number, start, end)));
     }
     let server_cpu = cpu::used_between(pids, start, end).await?;
     let mut result = LoadResult::new(load.seconds, server_cpu)?;
     for worker in workers {
-        let Some(worker) = worker.await??.pop() else { continue };
-        result.add(&worker)?;
+        result.add(&worker.await??)?;
     }
     Ok(result)
 }
@@ -128,20 +111,17 @@ pub(crate) async fn connect(server: SocketAddr, tls: bool) -> anyhow::Result<Str
     network.connect(&server.to_string()).await.with_context(|| format!("connecting to {server}"))
 }
 
-/// Sends over one connection until `phase` returns [`LoadPhase::Finished`]. Returns one count for each of `phases`.
-pub(crate) async fn run_worker(
+/// Sends over one connection until `end`, and counts the responses from `start` on.
+async fn run_worker(
     stream: Stream,
     load: SendOptions,
     number: usize,
-    phases: usize,
-    phase: impl Fn(Instant) -> LoadPhase,
-) -> anyhow::Result<Vec<WorkerStats>> {
+    start: Instant,
+    end: Instant,
+) -> anyhow::Result<WorkerStats> {
     let mut template = SendTemplate::send(&load.topic, load.size, load.transactions);
     let (mut reader, mut writer) = stream.into_split();
-    let mut phase_stats = Vec::new();
-    for _ in 0..phases {
-        phase_stats.push(WorkerStats { latency: Histogram::new(3)?, messages: 0, refused: 0 });
-    }
+    let mut worker = WorkerStats { latency: Histogram::new(3)?, messages: 0, refused: 0 };
     let mut sent_at = vec![Instant::now(); load.in_flight];
     // Whether the next answer in a slot is to a half message.
     let mut awaits_half = vec![load.transactions; load.in_flight];
@@ -156,11 +136,9 @@ pub(crate) async fn run_worker(
         writer.write_all_buf(&mut out).await?;
         anyhow::ensure!(reader.read_buf(&mut input).await? > 0, "the server closed the connection");
         let now = Instant::now();
-        let mut measured = match phase(now) {
-            LoadPhase::Finished => return Ok(phase_stats),
-            LoadPhase::Measured(number) => phase_stats.get_mut(number),
-            LoadPhase::Unmeasured => None,
-        };
+        if now >= end {
+            return Ok(worker);
+        }
         loop {
             let is_half = |number: u32| awaits_half.get(number as usize).is_some_and(|awaits| *awaits);
             let Some(reply) = take_reply(&mut input, is_half)? else { break };
@@ -171,7 +149,7 @@ pub(crate) async fn run_worker(
                 continue;
             }
             let at = sent_at.get_mut(slot).context("a reply to a request that was not sent")?;
-            if let Some(worker) = &mut measured {
+            if now >= start {
                 worker.latency.record((now - *at).as_micros() as u64)?;
                 worker.messages += u64::from(reply.ok);
                 worker.refused += u64::from(!reply.ok);

@@ -3,9 +3,7 @@
 //! The scripts of `tools/bench` run most of them, and its README has the methods.
 #![allow(clippy::print_stdout)]
 
-mod catch_up;
 mod client_load;
-mod cluster;
 mod compare;
 mod echo;
 mod grpc_load;
@@ -17,7 +15,6 @@ mod read_options;
 mod report;
 mod responses;
 mod template;
-mod timers;
 
 use std::net::SocketAddr;
 
@@ -63,11 +60,6 @@ enum Command {
         #[command(flatten)]
         options: client_load::Options,
     },
-    /// Send scheduled messages, and report their delivery delay and rate.
-    Timers {
-        #[command(flatten)]
-        options: timers::Options,
-    },
     /// Run an echo server that responds to every frame, as a baseline.
     Echo {
         /// Address to listen on.
@@ -102,12 +94,7 @@ enum Command {
         #[command(flatten)]
         load: load::SendOptions,
     },
-    /// Start a Raft group, let a follower catch up under load, and report its speed and the effect on producers.
-    CatchUp {
-        #[command(flatten)]
-        options: catch_up::Options,
-    },
-    /// Send to many lite topics and consume them, and report rates, CPU time, memory, and the times of restarts and a failover.
+    /// Send to many lite topics and consume them, and report rates, CPU time and memory.
     Lite {
         #[command(flatten)]
         options: lite::Options,
@@ -126,9 +113,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Pop { options } => pop::run(&options).await,
         Command::Grpc { kind } => grpc_load::run(&kind).await,
         Command::Client { options } => client_load::run(&options).await,
-        Command::Timers { options } => timers::run(&options).await,
         Command::Echo { listen } => echo::serve(listen).await,
-        Command::CatchUp { options } => catch_up::run(&options).await,
         Command::Lite { options } => lite::run(&options).await,
         Command::Tls { broker, pid, rounds, load } => compare::run_tls(broker, pid, rounds, &load).await,
         Command::Compare { broker, pid, rounds, load } => compare::run(broker, pid, rounds, &load).await,

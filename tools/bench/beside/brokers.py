@@ -19,8 +19,8 @@ BINARIES = ROOT / "target/release"
 # A busy machine may need minutes for a JVM.
 START_SECONDS = 300
 # Source: RocketMQ `RequestCode`.
-SEND, PULL, UPDATE_OFFSET, UPDATE_CONFIG, CLUSTER_INFO, UPDATE_GROUP = 10, 11, 15, 25, 106, 200
-MAX_OFFSET, SET_READ_MODE = 30, 2004
+SEND, PULL, UPDATE_OFFSET, CLUSTER_INFO, UPDATE_GROUP = 10, 11, 15, 106, 200
+MAX_OFFSET = 30
 
 Keys = Mapping[str, object]
 Found = TypeVar("Found")
@@ -111,12 +111,8 @@ class Connection:
     def send(self, topic: str, queue: int, body: bytes, is_batch: bool = False, properties: str = "") -> dict[str, str]:
         return self.call(SEND, send_fields(topic, queue, is_batch, properties), body)[0]
 
-    def pull(self, topic: str, queue: int, offset: int) -> int:
-        """Returns the next offset. A response without a message is an error."""
-        return self.pull_records(topic, queue, offset)[0]
-
     def pull_records(self, topic: str, queue: int, offset: int) -> tuple[int, bytes]:
-        """Returns the messages too."""
+        """Returns the next offset and the messages. A response without a message is an error."""
         fields = {"consumerGroup": "old", "topic": topic, "queueId": queue, "queueOffset": offset, "maxMsgNums": 32,
                   "sysFlag": 4, "subscription": "*", "subVersion": 0, "commitOffset": 0, "suspendTimeoutMillis": 0}
         response, records = self.call(PULL, fields)

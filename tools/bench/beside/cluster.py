@@ -9,7 +9,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -81,7 +81,6 @@ class Outcome:
     limit: str
     send: dict[str, float]
     end_to_end: dict[str, float]
-    failed: int = 0
 
     @staticmethod
     def of(results: dict[str, Any], limit: str, offered: int) -> "Outcome":
@@ -170,19 +169,13 @@ class Cluster:
         if self.leader() is not leader:
             raise RuntimeError("the leader changed during the measurement")
 
-    def follower(self) -> Broker:
-        leader = self.leader()
-        return next(broker for broker in self.brokers if broker is not leader)
-
-    def kill_and_start(self) -> float:
-        """Seconds from the start of killed brokers to their first acknowledgement."""
+    def kill_and_start(self) -> None:
+        """Returns when a broker takes messages again."""
         for broker in self.brokers:
             broker.kill()
-        begin = time.monotonic()
         for broker in self.brokers:
             broker.start()
         brokers.taker(self.brokers)
-        return time.monotonic() - begin
 
     def admin(self, *command: object) -> str:
         leader = self.leader()
@@ -199,7 +192,7 @@ class Cluster:
         pids = [f"--pid={server.process.pid}" for server in self.servers if server.is_running()]
         return [self.run.programs / "mqbench" if command[0] == "run" else self.run.mqload, *command, *pids]
 
-    def load(self, *shape: object, rate: int = 0, warmup: int = 1, seconds: int = 0, may_fail: bool = False) -> Outcome:
+    def load(self, *shape: object, rate: int = 0, warmup: int = 1, seconds: int = 0) -> Outcome:
         """`mqbench run`: by default 256 messages of 1 KiB in flight over 16 connections."""
         file = self.directory / "load.json"
         file.unlink(missing_ok=True)
@@ -213,10 +206,10 @@ class Cluster:
             raise RuntimeError(f"{text}mqbench run failed")
         results = json.loads(file.read_text())
         failed = results["counts"]["refused"] + results["counts"]["unanswered"]
-        if failed and not may_fail:
+        if failed:
             raise Refused(f"{text}not all sends were acknowledged")
         limit = client.limit(results["started_unix_ms"] / 1e3, results["seconds"])
-        return replace(Outcome.of(results, limit, rate), failed=failed)
+        return Outcome.of(results, limit, rate)
 
     def line(self, *command: object, warmup: int = 1, seconds: int = 0) -> Outcome:
         """A load of `mqload` that prints one line."""

@@ -13,7 +13,6 @@ from beside.processes import Server, output_of
 # The generated files prefer the first as the leader.
 HOSTS = ["10.88.0.1", "10.88.0.2", "10.88.0.3"]
 PORT = 10911
-GRPC_PORT = 8081
 
 
 @dataclass(frozen=True)

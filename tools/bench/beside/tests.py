@@ -15,7 +15,7 @@ from unittest.mock import Mock, patch
 
 from beside import results, steady
 from beside.brokers import Refused
-from beside.cases import CASES, floor
+from beside.cases import CASES
 from beside.cluster import Outcome, cluster_in
 from beside.features import remoting, tools
 from beside.features.pipeline import RESPONSE, Pipeline, request
@@ -39,14 +39,6 @@ class Results(unittest.TestCase):
         self.assertIn("| | Trireme | RocketMQ |", lines)
         self.assertIn("| one server: msg/s | 33,500 / 66,900 | – |", lines)
         self.assertIn("| three replicas: msg/s | – | 900 / refuses sends |", lines)
-
-    def test_a_stage_has_the_mean_and_the_p99_of_what_was_counted_between_two_pages(self) -> None:
-        def sync(seconds: float, *counts: int) -> Counter[str]:
-            name, bounds = "rocketmq_raft_stage_seconds", ("0.001", "0.002", "0.004", "+Inf")
-            lines = [f'{name}_bucket{{le="{le}",stage="sync"}} {n}' for le, n in zip(bounds, counts, strict=True)]
-            return floor.histograms_in("\n".join([f'{name}_sum{{stage="sync"}} {seconds}', *lines]))["sync"]
-
-        self.assertEqual(floor.mean_and_p99(sync(1.05, 98, 99, 100, 150) - sync(1, 0, 0, 0, 50)), [0.5, "2"])
 
     def test_the_page_names_the_cases_that_are_missing_or_met_a_busy_machine(self) -> None:
         page = results.page([Result("calm", "", [], 0, 0.02, CELLS), Result("busy", "", [], 0, 0.33, [])], ["left"], "")

@@ -1,4 +1,4 @@
-"""Three hosts with a round trip between them, limited network cards, and syncs that take time."""
+"""Three hosts with a round trip between them and their clients."""
 
 import os
 import subprocess
@@ -40,18 +40,9 @@ class Zones:
             output_of(*ip, "link", "set", *device, "mtu", 9000, "txqueuelen", 10_000, "up")
             output_of(*ip, "route", "add", "10.77.0.0/29", *device, "congctl", "cubic")
 
-    def set_network(self, round_trip_ms: int = 0, card_mbit: int = 0, clients_round_trip_ms: int = 0) -> None:
-        """By default the network has no distance and no limit."""
+    def set_network(self, clients_round_trip_ms: int = 0) -> None:
+        """By default the network has no distance."""
         assert self.wire.stdout
-        print(round_trip_ms, card_mbit, clients_round_trip_ms, file=self.wire.stdin, flush=True)
+        print(clients_round_trip_ms, file=self.wire.stdin, flush=True)
         if not self.wire.stdout.readline():
             raise RuntimeError("the program that connects the zones has ended")
-
-    def with_slow_syncs(self, program: Path, sync_ms: int) -> list[object]:
-        """The command of a program whose syncs take so long, until `set_sync` changes the time."""
-        (self.directory / "sync").touch()
-        self.set_sync(sync_ms)
-        return [compiled("slow-syncs", self.directory), self.directory / "sync", program]
-
-    def set_sync(self, sync_ms: int) -> None:
-        os.truncate(self.directory / "sync", sync_ms)

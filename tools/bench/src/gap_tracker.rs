@@ -4,19 +4,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Times are microseconds since a moment that all who use one agree on.
 #[derive(Debug, Default)]
-pub struct AckGapTracker {
+pub(crate) struct AckGapTracker {
     last: AtomicU64,
     longest: AtomicU64,
 }
 
 impl AckGapTracker {
     /// A pulse that begins now, as if something had just been acknowledged.
-    pub fn starting_at(now: u64) -> Self {
+    pub(crate) fn starting_at(now: u64) -> Self {
         Self { last: AtomicU64::new(now), longest: AtomicU64::new(0) }
     }
 
     /// Something was acknowledged.
-    pub fn record_ack(&self, now: u64) {
+    pub(crate) fn record_ack(&self, now: u64) {
         let before = self.last.fetch_max(now, Relaxed);
         let gap = now.saturating_sub(before);
         if gap > self.longest.load(Relaxed) {
@@ -24,13 +24,8 @@ impl AckGapTracker {
         }
     }
 
-    /// Forgets the silences so far.
-    pub fn reset(&self) {
-        self.longest.store(0, Relaxed);
-    }
-
     /// The longest silence.
-    pub fn longest(&self) -> u64 {
+    pub(crate) fn longest(&self) -> u64 {
         self.longest.load(Relaxed)
     }
 }
@@ -44,8 +39,5 @@ mod tests {
         let tracker = AckGapTracker::starting_at(100);
         [150, 400, 390, 500].into_iter().for_each(|now| tracker.record_ack(now));
         assert_eq!(tracker.longest(), 250);
-        tracker.reset();
-        tracker.record_ack(510);
-        assert_eq!(tracker.longest(), 10);
     }
 }

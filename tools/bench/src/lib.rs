@@ -10,7 +10,7 @@
 mod bare;
 pub mod cpu;
 pub mod frames;
-pub mod gap_tracker;
+mod gap_tracker;
 mod platform;
 pub mod receipts;
 mod results;

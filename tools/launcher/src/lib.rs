@@ -1,4 +1,4 @@
-//! What `mqlocal`, `mqload`, `interop` and `jepsen` make their clusters of: free [`PortAllocator`], the [`ServerSettings`] of each server, and its
+//! What `mqlocal`, `interop` and `jepsen` make their clusters of: free [`PortAllocator`], the [`ServerSettings`] of each server, and its
 //! [`Process`].
 //!
 //! This crate knows no server's code, so it also starts RocketMQ's servers and those of earlier releases.

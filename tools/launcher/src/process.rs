@@ -128,14 +128,9 @@ impl Process {
         Ok(self.child.is_none() || self.wait(timeout)?.is_some())
     }
 
-    /// SIGKILL: no handler runs, nothing is flushed.
-    pub fn send_sigkill(&self) -> Result<()> {
-        self.signal(Signal::KILL)
-    }
-
-    /// SIGKILL, and waits until it is gone.
+    /// SIGKILL, and waits until it is gone. No handler runs, and nothing is flushed.
     pub fn kill(&mut self) -> Result<()> {
-        self.send_sigkill()?;
+        self.signal(Signal::KILL)?;
         // This fails only for a process that is gone.
         let _ = self.child.take().map(|mut child| child.wait());
         Ok(())

@@ -63,30 +63,14 @@ impl<'a> Consumer<'a> {
     pub(super) async fn receive(&mut self, broker: SocketAddr, each: u32) -> anyhow::Result<u64> {
         let (mut link, before) = (Link::open(broker).await?, self.received);
         while self.received < self.next.len() as u64 * u64::from(each) {
-            let delivery = self
-                .pop(&mut link, |response| response.response_code() == Some(ResponseCode::PollingTimeout))
-                .await?;
+            let delivery = self.pop(&mut link).await?;
             self.acknowledge(&mut link, &delivery).await?;
         }
         Ok(self.received - before)
     }
 
-    /// Consumes one delivery during a failover, in which pops may be refused. Returns when it came.
-    pub(super) async fn resume(&mut self, replica: SocketAddr) -> anyhow::Result<Instant> {
-        let mut link = Link::open(replica).await?;
-        let delivery =
-            self.pop(&mut link, |response| response.response_code() != Some(ResponseCode::Success)).await?;
-        let received_at = Instant::now();
-        self.acknowledge(&mut link, &delivery).await?;
-        Ok(received_at)
-    }
-
     /// The next delivery. A repeated pop keeps its attempt ID, so that it gets a delivery whose answer was lost.
-    async fn pop(
-        &self,
-        link: &mut Link,
-        is_repeated: impl Fn(&RemotingCommand) -> bool,
-    ) -> anyhow::Result<RemotingCommand> {
+    async fn pop(&self, link: &mut Link) -> anyhow::Result<RemotingCommand> {
         let started = Instant::now();
         loop {
             let header = PopLiteMessageRequestHeader {
@@ -102,7 +86,8 @@ impl<'a> Consumer<'a> {
             };
             link.push(&RemotingCommand::request_with(RequestCode::PopLiteMessage, &header));
             let response = link.next_response().await?;
-            if !is_repeated(&response) || started.elapsed() > WAIT_MAX {
+            if response.response_code() != Some(ResponseCode::PollingTimeout) || started.elapsed() > WAIT_MAX
+            {
                 let describe_wait = || {
                     format!(
                         "{} has {} messages, and waited {:.1?} for more",

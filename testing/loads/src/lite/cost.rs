@@ -69,7 +69,7 @@ impl AddAssign for PhaseCost {
 }
 
 /// Waits until these processes have done what they had put off.
-pub(super) async fn wait_until_idle(pids: &[u32]) -> anyhow::Result<()> {
+async fn wait_until_idle(pids: &[u32]) -> anyhow::Result<()> {
     for _ in 0..POLLS_MAX {
         let now = Instant::now();
         if cpu::used_between(pids, now, now + POLL_INTERVAL).await? <= POLL_INTERVAL / 10 * pids.len() as u32

@@ -1,13 +1,12 @@
-//! `mqload lite`: what many lite topics cost, and how long their consumers wait when a leader dies.
+//! `mqload lite`: what many lite topics cost.
 //!
-//! Each lite topic is a session with numbered messages and one subscriber. The run fails if a request is refused outside of a
-//! failover, or if a message is missing, repeated, out of order or delivered to another client.
+//! Each lite topic is a session with numbered messages and one subscriber. The run fails if a request is refused,
+//! or if a message is missing, repeated, out of order or delivered to another client.
 
 mod consumer;
 mod cost;
 mod link;
 mod producers;
-mod replicas;
 mod sessions;
 
 use std::net::SocketAddr;
@@ -17,7 +16,6 @@ use bench::cpu;
 use clap::value_parser;
 use futures_util::future::try_join_all;
 
-use crate::cluster::{ClusterOptions, LocalCluster, REPLICAS};
 use consumer::Consumer;
 use cost::PhaseCost;
 use producers::{TopicKind, send};
@@ -27,13 +25,6 @@ use sessions::LiteSessions;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often lite topics and the ordinary topic take turns, so that both see the same machine.
 const ALTERNATIONS: u32 = 4;
-/// The consumers never repeat their subscriptions, so these must outlast the run.
-const KEYS: &[(&str, &str)] = &[
-    ("enableLmq", "true"),
-    ("enableMultiDispatch", "true"),
-    ("liteSubscriptionCheckTimeoutMills", "86400000"),
-    ("maxLiteSubscriptionCount", "10000000"),
-];
 
 /// What to do.
 #[derive(clap::Args, Clone, Debug)]
@@ -56,15 +47,12 @@ pub(crate) struct Options {
     /// Sends in flight on each connection.
     #[arg(long, default_value_t = 16, value_parser = value_parser!(u32).range(1..=1_000))]
     in_flight: u32,
-    /// Address of a running broker, which is neither stopped nor killed, and keeps the topics and the group of the run. Without it,
-    /// a Raft group is started.
-    #[arg(long, conflicts_with_all = ["flush", "binaries", "directory"])]
-    broker: Option<SocketAddr>,
+    /// Broker address. The broker keeps the topics and the group of the run.
+    #[arg(long)]
+    broker: SocketAddr,
     /// ID of a process of that broker, whose CPU time and memory are measured; repeat for a group of replicas.
-    #[arg(long, requires = "broker")]
+    #[arg(long)]
     pid: Vec<u32>,
-    #[command(flatten)]
-    cluster: ClusterOptions,
 }
 
 /// Runs the benchmark, and prints a line after each phase.
@@ -72,21 +60,8 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let sessions = LiteSessions::new(options);
     let mut consumers: Vec<_> =
         (0..sessions.clients).map(|number| Consumer::new(&sessions, number)).collect();
-    if let Some(broker) = options.broker {
-        build_backlog(&sessions, &mut consumers, broker, &options.pid).await?;
-        receive("receive backlog", &mut consumers, 1 + options.backlog, broker, &options.pid).await?;
-    } else {
-        let mut cluster = LocalCluster::start_with(&options.cluster, KEYS).await?;
-        let leader = cluster.address(cluster.leader().await?)?;
-        build_backlog(&sessions, &mut consumers, leader, &cluster.pids()).await?;
-        let follower = (cluster.leader().await? + 1) % REPLICAS;
-        replicas::restart("follower", &mut cluster, follower, &sessions).await?;
-        let leader = cluster.leader().await?;
-        replicas::restart("leader", &mut cluster, leader, &sessions).await?;
-        let leader = replicas::kill_leader(&mut cluster, &mut consumers).await?;
-        receive("receive backlog", &mut consumers, 1 + options.backlog, leader, &cluster.pids()).await?;
-        cluster.stop().await;
-    }
+    build_backlog(&sessions, &mut consumers, options.broker, &options.pid).await?;
+    receive("receive backlog", &mut consumers, 1 + options.backlog, options.broker, &options.pid).await?;
     let received: u64 = consumers.iter().map(Consumer::received).sum();
     println!(
         "{} clients received {received} messages of {} lite topics, each once and in order",

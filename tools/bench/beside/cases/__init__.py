@@ -1,23 +1,5 @@
 """All cases, in the order of their tables."""
 
-from beside.cases import (
-         aged,
-         cold,
-         everyday,
-         features,
-         floor,
-         groups,
-         history,
-         importing,
-         lite,
-         masters,
-         peers,
-         scale,
-         secured,
-         tiered,
-         zones,
-)
+from beside.cases import features, groups, masters, memory, peers, secured
 
-CASES = [*everyday.CASES, *secured.CASES, *peers.CASES, *floor.CASES, *masters.CASES, *features.CASES, *groups.CASES,
-         *scale.CASES, *lite.CASES, *tiered.CASES, *history.CASES, *importing.CASES, *cold.CASES, *aged.CASES,
-         *zones.CASES]
+CASES = [*secured.CASES, *peers.CASES, *masters.CASES, *features.CASES, *groups.CASES, *memory.CASES]

@@ -4,12 +4,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from beside.brokers import Keys
-from beside.cases import aged, cold, everyday, lite, zones
+from beside.cases import everyday
 from beside.cluster import SYNCED, Cluster, Outcome, cluster_in, group, master, middle, number_in
 from beside.processes import output_of
 from beside.run import Case, Cell, Run, beside
 
 TABLE = "Beside another build"
+LITE_KEYS = {"enableLmq": "true", "enableMultiDispatch": "true", "maxLiteSubscriptionCount": 10_000_000,
+             "liteSubscriptionCheckTimeoutMills": 86_400_000}
 Loads = Callable[[Cluster], dict[str, Outcome]]
 
 
@@ -61,10 +63,7 @@ CASES = [
     Case("baseline/master", 120, partial(compare, "a master", master, {}, sends)),
     Case("baseline/group", 130, partial(compare, "a group", group, SYNCED, sends)),
     Case("baseline/peaks", 170, partial(compare, "an unsynced group", group, {}, peaks)),
-    Case("baseline/receives/master", 190, partial(compare, "a master", master, lite.KEYS, receives)),
-    Case("baseline/receives/group", 240, partial(compare, "a group", group, {**SYNCED, **lite.KEYS}, receives)),
+    Case("baseline/receives/master", 190, partial(compare, "a master", master, LITE_KEYS, receives)),
+    Case("baseline/receives/group", 240, partial(compare, "a group", group, {**SYNCED, **LITE_KEYS}, receives)),
     *everyday.BASELINE_CASES,
-    *cold.BASELINE_CASES,
-    *aged.BASELINE_CASES,
-    *zones.BASELINE_CASES,
 ]

@@ -1,8 +1,7 @@
 // A network with distance, which needs no netem in the kernel. It passes packets between the TUN devices wire0 to wire3, by the
-// last byte of their destination (1 to 4). The last host has the clients, a distance of its own and no limit.
+// last byte of their destination (1 to 4). The last host has the clients, and only it is at a distance.
 //
-// Each line of input sets the conditions: ROUND_TRIP_MS CARD_MBIT CLIENTS_ROUND_TRIP_MS, where 0 Mbit/s means no limit. The
-// program prints a line when they hold.
+// Each line of input sets the clients' round trip in milliseconds. The program prints a line when it applies.
 #define _GNU_SOURCE
 #include <err.h>
 #include <fcntl.h>
@@ -16,12 +15,12 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { HOSTS = 4, CLIENTS = 3, QUEUE_US = 10000, DESTINATION_LAST_BYTE = 19 };
+enum { HOSTS = 4, CLIENTS = 3, DESTINATION_LAST_BYTE = 19 };
 struct packet { struct packet *next; double due_us; int size; char bytes[]; };
 static struct link { struct packet *first, *last; } links[HOSTS][HOSTS];
 // The devices, and then the input.
 static struct pollfd ends[HOSTS + 1];
-static double round_trip_ms, card_mbit, clients_round_trip_ms, busy_until_us[HOSTS];
+static double clients_round_trip_ms;
 
 static double now_us(void) {
     struct timespec time;
@@ -35,14 +34,7 @@ static void take(int from) {
         int is_ipv4 = bytes[0] >> 4 == 4, to = bytes[DESTINATION_LAST_BYTE] - 1;
         if (!is_ipv4 || to < 0 || to >= HOSTS) continue;
         double due_us = now_us();
-        if (card_mbit && from != CLIENTS) {
-            // A full queue drops the packet.
-            if (busy_until_us[from] > due_us + QUEUE_US) continue;
-            if (busy_until_us[from] > due_us) due_us = busy_until_us[from];
-            due_us += size * 8 / card_mbit;
-            busy_until_us[from] = due_us;
-        }
-        due_us += (from == CLIENTS || to == CLIENTS ? clients_round_trip_ms : round_trip_ms) * 1000 / 2;
+        if (from == CLIENTS || to == CLIENTS) due_us += clients_round_trip_ms * 1000 / 2;
         struct packet *packet = malloc(sizeof *packet + size);
         if (!packet) err(1, "cannot hold a packet");
         *packet = (struct packet){NULL, due_us, size};
@@ -86,7 +78,7 @@ int main(void) {
         }
         if (!ends[HOSTS].revents) continue;
         if (!fgets(line, sizeof line, stdin)) return 0;
-        if (sscanf(line, "%lf %lf %lf", &round_trip_ms, &card_mbit, &clients_round_trip_ms) != 3) return 0;
+        if (sscanf(line, "%lf", &clients_round_trip_ms) != 1) return 0;
         dprintf(STDOUT_FILENO, "set\n");
     }
 }
