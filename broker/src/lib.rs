@@ -10,7 +10,7 @@ mod auth;
 mod cli;
 pub mod clients;
 pub mod config;
-pub mod consume;
+mod consume;
 mod error;
 mod feature;
 mod grpc;

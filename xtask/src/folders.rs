@@ -13,7 +13,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
          admin metrics server cli",
     ),
     ("broker/src/metadata", "consumer_offset consumer_group topic shared_config name_server initial_offset"),
-    ("broker/src/consume", "locks offset_requests held pull queries pop lite"),
+    ("broker/src/consume", "offset_requests held pull queries pop lite"),
     ("broker/src/scheduled", "delivery timer delay"),
     ("broker/src/retention", "pin tiered"),
     ("broker/src/server", "lifecycle broker proxy"),
@@ -27,7 +27,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ),
     (
         "crates/store/src",
-        "config download error pending read_request index consume_queue light remote unread hooks state commit_log recovery \
+        "config download error pending read_request index consume_queue light remote unread hooks commit_log state recovery \
          maintenance store",
     ),
     (
@@ -66,11 +66,13 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("broker/crates/broker-log/src", "group_version.rs", "error"),
     ("crates/store/src", "config.rs", "consume_queue"),
     ("crates/store/src", "config.rs", "maintenance"),
-    ("crates/store/src", "consume_queue/filter_bitmaps.rs", "read"),
-    ("crates/store/src", "consume_queue/queue.rs", "read"),
-    ("crates/store/src", "state/mod.rs", "commit_log"),
+    ("crates/store/src", "commit_log/appender/mod.rs", "state"),
+    ("crates/store/src", "commit_log/appender/raw.rs", "state"),
+    ("crates/store/src", "commit_log/dispatch.rs", "state"),
+    ("crates/store/src", "commit_log/light_records.rs", "state"),
     ("crates/store/src", "state/mod.rs", "maintenance"),
-    ("crates/store/src", "state/mod.rs", "read"),
+    ("crates/store/src", "state/pin.rs", "maintenance"),
+    ("crates/store/src", "state/pin.rs", "recovery"),
 ];
 
 /// Every import that points to the right, every module that the table does not know, and every exception that is not needed.

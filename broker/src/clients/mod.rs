@@ -9,6 +9,7 @@ mod heartbeat;
 mod limits;
 mod lists;
 mod lite_channels;
+pub mod locks;
 mod mailboxes;
 pub(crate) mod manager;
 mod members;

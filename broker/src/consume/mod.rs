@@ -1,9 +1,8 @@
-//! The consume path: pull, POP and lite consumers, the requests that long polling holds for them, their queue locks and
+//! The consume path: pull, POP and lite consumers, the requests that long polling holds for them, their
 //! offsets, and lookups of stored messages.
 
 mod held;
 pub(crate) mod lite;
-pub mod locks;
 pub(crate) mod offset_requests;
 pub(crate) mod pop;
 pub(crate) mod pull;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use raft_log::BulkBudget;
 
 use super::base::BaseParts;
+use crate::clients::locks::OrderLocks;
 use crate::consume::lite::LiteFeature;
-use crate::consume::locks::OrderLocks;
 use crate::consume::pop::PopFeature;
 use crate::consume::pull::{BacklogReadThrottle, LongPolling};
 use crate::log::BrokerLog;

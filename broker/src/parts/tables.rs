@@ -6,9 +6,9 @@ use runtime::Runtime;
 use store_dir::OwnedStore;
 
 use super::migrations::drop_outdated_mappings;
+use crate::clients::locks::OrderLocks;
 use crate::config::{Config, Identity};
 use crate::consume::lite::LiteFeature;
-use crate::consume::locks::OrderLocks;
 use crate::consume::pop::PopFeature;
 use crate::consume::pull::LongPolling;
 use crate::error::BrokerError;

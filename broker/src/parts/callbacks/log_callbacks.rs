@@ -10,8 +10,8 @@ use store::MessageStore;
 
 use super::seed_metadata;
 use crate::auth::AuthGuard;
+use crate::clients::locks::{LOCK_FILE, inherited_locks};
 use crate::config::{BrokerRole, Config, Identity, LiveConfig};
-use crate::consume::locks::{LOCK_FILE, inherited_locks};
 use crate::feature::Features;
 use crate::log::{LogOwner, OperationError, RecoveryKind, StoreKind};
 use crate::metadata::consumer_group::{GroupChange, GroupTable, system_groups};
