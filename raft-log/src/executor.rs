@@ -35,7 +35,7 @@ pub(crate) struct LogThread {
 }
 
 /// Raises the priority of the calling thread. On an overloaded machine a leader otherwise cannot send its heartbeats in time, and
-/// the group changes its leader again and again (docs/adr/0028).
+/// the group changes its leader again and again (docs/design/replication.md#the-election).
 fn raise_priority() {
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::info!(

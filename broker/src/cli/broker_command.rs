@@ -1,6 +1,6 @@
 //! The command line `mqbroker [-c file]… [-n addresses] [-pc file] [-p] [-m] [-h]`, and the way to `mqbroker import` and `restore`.
 //!
-//! Several files start several brokers in one process, usually replicas of several groups (docs/adr/0017). Always true: a mistake
+//! Several files start several brokers in one process, usually replicas of several groups (docs/design/membership.md#several-groups-and-names). Always true: a mistake
 //! leads to one line on stderr and a non-zero exit, and nothing keeps running. Called by `mqbroker` itself, and by `mqlocal`,
 //! which starts itself again as a broker.
 

@@ -1,4 +1,4 @@
-//! `mqbroker --beginNewGroup`: makes the store of a stopped replica the beginning of a new generation of its group (docs/adr/0071).
+//! `mqbroker --beginNewGroup`: makes the store of a stopped replica the beginning of a new generation of its group (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: unless it is forced, the command changes no store whose group still serves, has a live majority, a better survivor or a later
 //! generation. Of several stores, none begins a new group before all have passed their checks.
@@ -30,7 +30,7 @@ use crate::store_config::store_config;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The id of a leader.
 const MASTER_ID: i64 = 0;
-/// What every restore and take-over says about consumers (docs/adr/0069).
+/// What every restore and take-over says about consumers (docs/design/consumers.md#when-the-log-loses-its-end).
 pub(crate) const OWN_OFFSETS_WARNING: &str = "Consumers that keep their own offsets (broadcasting and pull consumers) can skip new messages: \
      stop them now, and start them without those offsets before producers send again.";
 /// A take-over cannot tell a closed link from a lost site.

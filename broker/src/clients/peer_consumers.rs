@@ -1,4 +1,4 @@
-//! A replica that starts copies the members and subscriptions of all consumer groups from its peers (docs/adr/0075). A consumer
+//! A replica that starts copies the members and subscriptions of all consumer groups from its peers (docs/design/replication.md#requests-in-flight). A consumer
 //! may need a minute to find the replica in its route and send it a heartbeat. The same holds for a replica that was frozen or cut
 //! off, so a new leader copies those of the former one.
 //!

@@ -2,7 +2,7 @@
 //!
 //! Always true: such a client is its user and its client id, whichever endpoints and connections its calls use. It is in the
 //! registry from a call until it terminates, its telemetry stream ends, or it has been silent for `channelExpiredTimeout`
-//! (docs/adr/0042).
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! One client as one connection sees it: the caller of its requests, and what it has said there. Leaders join what all connections
-//! report, by client id (docs/adr/0042).
+//! report, by client id (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

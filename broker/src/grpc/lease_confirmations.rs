@@ -1,4 +1,4 @@
-//! Confirms the deliveries that have reached their push consumer, so that its heartbeats renew them (docs/adr/0042).
+//! Confirms the deliveries that have reached their push consumer, so that its heartbeats renew them (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
 //! Always true: a delivery is confirmed only after the other end of the connection has read its whole response. Most are acknowledged
 //! within a second, and cost no request.

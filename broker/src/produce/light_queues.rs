@@ -1,4 +1,4 @@
-//! The light queues of a sent message (docs/adr/0050-light-queues.md).
+//! The light queues of a sent message (docs/design/storage.md#light-queues).
 //!
 //! A message gets what `light::reserve` appends when it is accepted. If it has to wait, for its time or its commit, other properties
 //! follow, so that it is in no light queue yet; its delivery moves them to the end. Always true: the decision is made once, at the

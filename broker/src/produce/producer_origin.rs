@@ -1,4 +1,4 @@
-//! Which client has sent a half message, so that the broker can check back with that client (docs/adr/0098).
+//! Which client has sent a half message, so that the broker can check back with that client (docs/design/consumers.md#transactions).
 //!
 //! A half message ends with a mark: a property that has a hash of the client id in its name, and no value. RocketMQ, earlier
 //! releases and all clients but Go's skip such a property, and the commit removes it.

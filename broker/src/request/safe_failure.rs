@@ -1,4 +1,4 @@
-//! The column of the request table that says how a request fails without harm in the client that sent it (docs/adr/0075).
+//! The column of the request table that says how a request fails without harm in the client that sent it (docs/design/replication.md#requests-in-flight).
 //!
 //! It depends on the request alone, because a broker that is starting refuses requests before it has its rows.
 //!

@@ -1,4 +1,4 @@
-//! When another producer is asked beside a sender whose checker may be stuck or broken (docs/adr/0098). Pure.
+//! When another producer is asked beside a sender whose checker may be stuck or broken (docs/design/consumers.md#transactions). Pure.
 
 /// The checks that a sender gets alone while it answers "unknown", as Java's client also does if the checker throws.
 const SENDER_ONLY_CHECKS: u32 = 3;

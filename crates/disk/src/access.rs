@@ -1,4 +1,4 @@
-//! Which accounts of the machine may read a file (docs/adr/0074).
+//! Which accounts of the machine may read a file (docs/design/membership.md#who-owns-a-store).
 //!
 //! Always true: a new file grants nothing to accounts outside its group, from its first byte on. The umask decides what the group may do.
 

@@ -1,4 +1,4 @@
-//! The map of a file, and the budget that bounds what all maps of a process keep resident (docs/adr/0093).
+//! The map of a file, and the budget that bounds what all maps of a process keep resident (docs/store.md#memory-maps).
 //!
 //! Readers charge the budget for each stretch of a map that they use. A worker unmaps the pages of the oldest stretches, and closes
 //! a map that has none left. The pages stay in the page cache. Always true: bytes that a reader holds stay valid, and the budget

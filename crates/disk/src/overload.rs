@@ -1,4 +1,4 @@
-//! When a log refuses a send that waits for its disks (docs/adr/0112-overload.md): the one rule of a master and a Raft group, without I/O.
+//! When a log refuses a send that waits for its disks (docs/design/retention.md#overload): the one rule of a master and a Raft group, without I/O.
 
 use std::time::Duration;
 

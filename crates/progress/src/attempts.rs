@@ -1,4 +1,4 @@
-//! Receives that repeat an attempt id, in every kind of group (docs/adr/0067).
+//! Receives that repeat an attempt id, in every kind of group (docs/design/consumers.md#ordered-groups-and-lite-groups).
 //!
 //! A client repeats a receive whose response it did not get, and the first copy may arrive after the second. The leader cannot tell
 //! which copy has the live connection. Always true: every copy gets the same messages under the same handles, so none takes anything

@@ -1,5 +1,5 @@
 //! Loss epochs: where the log has lost its end, and whether an offset that a consumer names can be one of the lost messages
-//! (docs/adr/0069-loss-epochs.md).
+//! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: in an epoch, an offset beyond the surviving messages and the stored offset counts only if the client that names it has
 //! pulled within them since, or has got the offset from the broker since. No member of a group vouches for another one.

@@ -1,4 +1,4 @@
-//! The latest receive of each push consumer for each of its assignments (docs/adr/0042).
+//! The latest receive of each push consumer for each of its assignments (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
 //! A consumer has one receive at a time for an assignment. So it has given up a receive that is open when the next one begins, even
 //! if a proxy keeps that one's connection.

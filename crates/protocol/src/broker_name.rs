@@ -2,7 +2,7 @@
 
 /// In a request: the broker name that it is for, or that asks. Source: RocketMQ `RpcRequestHeader`.
 pub const FIELD: &str = "bname";
-/// Follows a Raft group's own name in its second name (docs/adr/0029).
+/// Follows a Raft group's own name in its second name (docs/design/membership.md#several-groups-and-names).
 pub const SECOND_NAME_SUFFIX: &str = "@follower";
 /// Clients give the logical queues of static topics a broker name with this prefix. Source: RocketMQ
 /// `MixAll.LOGICAL_QUEUE_MOCK_BROKER_PREFIX`.

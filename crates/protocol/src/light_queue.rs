@@ -1,4 +1,4 @@
-//! Light message queues: their names, and the properties that put a message into them (docs/adr/0050-light-queues.md).
+//! Light message queues: their names, and the properties that put a message into them (docs/design/storage.md#light-queues).
 //!
 //! A message is stored once, in a queue of its topic, and is indexed in each light queue that `INNER_MULTI_DISPATCH` names. A lite
 //! topic is the light queue `%LMQ%$parent$name`.

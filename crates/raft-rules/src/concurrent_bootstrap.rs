@@ -1,4 +1,4 @@
-//! What becomes of a store when several replicas found a group at once (docs/adr/0004).
+//! What becomes of a store when several replicas found a group at once (docs/design/membership.md#bootstrap).
 //!
 //! Each founder writes a first entry that names the stores which it has met, and Raft's election decides between these entries. The
 //! winner and a loser may not have met. The loser must still join, and a store of another group must not.

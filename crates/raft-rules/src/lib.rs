@@ -1,5 +1,5 @@
 //! The rules that Trireme adds to Raft, as functions without I/O: who may vote after entries were lost, who may found a group or take it
-//! over, which replica should lead, and which group has a broker name (docs/adr/0071).
+//! over, which replica should lead, and which group has a broker name (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Raft's proof does not cover them. `testing/model` calls these functions in every state of a small group.
 

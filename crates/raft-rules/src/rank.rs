@@ -1,4 +1,4 @@
-//! Which replica should lead (docs/adr/0030). A replica has the rank of its worst obstacle, and some obstacles keep a leader from
+//! Which replica should lead (docs/design/replication.md#who-should-lead). A replica has the rank of its worst obstacle, and some obstacles keep a leader from
 //! serving. The right to vote is a separate matter.
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! How a member that answers with another store becomes a voter again (docs/adr/0071).
+//! How a member that answers with another store becomes a voter again (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! A store has neither the vote nor the acknowledgements of the one before it. So to Raft it is another server: the group removes one
 //! voter, and adds another.

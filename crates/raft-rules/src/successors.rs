@@ -1,4 +1,4 @@
-//! Which voter takes over from a leader that steps down (docs/adr/0030).
+//! Which voter takes over from a leader that steps down (docs/design/replication.md#who-should-lead).
 //!
 //! Always true: without a command, a leader that could stay hands over only to a higher rank. So the leadership does not swing between
 //! replicas with the same trouble.

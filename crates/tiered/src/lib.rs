@@ -1,4 +1,4 @@
-//! Tiered storage: finished segments of the log as objects in a bucket (docs/adr/0052-tiered-storage.md).
+//! Tiered storage: finished segments of the log as objects in a bucket (docs/design/retention.md#tiered-storage).
 //!
 //! An object has the messages of one segment, sorted by queue, and an index at its end. The [`Catalog`], a table of the broker's log,
 //! says which objects count. Every byte that is read from a bucket is checked against a checksum that goes back to the catalog.

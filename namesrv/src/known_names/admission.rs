@@ -1,4 +1,4 @@
-//! The rule by which a master or a replica gets a broker name (docs/adr/0002).
+//! The rule by which a master or a replica gets a broker name (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: a name passes to another store only after its master has left the table or refuses sends, and after that store has
 //! heard of its predecessor. A store that has had the name before hides its successor's messages only on an operator's word. Two

@@ -1,4 +1,4 @@
-//! The Raft group of each broker name, and how far it has committed (docs/adr/0071). `KnownGroup::evaluate` decides on a
+//! The Raft group of each broker name, and how far it has committed (docs/design/membership.md#who-owns-a-broker-name). `KnownGroup::evaluate` decides on a
 //! claim, and this file keeps the facts for it.
 //!
 //! Always true: only the process that has id 0 of a name, or one that replaces the group, changes its identity or its last entry.

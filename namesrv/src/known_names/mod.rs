@@ -1,4 +1,4 @@
-//! Who has each broker name: one record for a name, whether a master or a Raft group serves it (docs/adr/0002, docs/adr/0071). Pure.
+//! Who has each broker name: one record for a name, whether a master or a Raft group serves it (docs/design/membership.md#who-owns-a-broker-name, docs/design/membership.md#who-owns-a-broker-name). Pure.
 //!
 //! `admission` decides whether a process may have the name. `groups` then compares a replica's claim with its group's identity.
 //! `absence` derives the names that are down.

@@ -1,4 +1,4 @@
-//! How replicas of a Raft group appear in the routes (docs/adr/0002).
+//! How replicas of a Raft group appear in the routes (docs/design/membership.md#who-owns-a-broker-name).
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A second broker name for the producers of a Raft group (docs/adr/0029).
+//! A second broker name for the producers of a Raft group (docs/design/membership.md#several-groups-and-names).
 //!
 //! RocketMQ's producers retry a failed send at another broker name. A topic of one group has no other, so its route gets a second
 //! name: it leads to a follower, which forwards to the leader. Consumers do not use it, because its queues cannot be read.

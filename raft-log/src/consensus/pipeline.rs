@@ -1,4 +1,4 @@
-//! The entries that a leader has in flight, and which of them hold the next one back (docs/adr/0013). Rules without I/O.
+//! The entries that a leader has in flight, and which of them hold the next one back (docs/design/replication.md#batching). Rules without I/O.
 //!
 //! A commit takes a round trip, and the time in which the replicas work on the entry: its cost. A batch that waits during this work
 //! saves some of it. A batch that waits during the round trip saves nothing. So an entry counts only for as long as it costs.

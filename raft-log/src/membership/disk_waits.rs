@@ -1,4 +1,4 @@
-//! Keeps a node from taking the time of a sync for a leader's silence (docs/adr/0028).
+//! Keeps a node from taking the time of a sync for a leader's silence (docs/design/replication.md#the-election).
 //!
 //! An election waits for the syncs of a candidate and then of a voter, and the next heartbeat waits for the response to the last one.
 //! On slow disks each of these outlasts an election timeout. So a node neither asks for pre-votes nor grants any while others wait for

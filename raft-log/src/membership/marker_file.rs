@@ -1,4 +1,4 @@
-//! Files whose existence says something, such as that a take-over has left work to do (docs/adr/0071). Earlier releases ignore them.
+//! Files whose existence says something, such as that a take-over has left work to do (docs/design/membership.md#who-owns-a-broker-name). Earlier releases ignore them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

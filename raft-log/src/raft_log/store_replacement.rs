@@ -1,4 +1,4 @@
-//! A leader takes in the store that answers in the place of a member's known one (docs/adr/0071).
+//! A leader takes in the store that answers in the place of a member's known one (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: the member stays a member, and each step follows from the log, so any later leader continues. Only an empty store or an
 //! earlier one of this group is taken in: the leader's log replaces what that store holds.

@@ -1,4 +1,4 @@
-//! Finds damaged entries and gets them back from other members (docs/adr/0058).
+//! Finds damaged entries and gets them back from other members (docs/design/storage.md#replicas-repair-each-other).
 
 use std::time::Duration;
 

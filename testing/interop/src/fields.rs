@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, ensure};
 
-/// What the checksum of its properties adds to one of our records (docs/adr/0057).
+/// What the checksum of its properties adds to one of our records (docs/design/storage.md#every-read-is-verified).
 const CHECKSUM_BYTES: usize = 23;
 
 /// What one broker showed: the value of each field, by kind of message and name.

@@ -1,4 +1,4 @@
-//! The open dead letters of a consumer group: lists, resends and dismisses them (docs/adr/0084-open-dead-letters.md).
+//! The open dead letters of a consumer group: lists, resends and dismisses them (docs/design/consumers.md#retries-and-dead-letters).
 //!
 //! Each queue of a dead-letter topic has one position, which is the offset of [`DEAD_LETTERS_GROUP`]. The dead letters from there on are
 //! open.

@@ -1,5 +1,5 @@
 //! The version of a Raft group: which kinds of entries and which file formats its replicas may write
-//! (docs/adr/0036-group-version.md).
+//! (docs/design/replication.md#the-group-version).
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! How a log has come to its present end (docs/adr/0069-loss-epochs.md).
+//! How a log has come to its present end (docs/design/consumers.md#when-the-log-loses-its-end).
 
 use store_dir::StoreProvenance;
 

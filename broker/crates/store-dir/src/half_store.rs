@@ -1,4 +1,4 @@
-//! A commit log and a root directory that do not belong together, as when one of two volumes is not mounted (docs/adr/0060).
+//! A commit log and a root directory that do not belong together, as when one of two volumes is not mounted (docs/design/membership.md#half-a-store).
 //!
 //! A broker that opened half a store would take the other half for expired, move consumers past it, and write files that contradict it
 //! when it is back.

@@ -1,4 +1,4 @@
-//! The one owner of a store's directory: lock, look, decide, write (docs/adr/0074).
+//! The one owner of a store's directory: lock, look, decide, write (docs/design/membership.md#who-owns-a-store).
 //!
 //! [`StoreDir::lock`] takes the lock and reads the [`StoreFacts`]. [`decide`] maps them and a [`OpenPurpose`] to a [`StoreRefusal`] or a [`StorePlan`].
 //! [`StoreDir::own`] returns the [`OwnedStore`] that every writer needs. Always true: a refusal has changed no byte.

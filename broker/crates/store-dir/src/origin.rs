@@ -1,4 +1,4 @@
-//! Whether a store is a copy, such as a restored backup (docs/adr/0069).
+//! Whether a store is a copy, such as a restored backup (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: the files `origin` and `tiered-origin` of an original have their own identity on the disk as their content. No copy of a
 //! file keeps that true. They are two, because consumers and the object store are told of a copy at different times.

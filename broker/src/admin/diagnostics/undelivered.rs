@@ -1,4 +1,4 @@
-//! GET_UNDELIVERED: counts all that this broker name can still deliver (docs/adr/0066-drain.md).
+//! GET_UNDELIVERED: counts all that this broker name can still deliver (docs/design/membership.md#draining-a-name).
 //!
 //! Always true: unlike the doctor's facts, the counts are of a confirmed leader, and neither limited nor cached.
 

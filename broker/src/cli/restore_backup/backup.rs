@@ -1,4 +1,4 @@
-//! The directory that `mqadmin backup` wrote for one broker name (docs/adr/0045). It is only read.
+//! The directory that `mqadmin backup` wrote for one broker name (docs/design/membership.md#backup-and-restore). It is only read.
 
 use std::fs::{self, File, Metadata};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Records the filters of the consumer groups whose members disagree, for the next leader or the next start (docs/adr/0083). A Raft
+//! Records the filters of the consumer groups whose members disagree, for the next leader or the next start (docs/design/consumers.md#filters). A Raft
 //! group keeps the record among its shared settings, and a master in a file.
 //!
 //! Always true:

@@ -1,4 +1,4 @@
-//! One read of a queue for a consumer group whose members have different filters (docs/adr/0083). Pure.
+//! One read of a queue for a consumer group whose members have different filters (docs/design/consumers.md#filters). Pure.
 //!
 //! Always true: while the group waits, a read does not pass a message that any member wants, unless its sender certainly wants it.
 

@@ -1,4 +1,4 @@
-//! The filters that the members of one consumer group have for one topic (docs/adr/0083). Pure.
+//! The filters that the members of one consumer group have for one topic (docs/design/consumers.md#filters). Pure.
 //!
 //! Always true: a filter holds all other members until its last member says that it leaves, or was not heard for [`FILTER_TTL`].
 

@@ -1,4 +1,4 @@
-//! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/adr/0101-saved-locks.md).
+//! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/design/consumers.md#locks).
 //!
 //! The file is a JSON list of locks, in which a later entry for a queue replaces an earlier one. A change adds its entries to the end of
 //! that list, in place, so that its cost does not depend on the number of locks.

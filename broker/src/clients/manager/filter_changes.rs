@@ -1,4 +1,4 @@
-//! What pulls, pops and diagnostics ask about consumer groups whose filters change (docs/adr/0083).
+//! What pulls, pops and diagnostics ask about consumer groups whose filters change (docs/design/consumers.md#filters).
 //!
 //! Always true: while no group of this broker has a change, a read costs three atomic loads here.
 

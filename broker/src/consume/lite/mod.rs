@@ -1,7 +1,7 @@
 //! Lite groups: consumers subscribe to lite topics, and one receive takes messages of any of them.
 //!
 //! A lite topic is a light queue of the store. What a group has consumed, which clients subscribe to it, and which one holds its
-//! messages is all in the log (docs/adr/0051-lite-groups.md).
+//! messages is all in the log (docs/design/consumers.md#ordered-groups-and-lite-groups).
 
 mod change;
 mod claim;

@@ -1,4 +1,4 @@
-//! Finds the copies of popped messages that have moved forward in the log (docs/adr/0056).
+//! Finds the copies of popped messages that have moved forward in the log (docs/design/retention.md#what-pins-the-log).
 //!
 //! The body of a copy is the whole record of its original, so a redelivery has the same offset, id and receipt. The index is derived
 //! from the queue of the copies alone, and catches up with it whenever it is used.

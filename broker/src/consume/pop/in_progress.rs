@@ -1,4 +1,4 @@
-//! Tells an ordered delivery that its consumer is processing from one that waits for a retry (docs/adr/0056).
+//! Tells an ordered delivery that its consumer is processing from one that waits for a retry (docs/design/retention.md#what-pins-the-log).
 //!
 //! The stored state has no flag for that. Always true: an invisible time that a consumer has changed does not end a whole number of
 //! seconds after the delivery. A receive that asks for a fraction of a second looks the same, so retention keeps its messages.

@@ -4,7 +4,7 @@
 //! The endpoints of release 0.11.0 send both codes, and its leaders accept each code only for its own kind of group.
 //!
 //! Always true: a heartbeat renews only deliveries that an endpoint has confirmed. Any other delivery ends with its invisible time,
-//! because its consumer may never have got it (docs/adr/0042).
+//! because its consumer may never have got it (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! POP: consumers take messages without owning a queue, and acknowledge each.
 //!
 //! A message that is not acknowledged in time is delivered again from where it is stored. So there are no retry topics, and
-//! nothing is written for a message that is acknowledged quickly (docs/adr/0020).
+//! nothing is written for a message that is acknowledged quickly (docs/design/consumers.md#pop).
 
 mod ack_requests;
 mod alarms;

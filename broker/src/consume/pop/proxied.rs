@@ -1,4 +1,4 @@
-//! The receives of push consumers behind nginx, whose endpoint cannot learn whether a response has arrived (docs/adr/0042).
+//! The receives of push consumers behind nginx, whose endpoint cannot learn whether a response has arrived (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

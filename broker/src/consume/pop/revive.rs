@@ -1,4 +1,4 @@
-//! Redelivers what POP consumers had not acknowledged at the RocketMQ broker that wrote this store (docs/adr/0048).
+//! Redelivers what POP consumers had not acknowledged at the RocketMQ broker that wrote this store (docs/design/consumers.md#stores-from-rocketmq).
 //!
 //! RocketMQ advances a group's offset at delivery. It keeps the open messages in its revive log, and copies of them in retry
 //! topics. The leader consumes both from RocketMQ's offsets on, and reopens each such message where it is stored.

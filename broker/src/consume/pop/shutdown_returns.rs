@@ -1,4 +1,4 @@
-//! Decides whether a message that a push consumer holds at its shutdown has used an attempt (docs/adr/0042).
+//! Decides whether a message that a push consumer holds at its shutdown has used an attempt (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
 //! Most such messages were only fetched ahead. But a message that hangs its listener is returned at every restart, and must become
 //! a dead letter in the end. No client reports what its listener has seen, so two facts stand in for that:

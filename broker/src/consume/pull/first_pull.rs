@@ -1,4 +1,4 @@
-//! What counts as beginning for a consumer that pulls (docs/adr/0100-first-offsets.md): its first pull of a queue. Clients commit
+//! What counts as beginning for a consumer that pulls (docs/design/consumers.md#initial-offsets): its first pull of a queue. Clients commit
 //! nothing in a queue that stays idle during a short run.
 //!
 //! Always true: the recorded offset replaces no other one, and is no later than where the group would begin without it. A consumer

@@ -143,7 +143,7 @@ fn encode_body(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) 
     (body.freeze(), None)
 }
 
-/// The fields with which Trireme's tools limit a query (docs/adr/0093). RocketMQ's clients send none of them.
+/// The fields with which Trireme's tools limit a query (docs/design/storage.md#the-key-index). RocketMQ's clients send none of them.
 fn parse_scope(request: &Request) -> Result<KeyScope, BrokerError> {
     let fields = &request.command.ext_fields;
     let number = |name: &'static str, default: u64| {

@@ -1,4 +1,4 @@
-//! Decides the initial offsets of consumer groups, for every protocol (docs/adr/0100-first-offsets.md).
+//! Decides the initial offsets of consumer groups, for every protocol (docs/design/consumers.md#initial-offsets).
 //!
 //! `message/first_pull.rs`, `pop/first_pop.rs` and `client/heartbeat.rs` only say which request starts a group.
 

@@ -1,5 +1,5 @@
 //! The body of a registration. As a rule it has all topics, so that a restarted name server knows everything after one registration.
-//! After a change a broker sends only the topics that changed, where the name server takes that (docs/adr/0034).
+//! After a change a broker sends only the topics that changed, where the name server takes that (docs/design/replication.md#saving-the-tables).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! A replica asks each name server which group has its broker name, and a leader reports how far the group has committed
-//! (docs/adr/0071). The request is QUERY_DATA_VERSION, which every name server knows; only ours read and write the fields.
+//! (docs/design/membership.md#who-owns-a-broker-name). The request is QUERY_DATA_VERSION, which every name server knows; only ours read and write the fields.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A classic master's claim to its broker name: what it says of its store, and what follows from the responses (docs/adr/0002).
+//! A classic master's claim to its broker name: what it says of its store, and what follows from the responses (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: a name server lists a master in the place of an unrelated store with messages only after the master has begun a loss epoch.
 

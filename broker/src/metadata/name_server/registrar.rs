@@ -354,7 +354,7 @@ impl Registrar {
         let mut request =
             RemotingCommand::request_with(RequestCode::RegisterBroker, &header).with_body(body.bytes);
         if term.is_some() {
-            // Our own name servers let another replica stand in for id 0; others ignore this (docs/adr/0002).
+            // Our own name servers let another replica stand in for id 0; others ignore this (docs/design/membership.md#who-owns-a-broker-name).
             request.ext_fields.insert(trireme_fields::RAFT_GROUP, "true");
             request.ext_fields.insert_i64(trireme_fields::REPLICA_ID, own_id);
         }

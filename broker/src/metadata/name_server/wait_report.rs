@@ -1,4 +1,4 @@
-//! A replica that waits tells the name servers what it sees, so that tools find it although it may be in no route (docs/adr/0079).
+//! A replica that waits tells the name servers what it sees, so that tools find it although it may be in no route (docs/design/replication.md#a-group-that-waits).
 
 use std::convert::Infallible;
 use std::sync::Arc;

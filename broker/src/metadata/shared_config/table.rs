@@ -19,7 +19,7 @@ pub(crate) const UNSET: char = '-';
 /// The keys of a [`GroupZone`]. They begin with [`UNSET`], so that no replica takes them for a setting.
 const ZONE: &str = "-groupZone";
 const ZONE_HOME: &str = "-groupZoneHome";
-/// The key of the filters in which the members of consumer groups differ (docs/adr/0083). It is no setting either.
+/// The key of the filters in which the members of consumer groups differ (docs/design/consumers.md#filters). It is no setting either.
 const FILTERS: &str = "-differingFilters";
 
 /// The zone that all replicas of a group register.

@@ -130,7 +130,7 @@ impl LogOwner for LogCallbacks {
         (!zone.name.is_empty() && self.shared_config.group_zone().is_none()).then(|| zone.to_change())
     }
 
-    /// Decides whether an epoch begins (docs/adr/0069-loss-epochs.md). A master that follows another store begins one in `NameClaim`.
+    /// Decides whether an epoch begins (docs/design/consumers.md#when-the-log-loses-its-end). A master that follows another store begins one in `NameClaim`.
     fn reconcile(&self, store: &MessageStore, recovery: RecoveryKind) -> Vec<Change> {
         let starts_epoch = match recovery {
             RecoveryKind::Slave => return self.corrections(store),

@@ -1,4 +1,4 @@
-//! Tells the messages of a purged topic from those of the next topic of its name (docs/adr/0111-purged-topics.md).
+//! Tells the messages of a purged topic from those of the next topic of its name (docs/design/retention.md#deleted-topics).
 //!
 //! Always true: a message counts as purged only while the log has a record that says so, after the message. No clock and no table
 //! decides, so every replica, slave and recovery agrees, and a log that loses its end discards no later message.

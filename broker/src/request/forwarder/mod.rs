@@ -7,7 +7,7 @@
 //!   and could no longer put into the log. A request whose client has gone meanwhile is dropped.
 //! - The leader learns when the client of a request that it may hold has gone.
 //! - "Not served" is answered only while no broker can have served the request. Afterwards the outcome is reported as unknown,
-//!   except for reads, pops and requests that fail silently, which are repeated (docs/adr/0007).
+//!   except for reads, pops and requests that fail silently, which are repeated (docs/design/replication.md#planned-leader-changes).
 
 mod leader_link;
 mod stalled_leader;

@@ -1,5 +1,5 @@
 //! The messages that consumer groups have yet to read, and the open dead letters: they outlive their expiry while the disk has
-//! space (docs/adr/0056).
+//! space (docs/design/retention.md#what-pins-the-log).
 //!
 //! Always true: what is not known counts as unread. Each function that takes the queues visits all consumer offsets and reads the
 //! disk, so it must not run on a network thread.

@@ -1,5 +1,5 @@
 //! Tiered storage: the leader has finished segments uploaded, and each broker reads old messages from the object store
-//! (docs/adr/0052-tiered-storage.md). The crate `tiered` has the format and the reads.
+//! (docs/design/retention.md#tiered-storage). The crate `tiered` has the format and the reads.
 
 mod commands;
 mod error;

@@ -1,5 +1,5 @@
 //! Parks the transactions that have had all their checks. A parked transaction is undecided: its sender or an operator can still end
-//! it, and its half message moves forward in the log like that of an open one (docs/adr/0098).
+//! it, and its half message moves forward in the log like that of an open one (docs/design/consumers.md#transactions).
 //!
 //! Always true: the checks end only after the log has a copy in TRANS_CHECK_MAX_TIME_TOPIC. That copy has the position of its half
 //! message in `preparedTransactionOffset`, unless RocketMQ wrote it.

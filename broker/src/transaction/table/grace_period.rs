@@ -1,5 +1,5 @@
 //! The transactions that a checker has just rolled back. A checker that finds no order cannot tell a failed local transaction from a
-//! slow one, so the sender's own commit still delivers the message for a while (docs/adr/0098).
+//! slow one, so the sender's own commit still delivers the message for a while (docs/design/consumers.md#transactions).
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Writes zeros just ahead of a log that syncs small appends (docs/adr/0014). The first write to a block changes the file's metadata,
+//! Writes zeros just ahead of a log that syncs small appends (docs/design/storage.md#the-commit-log). The first write to a block changes the file's metadata,
 //! which the sync has to store too. With the zeros, one sync does that for many appends.
 //!
 //! Always true: only whole blocks behind the end of the log are written, and they were zeros before. So a repair that copies the

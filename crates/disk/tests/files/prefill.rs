@@ -7,7 +7,7 @@ use std::sync::Arc;
 use disk::Segments;
 use doubles::MemDisk;
 
-/// The sizes of docs/adr/0014.
+/// The sizes of docs/design/storage.md#the-commit-log.
 const BLOCK_BYTES: u64 = 4096;
 const REGION_BYTES: u64 = 256 * 1024;
 const APPEND_BYTES_MAX: u64 = REGION_BYTES / 8;

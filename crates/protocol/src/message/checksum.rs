@@ -1,4 +1,4 @@
-//! The checksum of what a record has beside its body. It begins the properties of a stored record (docs/adr/0057-one-verified-read.md).
+//! The checksum of what a record has beside its body. It begins the properties of a stored record (docs/design/storage.md#every-read-is-verified).
 //!
 //! Its text is `\x01#\x01`, the record's position, `\x01`, the CRC, and `\x02`. That is a property without a name and with too many
 //! parts, which RocketMQ's brokers and clients skip.

@@ -1,4 +1,4 @@
-//! Why a Raft group does not serve, the next step, and what that step would lose (docs/adr/0079).
+//! Why a Raft group does not serve, the next step, and what that step would lose (docs/design/replication.md#a-group-that-waits).
 //!
 //! The log, `raftStatus`, the doctor, the console and `--beginNewGroup` gather a [`GroupView`], and print what [`diagnose`] makes of it.
 

@@ -1,4 +1,4 @@
-//! How far a master's log may run ahead of what its disk and its slave have confirmed (docs/adr/0112-overload.md). Rules without I/O.
+//! How far a master's log may run ahead of what its disk and its slave have confirmed (docs/design/retention.md#overload). Rules without I/O.
 //!
 //! A write reaches the page cache at once, and cannot be taken back. Without a limit, an overload makes each sync longer than the last.
 //! So a sync gets what the log has lately confirmed in a second, and two such rounds may be unconfirmed.

@@ -1,4 +1,4 @@
-//! One index for all light queues, without a file for any of them (docs/adr/0050-light-queues.md).
+//! One index for all light queues, without a file for any of them (docs/design/storage.md#light-queues).
 //!
 //! Memory has the end of each queue, and the newest units. Older units are in *runs*: files for all queues of one stretch of the log,
 //! which are deleted with it. The log is the journal: a start reads it from where the files end.

@@ -1,4 +1,4 @@
-//! What `exposed_offsets` does for a classic broker, for a replica of a Raft group with ASYNC_FLUSH (docs/adr/0069).
+//! What `exposed_offsets` does for a classic broker, for a replica of a Raft group with ASYNC_FLUSH (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: a replica hands out no offset beyond the reach of a message that is on its own disk. A committed message on one disk
 //! survives a power cut of all machines, so the gap that the next leader leaves covers every offset that a consumer has seen.

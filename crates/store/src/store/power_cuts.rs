@@ -1,4 +1,4 @@
-//! Prepares for a power cut, and continues the queues after one (docs/adr/0069).
+//! Prepares for a power cut, and continues the queues after one (docs/design/consumers.md#when-the-log-loses-its-end).
 
 use std::sync::atomic::Ordering;
 

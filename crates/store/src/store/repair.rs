@@ -1,4 +1,4 @@
-//! Replaces the damaged records of a classic store by the copies of another broker (docs/adr/0024-damage-is-no-end.md).
+//! Replaces the damaged records of a classic store by the copies of another broker (docs/design/storage.md#corruption-and-its-repair).
 //!
 //! Always true: a copy is written only where the log is damaged, and only if it is sound and bears that position.
 

@@ -133,7 +133,7 @@ public final class Compare {
             return made;
         });
         RemotingCommand command = RemotingCommand.createRequestCommand(asked.code(), null);
-        // Without a version this is a client of RocketMQ 4, whose refused offset queries get no response (docs/adr/0075).
+        // Without a version this is a client of RocketMQ 4, whose refused offset queries get no response (docs/design/replication.md#requests-in-flight).
         command.setVersion(MQVersion.CURRENT_VERSION);
         command.setExtFields(new HashMap<>(asked.fields()));
         if (!asked.body().isEmpty()) {

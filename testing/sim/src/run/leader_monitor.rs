@@ -12,7 +12,7 @@ use crate::world::{BrokerGroup, ELECTION_TIMEOUT_MAX, SimCluster};
 /// The time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// For how long in all a leader may serve beside a later one. Its lease lasts one election timeout, and an answer that was delayed on
-/// its way may renew it (docs/adr/0028).
+/// its way may renew it (docs/design/replication.md#the-election).
 const OVERLAP_MAX: Duration = ELECTION_TIMEOUT_MAX.saturating_mul(3);
 /// For how long after its end a fault explains an election, in microseconds.
 const FAULT_AFTERMATH_MICROS: u64 = 20_000_000;

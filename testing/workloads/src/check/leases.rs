@@ -1,4 +1,4 @@
-//! Push consumers: no message stays hidden without a living holder, and a living holder keeps its message (docs/adr/0042).
+//! Push consumers: no message stays hidden without a living holder, and a living holder keeps its message (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
 //! A fault may lose a delivery or delay a heartbeat, which no client sees. So times are measured only in calm periods.
 

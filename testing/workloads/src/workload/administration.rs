@@ -67,7 +67,7 @@ pub fn check_administration(operations: &[Operation], incidents: &Incidents) -> 
     let mut finding = check(&operations, incidents, SearchLimits::default());
     let lost = incidents.light_queues_rebuilt().filter(|_| has_light_queues);
     if let (Verdict::Invalid, Some(lost)) = (finding.verdict, lost) {
-        // A loss epoch may have begun (docs/adr/0069), and this client commits without pulling.
+        // A loss epoch may have begun (docs/design/consumers.md#when-the-log-loses-its-end), and this client commits without pulling.
         let may_be_ignored = |commit: &&mut Operation| {
             commit.call.is_write() && commit.outcome == OpOutcome::Ok && commit.returned >= Some(lost)
         };

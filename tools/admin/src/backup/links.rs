@@ -1,4 +1,4 @@
-//! Takes unchanged segments from earlier backups, by hard link (docs/adr/0045).
+//! Takes unchanged segments from earlier backups, by hard link (docs/design/membership.md#backup-and-restore).
 //!
 //! Always true: a link stays only if the store still has the version of the file that was copied, and the linked file has just been
 //! read and matches the checksum of that copy.

@@ -1,4 +1,4 @@
-//! `backup`: copies the stores of brokers that run on this machine (docs/adr/0045). Trireme's own.
+//! `backup`: copies the stores of brokers that run on this machine (docs/design/membership.md#backup-and-restore). Trireme's own.
 //!
 //! The command reads the files itself, and asks the broker only how far its log is final. No request names a path.
 //!

@@ -1,4 +1,4 @@
-//! The file `sources.json` of a backup: which files of the store its segments were copied from (docs/adr/0045). A restore does not
+//! The file `sources.json` of a backup: which files of the store its segments were copied from (docs/design/membership.md#backup-and-restore). A restore does not
 //! use it.
 
 use std::collections::BTreeMap;

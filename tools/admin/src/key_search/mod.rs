@@ -1,4 +1,4 @@
-//! Searches for a unique key from the end of the log, so that a recent message costs the same in a log of any size (docs/adr/0093).
+//! Searches for a unique key from the end of the log, so that a recent message costs the same in a log of any size (docs/design/storage.md#the-key-index).
 //!
 //! Always true: a search that finds nothing has covered all that its cursors cover, or has a failure.
 

@@ -1,4 +1,4 @@
-//! `drainBroker`: closes a broker name to producers, and waits until it can deliver nothing more (docs/adr/0066-drain.md).
+//! `drainBroker`: closes a broker name to producers, and waits until it can deliver nothing more (docs/design/membership.md#draining-a-name).
 //!
 //! Always true: the command succeeds only after a count of zero, before which the broker has stored no message for the quiet time.
 //! What cannot be asked is waited for, like a message.

@@ -1,4 +1,4 @@
-//! Counts what a broker of RocketMQ can still deliver, from RocketMQ's own requests (docs/adr/0066-drain.md).
+//! Counts what a broker of RocketMQ can still deliver, from RocketMQ's own requests (docs/design/membership.md#draining-a-name).
 //!
 //! Always true: a count errs on the high side, and what RocketMQ does not report holds the drain back like a message.
 

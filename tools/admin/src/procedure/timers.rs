@@ -1,4 +1,4 @@
-//! Counts the timers of a broker of RocketMQ 5 (docs/adr/0066-drain.md).
+//! Counts the timers of a broker of RocketMQ 5 (docs/design/membership.md#draining-a-name).
 //!
 //! RocketMQ subtracts every cancellation from its number of timers, also one that is repeated or matches no message. Such a
 //! cancellation hides another timer, and only the records of the timer topic show it.

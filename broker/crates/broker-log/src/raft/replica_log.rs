@@ -197,7 +197,7 @@ impl BrokerLog for RaftReplica {
         self.append_state.submit_queued();
     }
 
-    /// Proposes a change, which may be empty. For why this is no read index see docs/adr/0003-reads-go-through-the-log.md.
+    /// Proposes a change, which may be empty. For why this is no read index see docs/design/replication.md#reads-at-the-leader.
     fn fence(&self, done: OnApplied) {
         if planted(Bug::UncheckedRead) {
             return done(Ok(()));

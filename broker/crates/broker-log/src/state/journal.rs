@@ -1,7 +1,7 @@
 //! The changes of large tables since their file was written, in a second file: `topics.json.changes`, `raftState.changes`.
 //!
 //! A new topic is on the disk before any client sees it, and writing 10,000 topics for each new one would take most of an hour. A million
-//! offsets are saved every few seconds, although few of them have changed. So changes are appended here (docs/adr/0034).
+//! offsets are saved every few seconds, although few of them have changed. So changes are appended here (docs/design/replication.md#saving-the-tables).
 //!
 //! ```text
 //! magic, u32 checksum of the table's file, then for each change: u32 length, u32 checksum of length and change, the change

@@ -1,4 +1,4 @@
-//! What a store remembers of itself: its broker name, and the id by which name servers know a master's store (docs/adr/0002).
+//! What a store remembers of itself: its broker name, and the id by which name servers know a master's store (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: a store that was emptied, or that has followed a master, does not keep its id.
 

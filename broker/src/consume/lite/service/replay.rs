@@ -1,4 +1,4 @@
-//! A receive that repeats an attempt id gets its messages again, under the same handles (docs/adr/0067).
+//! A receive that repeats an attempt id gets its messages again, under the same handles (docs/design/consumers.md#ordered-groups-and-lite-groups).
 
 use std::sync::Arc;
 

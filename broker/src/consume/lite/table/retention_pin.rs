@@ -1,4 +1,4 @@
-//! The open messages of lite groups, which retention keeps for their redelivery (docs/adr/0056).
+//! The open messages of lite groups, which retention keeps for their redelivery (docs/design/retention.md#what-pins-the-log).
 //!
 //! They are consumed in order, so they cannot move. When a disk needs their segments, they become dead letters.
 

@@ -1,4 +1,4 @@
-//! Clears the oldest segments of popped messages when a disk needs their space (docs/adr/0056).
+//! Clears the oldest segments of popped messages when a disk needs their space (docs/design/retention.md#what-pins-the-log).
 //!
 //! A message stays open, and a copy of it goes to the end of the log. One that cannot move becomes a dead letter.
 

@@ -1,4 +1,4 @@
-//! What counts as beginning for a consumer that pops (docs/adr/0100-first-offsets.md): its first pop that takes messages.
+//! What counts as beginning for a consumer that pops (docs/design/consumers.md#initial-offsets): its first pop that takes messages.
 //!
 //! Always true: a pop passes messages only after its group's first offsets are durable.
 

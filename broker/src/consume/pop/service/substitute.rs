@@ -1,4 +1,4 @@
-//! Lets a dead letter stand in for its original, which retention has deleted (docs/adr/0084-open-dead-letters.md).
+//! Lets a dead letter stand in for its original, which retention has deleted (docs/design/consumers.md#retries-and-dead-letters).
 //!
 //! A group that pops gets a message again only at an offset of its topic, and a dead letter does not record that of its original.
 //! So it borrows the offset of any deleted message, and is stored as the copy of that message.

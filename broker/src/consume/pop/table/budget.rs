@@ -1,4 +1,4 @@
-//! The budget for the open messages of all groups that pop, which keeps them within the broker's memory (docs/adr/0020).
+//! The budget for the open messages of all groups that pop, which keeps them within the broker's memory (docs/design/consumers.md#pop).
 //!
 //! A group may hold three times what is left of the budget. So a single group gets three quarters of it, and each further group
 //! leaves some for the next. An equal part of a reserve is open to every group, even if the others exceed the budget.

@@ -1,4 +1,4 @@
-//! What a broker remembers in order to record a group's first offset in a queue (docs/adr/0100-first-offsets.md).
+//! What a broker remembers in order to record a group's first offset in a queue (docs/design/consumers.md#initial-offsets).
 //!
 //! Always true: the clients that have asked are forgotten when the leader changes, because their first pulls may have gone elsewhere.
 

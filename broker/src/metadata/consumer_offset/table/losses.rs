@@ -1,4 +1,4 @@
-//! The loss epochs as a part of the offset table (docs/adr/0069-loss-epochs.md).
+//! The loss epochs as a part of the offset table (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: a release without group versions reads these changes as commits without offsets. A replica forgets the losses while it
 //! runs such a release, so they are no part of the digest.

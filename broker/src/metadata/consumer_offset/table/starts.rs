@@ -1,4 +1,4 @@
-//! Where and when consumer groups have started on their topics (docs/adr/0100-first-offsets.md).
+//! Where and when consumer groups have started on their topics (docs/design/consumers.md#initial-offsets).
 //!
 //! These changes travel in commits without offsets, which every release can apply. A replica that runs 0.11.0 drops them, so they are no
 //! part of the digest.

@@ -2,7 +2,7 @@
 //! writes everything with one call per segment.
 //!
 //! Always true: one thread at a time writes the log and assigns offsets, either the append thread or a thread that appends its
-//! own puts (docs/adr/0011). A put that is refused leaves nothing behind, neither bytes that a recovery could find nor a hole in
+//! own puts (docs/design/replication.md#master-and-slave). A put that is refused leaves nothing behind, neither bytes that a recovery could find nor a hole in
 //! a queue's offsets.
 
 mod admission;

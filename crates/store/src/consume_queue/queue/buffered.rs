@@ -2,7 +2,7 @@
 //!
 //! Writing a queue's file costs three system calls and a page of the disk, however few units it gets. With thousands of queues a
 //! checkpoint therefore writes out only the longest ones, and stores the units of the others with the queues' ends
-//! (docs/adr/0033). Always true: the buffered units of a queue stand for messages, and are the last ones before its end at the checkpoint.
+//! (docs/design/storage.md#consume-queues). Always true: the buffered units of a queue stand for messages, and are the last ones before its end at the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

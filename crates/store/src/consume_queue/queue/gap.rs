@@ -1,4 +1,4 @@
-//! The offsets that a queue of a Raft group skips after a power cut (docs/adr/0069).
+//! The offsets that a queue of a Raft group skips after a power cut (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: the gap is a function of the queue's end alone, so every replica knows it without an entry of its own. Logs contain
 //! such gaps: the function never changes.

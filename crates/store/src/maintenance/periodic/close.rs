@@ -1,7 +1,7 @@
 //! The last steps of a store that closes.
 //!
 //! A complete close leaves every unit in its queue's files, where RocketMQ and the first release look for it. A short close opens no
-//! file of a short queue: its checkpoint buffers the units (docs/adr/0033). Always true: a checkpoint says "closed" only if the next start
+//! file of a short queue: its checkpoint buffers the units (docs/design/storage.md#consume-queues). Always true: a checkpoint says "closed" only if the next start
 //! need not blank what a crash left in the files.
 
 use std::collections::HashSet;

@@ -1,4 +1,4 @@
-//! The verified read: every message that the store takes from its log comes through here (docs/adr/0057).
+//! The verified read: every message that the store takes from its log comes through here (docs/design/storage.md#every-read-is-verified).
 //!
 //! In a Raft group's log the checksum of its entry vouches for a record, or those of its pages do.
 //! A classic record must match its own checksums, and its lengths and its position must fit. Always true: damaged bytes are not

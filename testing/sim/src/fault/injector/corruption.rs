@@ -22,7 +22,7 @@ use crate::world::{BLOCK_BYTES, BrokerGroup, Machine, SEGMENT_BYTES, SimCluster,
 const RECENT_ENTRIES: usize = 40;
 /// The header of an entry, and the fields of its first message.
 const HEADERS_BYTES: u64 = 160;
-/// For so long after a message has become visible, a consumer's read does not check it (docs/adr/0057).
+/// For so long after a message has become visible, a consumer's read does not check it (docs/design/storage.md#every-read-is-verified).
 const UNVERIFIED_READ_WINDOW: Duration = Duration::from_millis(300);
 /// One unit of a consume queue.
 pub(crate) const UNIT_BYTES: u64 = 20;
@@ -154,7 +154,7 @@ impl FaultInjector {
 /// How many segments, counted from position 0, may be removed from a log whose entries are spare up to `spare_end`.
 ///
 /// The segment with the last durable byte stays. The other replicas may have synced entries that this one has only written. If
-/// nothing but these is left, the replica cannot tell its log from a foreign one, and refuses to start (docs/adr/0060).
+/// nothing but these is left, the replica cannot tell its log from a foreign one, and refuses to start (docs/design/membership.md#half-a-store).
 fn removable_segments(redundant_end: u64, durable_end: u64) -> u64 {
     redundant_end.min(durable_end.saturating_sub(1)) / SEGMENT_BYTES
 }

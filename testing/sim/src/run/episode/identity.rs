@@ -1,4 +1,4 @@
-//! Episodes in which a second group could get the broker name, or a leader could lack acknowledged entries (docs/adr/0071).
+//! Episodes in which a second group could get the broker name, or a leader could lack acknowledged entries (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Each ends with one group of three again. They include the counterexamples of `testing/model`.
 

@@ -1,4 +1,4 @@
-//! The one refusal that a live majority may end in: it needs a full disk, and no majority is over its limit (docs/adr/0055).
+//! The one refusal that a live majority may end in: it needs a full disk, and no majority is over its limit (docs/design/retention.md#deletion-in-a-raft-group).
 //!
 //! The operator then grows that disk, as the doctor advises. The client's limit for a pause stays, so any other refusal is a finding.
 

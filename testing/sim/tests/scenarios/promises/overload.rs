@@ -1,4 +1,4 @@
-//! `docs/adr/0112-overload.md`
+//! `docs/design/retention.md#overload`
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use crate::history::FaultRecord;
 const GRACE_PERIOD: u64 = 12 * SECOND;
 /// The same for a clock that was ahead.
 const CLOCK_GRACE_PERIOD: u64 = 37 * SECOND;
-/// So long after a disk was full, a group may get nothing from the segments that retention wanted to delete (docs/adr/0056).
+/// So long after a disk was full, a group may get nothing from the segments that retention wanted to delete (docs/design/retention.md#what-pins-the-log).
 const RETENTION_PAUSE: u64 = 33 * SECOND;
 
 impl Incidents {

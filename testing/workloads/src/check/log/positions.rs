@@ -103,7 +103,7 @@ fn merge_drains(history: &LogHistory, rules: LogRules, finding: &mut Finding) ->
 
 /// Holds the offsets that drains lack against the gaps that a group leaves.
 fn check_group_gaps(history: &LogHistory, final_logs: &BTreeMap<u32, FinalLog>, finding: &mut Finding) {
-    /// Source: docs/adr/0069.
+    /// Source: docs/design/consumers.md#when-the-log-loses-its-end.
     const GAP_MIN: usize = 1_024;
     for Drain { source, queue, first, values } in &history.drains {
         let mut from = *first;

@@ -1,4 +1,4 @@
-//! Repairs the damaged records of a master's log from its slaves (docs/adr/0024-damage-is-no-end.md).
+//! Repairs the damaged records of a master's log from its slaves (docs/design/storage.md#corruption-and-its-repair).
 //!
 //! The master finds its slaves at the name servers, and asks them as a client does (request 33). So a slave may be RocketMQ's.
 //!

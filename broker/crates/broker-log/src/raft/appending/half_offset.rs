@@ -1,4 +1,4 @@
-//! The queue offset of its half message, which the commit of a transaction carries as a property (docs/adr/0038).
+//! The queue offset of its half message, which the commit of a transaction carries as a property (docs/design/storage.md#a-replica).
 //!
 //! A replica needs the offset if it lacks the half message's segment. Only the append decides whether the commit lies in another
 //! segment, so every commit is proposed with the property. Consumers would see it, so the leader removes it where it is needless.

@@ -1,5 +1,5 @@
 //! The fence before a read. While full disks keep every entry from committing, the leader asks the voters for their terms instead, so
-//! that consumers can still start and drain (docs/adr/0003).
+//! that consumers can still start and drain (docs/design/replication.md#reads-at-the-leader).
 //!
 //! Always true: the voters are asked after the read has arrived, and each response belongs to its own question. No clock is involved.
 

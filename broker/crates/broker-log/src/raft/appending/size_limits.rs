@@ -1,4 +1,4 @@
-//! How large the messages of a Raft group may be (docs/adr/0013-batches-in-raft-entries.md).
+//! How large the messages of a Raft group may be (docs/design/replication.md#batching).
 //!
 //! Always true: the leader proposes no entry that a member would refuse. A body of more than 5 MiB is accepted only if every copy of
 //! its message, such as a retry, fits into an entry too.

@@ -1,6 +1,6 @@
 //! Brings tables and consume queues to one position of the log: at startup, and when a snapshot replaces them.
 //!
-//! The saved tables are the commit point (docs/adr/0038). Queues that are behind them catch up from the log. Queues that are ahead of
+//! The saved tables are the commit point (docs/design/storage.md#a-replica). Queues that are behind them catch up from the log. Queues that are ahead of
 //! them, or whose files are lost, are rebuilt. Always true: a replica applies its next entry to exactly the state that every other
 //! replica had before that entry.
 

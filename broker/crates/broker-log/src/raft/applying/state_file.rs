@@ -3,7 +3,7 @@
 //!
 //! Always true: the tables are saved only after the log is durable up to their entry. A replica that starts loads them, brings its
 //! consume queues to the same entry, and continues after it. The file is replaced whole. A save of large tables appends their changes
-//! to its journal instead, behind the same header as the file has (docs/adr/0022).
+//! to its journal instead, behind the same header as the file has (docs/design/replication.md#saving-the-tables).
 
 use std::path::PathBuf;
 use std::sync::Arc;

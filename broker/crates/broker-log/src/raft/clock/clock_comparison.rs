@@ -1,4 +1,4 @@
-//! Replicas compare their wall clocks, and one that differs uses the time of the majority (docs/adr/0055).
+//! Replicas compare their wall clocks, and one that differs uses the time of the majority (docs/design/retention.md#deletion-in-a-raft-group).
 //!
 //! Always true: a replica begins to serve as the leader only after a comparison since its start.
 

@@ -1,4 +1,4 @@
-//! The wall clock of a replica, which `clock_comparison` corrects (docs/adr/0055).
+//! The wall clock of a replica, which `clock_comparison` corrects (docs/design/retention.md#deletion-in-a-raft-group).
 //!
 //! Always true: the broker's time follows a jump of its machine's clock only after a comparison has confirmed the jump.
 

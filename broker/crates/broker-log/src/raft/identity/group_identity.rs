@@ -1,4 +1,4 @@
-//! The id and the generation of the group (docs/adr/0071).
+//! The id and the generation of the group (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! A leader announces them with its address, in a field that earlier releases ignore. Each replica copies them to a file of its own,
 //! because such a release drops the field from its tables.

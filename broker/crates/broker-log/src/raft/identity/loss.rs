@@ -1,5 +1,5 @@
 //! What a group does after it has lost committed entries: consumers that kept running may hold offsets of lost messages
-//! (docs/adr/0069).
+//! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
 //! Always true: a leader that knows of a loss serves no request before the log has the owner's changes for it.
 
@@ -45,7 +45,7 @@ impl RaftReplica {
         Ok(true)
     }
 
-    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/adr/0071).
+    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/design/membership.md#who-owns-a-broker-name).
     pub(in crate::raft) async fn start_epoch_for_name(&self, term: u64) -> Result<(), LogError> {
         // Stores that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()

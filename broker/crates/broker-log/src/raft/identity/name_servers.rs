@@ -1,4 +1,4 @@
-//! What the name servers know of this replica's broker name, and what follows from it (docs/adr/0071).
+//! What the name servers know of this replica's broker name, and what follows from it (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. A replica with an empty
 //! store founds none while a name server knows of messages under its broker name.

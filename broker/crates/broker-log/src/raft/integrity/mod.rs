@@ -1,4 +1,4 @@
-//! The digests of a replica's queue ends and tables, and what follows from those of the others (docs/adr/0037). `comparison` asks for
+//! The digests of a replica's queue ends and tables, and what follows from those of the others (docs/design/storage.md#replicas-compare-derived-state). `comparison` asks for
 //! them, and acts.
 
 pub(super) mod digest_point;

@@ -1,4 +1,4 @@
-//! The task that has a leader step down without a command: for an obstacle, or for a preferred replica (docs/adr/0030).
+//! The task that has a leader step down without a command: for an obstacle, or for a preferred replica (docs/design/replication.md#who-should-lead).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! A follower supports its leader only while that leader responds on its client port (docs/adr/0030). A leader's log has a thread of
+//! A follower supports its leader only while that leader responds on its client port (docs/design/replication.md#who-should-lead). A leader's log has a thread of
 //! its own, whose heartbeats go on while the network threads hang.
 //!
 //! Always true: a follower withdraws its support only while a majority of the voters complain of the same leader. A follower complains

@@ -1,4 +1,4 @@
-//! Finds what speaks against this replica as the leader, from which follow its rank and whether it serves (docs/adr/0030).
+//! Finds what speaks against this replica as the leader, from which follow its rank and whether it serves (docs/design/replication.md#who-should-lead).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The one way in which a leader gives up the leadership (docs/adr/0030). `raft_rules::successors` has the rule.
+//! The one way in which a leader gives up the leadership (docs/design/replication.md#who-should-lead). `raft_rules::successors` has the rule.
 //!
 //! Always true: the voters are asked for their ranks before the transfer pauses the leader, so that asking delays no request.
 

@@ -1,4 +1,4 @@
-//! The leader looks for members that have returned with another store, and takes them in (docs/adr/0071).
+//! The leader looks for members that have returned with another store, and takes them in (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Always true: only a leader that serves does so. One that a name server refuses may lead a superseded group.
 

@@ -1,4 +1,4 @@
-//! What a group deletes, and when (docs/adr/0055).
+//! What a group deletes, and when (docs/design/retention.md#deletion-in-a-raft-group).
 //!
 //! Always true: the elected leader moves the start of the group's log, as far as a majority of all voters reports. After that position
 //! a replica deletes only what a majority has stored without it. A replica whose own log begins later is incomplete: it serves nothing

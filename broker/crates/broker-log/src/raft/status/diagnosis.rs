@@ -1,4 +1,4 @@
-//! A replica that waits asks its peers for their facts, and publishes what it sees (docs/adr/0079).
+//! A replica that waits asks its peers for their facts, and publishes what it sees (docs/design/replication.md#a-group-that-waits).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Sets the version of the group (docs/adr/0036-group-version.md).
+//! Sets the version of the group (docs/design/replication.md#the-group-version).
 //!
 //! Always true: a leader serves only at version 8 or later, and never sets a version that a member has said it cannot read. A new
 //! group takes the latest such version by itself, and an older group takes 8. From then on only an operator raises the version, after

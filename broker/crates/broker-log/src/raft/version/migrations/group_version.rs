@@ -1,4 +1,4 @@
-//! Raises a group below version 8, which does not serve before that (docs/adr/0036-group-version.md).
+//! Raises a group below version 8, which does not serve before that (docs/design/replication.md#the-group-version).
 //!
 //! Below version 5 a group has not recorded where its log starts, and its replicas may have deleted different segments. The log starts
 //! at the first segment that a member still has. That start is only presumed until every member has reported.
