@@ -1,4 +1,4 @@
-//! Compares the accounts of two brokers, one of which is to replace the other.
+//! Compares the RocketMQ 4 accounts of a broker with those of its replacement.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub fn account_changes(one: &Accounts, other: &Accounts) -> BTreeSet<String> {
     names
 }
 
-/// What the first account of this name allows. An absent value and an empty one mean the same.
+/// The comparable form of the first account with this name. Absent and empty values are equal.
 fn normalized_account<'a>(accounts: &'a Accounts, name: &str) -> Option<impl PartialEq + use<'a>> {
     let account = accounts.plain_access_configs.iter().find(|account| account.access_key == name)?;
     let defaults = [&account.default_topic_perm, &account.default_group_perm]

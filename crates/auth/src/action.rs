@@ -4,9 +4,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Action {
-    /// Everything.
+    /// All actions.
     All,
-    /// Any action: used in requests, never in policies.
+    /// A wildcard for what a request requires; never valid in a policy.
     Any,
     /// Sending.
     Pub,
@@ -18,9 +18,9 @@ pub enum Action {
     Update,
     /// Deleting.
     Delete,
-    /// Reading one.
+    /// Reading one resource.
     Get,
-    /// Reading all.
+    /// Listing resources.
     List,
 }
 
@@ -63,7 +63,7 @@ impl Action {
 pub struct Actions(u16);
 
 impl Actions {
-    /// These actions.
+    /// The set of the given actions.
     pub const fn from_slice(actions: &[Action]) -> Self {
         let (mut bits, mut at) = (0, 0);
         while at < actions.len() {
@@ -73,12 +73,12 @@ impl Actions {
         Self(bits)
     }
 
-    /// Whether this action is among them.
+    /// Whether the set contains `action`.
     pub fn contains(self, action: Action) -> bool {
         self.0 & (1 << action as u16) != 0
     }
 
-    /// The first of these actions, in the order of their declaration.
+    /// The first action of the set, in declaration order.
     pub(crate) fn first(self) -> Option<Action> {
         Action::ALL.into_iter().find(|action| self.contains(*action))
     }
@@ -88,7 +88,7 @@ impl Actions {
         self.0 == 0
     }
 
-    /// Whether an entry with these actions applies to a request that needs one of `asked`.
+    /// Whether a policy entry with these actions applies to a request that needs one of `required`.
     pub fn matches_any(self, required: Self) -> bool {
         !self.is_empty()
             && (required.contains(Action::Any) || self.contains(Action::All) || self.0 & required.0 != 0)

@@ -1,21 +1,21 @@
-//! Why a request is refused, and why a file of accounts or a policy is.
+//! Errors of authentication, authorization, account files and policies.
 
 use std::net::IpAddr;
 
 use protocol::{RemotingCommand, ResponseCode};
 
-/// Whether a broker has refused the sender of a request. One with the accounts of RocketMQ 4 has no response code for that, and names
-/// its exception in the remark.
+/// Whether a response denies access. A broker with RocketMQ 4 accounts has no response code for that, and names its
+/// exception in the remark.
 pub fn is_denied_response(response: &RemotingCommand) -> bool {
     is_denial(response.code, response.remark.as_deref().unwrap_or_default())
 }
 
-/// The same for the code and the remark of a response.
+/// Like [`is_denied_response`], given the code and the remark.
 pub fn is_denial(code: i32, remark: &str) -> bool {
     ResponseCode::NoPermission == code || remark.contains(".AclException")
 }
 
-/// The refusals. Their texts are RocketMQ's, because users and tools look for them.
+/// An auth failure. The messages are RocketMQ's, because users and tools match on them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it, and the fields are the names in them")]
 pub enum AuthError {
@@ -28,7 +28,7 @@ pub enum AuthError {
     UserDisabled(String),
     #[error("check signature failed.")]
     SignatureWrong,
-    /// The text does not tell a client that its password was once right.
+    /// The message does not reveal that the password was once valid.
     #[error("check signature failed.")]
     OldPassword,
 
@@ -72,7 +72,7 @@ pub enum AuthError {
 }
 
 impl AuthError {
-    /// The first few permissions that the request lacks, each as a resource and an action.
+    /// The first few missing permissions, each as a resource and an action.
     pub fn missing_permissions(&self) -> &[(String, String)] {
         match self {
             Self::NoPolicy { missing, .. } | Self::Denied { missing, .. } => missing,
@@ -80,7 +80,7 @@ impl AuthError {
         }
     }
 
-    /// Whether the credentials were wrong: such attempts are counted.
+    /// Whether the credentials were wrong, which counts as a failed login.
     pub fn is_wrong_credential(&self) -> bool {
         matches!(
             self,

@@ -15,7 +15,7 @@ pub struct HostRange {
 }
 
 impl HostRange {
-    /// Reads an address or a network.
+    /// Parses an address or a network.
     pub fn parse(text: &str) -> Result<Self, AuthError> {
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
@@ -35,7 +35,7 @@ impl HostRange {
         &self.text
     }
 
-    /// Whether the host belongs to it.
+    /// Whether the range contains `host`.
     pub fn contains(&self, host: IpAddr) -> bool {
         match (self.address, host) {
             (IpAddr::V4(network), IpAddr::V4(candidate)) => {
@@ -62,11 +62,11 @@ pub enum HostPattern {
     Hosts(Vec<IpAddr>),
     /// `10.1.*`, `10.1.2.3-7`: the first numbers are fixed, and the next one lies in a range.
     Range {
-        /// The numbers before it.
+        /// The fixed leading numbers.
         prefix: Vec<u16>,
-        /// The smallest.
+        /// The inclusive lower bound.
         from: u16,
-        /// The largest.
+        /// The inclusive upper bound.
         to: u16,
         /// Whether it applies to IPv6.
         is_v6: bool,
@@ -132,7 +132,7 @@ fn parse_range_pattern_v4(text: &str) -> Option<HostPattern> {
     Some(HostPattern::Range { prefix: prefix?, from, to, is_v6: false })
 }
 
-/// The range is at the end, or one before a last `*`.
+/// The range is the last segment, or precedes a final `*`.
 fn parse_range_pattern_v6(text: &str) -> Option<HostPattern> {
     let (mut prefix, mut last) = text.rsplit_once(':')?;
     let mut prefix_len = 7;

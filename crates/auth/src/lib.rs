@@ -1,8 +1,8 @@
-//! Authentication and authorization: signatures, users and policies of RocketMQ 5, accounts of RocketMQ 4.
+//! Authentication and authorization: signatures, RocketMQ 5 users and policies, RocketMQ 4 accounts.
 //!
-//! Pure functions over values, without sockets, files or clocks. Decisions are RocketMQ's, 5.5.0 for policies and 4.9.7 for
-//! accounts; `interop` compares both with RocketMQ itself. Always true: secrets are compared
-//! in constant time, and no error and no `Debug` shows one.
+//! The crate does no I/O and reads no clock. Its decisions match RocketMQ 5.5.0 for policies and 4.9.7 for accounts;
+//! `interop` tests both against RocketMQ. Invariant: secrets are compared in constant time, and never appear in an
+//! error or in `Debug` output.
 
 mod account_changes;
 mod action;

@@ -1,8 +1,7 @@
-//! Failed attempts to sign in: a connection that keeps failing is slowed down, and no other.
+//! Throttles connections with repeated login failures.
 //!
-//! Clients behind one address share it with clients that fail, even under the same name: after a change of a password the old
-//! and the new one come from the same machines. So nothing here refuses a request; it only returns how long the failing
-//! connection rests.
+//! Valid clients can share an address and a user name with failing ones: after a password change, both passwords come
+//! from the same machines. So no request is rejected here; only the failing connection is paused.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -10,23 +9,23 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How many failures in a row are allowed before a connection has to rest: a wrong configuration has many threads.
+/// The consecutive failures allowed before throttling starts. A misconfigured client fails on many threads at once.
 const FAILURE_BURST: u32 = 20;
-/// How long it takes until one failure is forgotten. A connection that fails beyond the limit rests for the same time.
+/// The time until one failure expires, and also the pause after each failure beyond the burst.
 const FAILURE_TTL: Duration = Duration::from_secs(1);
-/// How many hosts and names are remembered. Beyond this all are forgotten.
+/// The most (host, name) pairs tracked. Beyond this the table is cleared.
 const ENTRIES_MAX: usize = 10_000;
-/// Longer names share an entry.
+/// Names are truncated to this length.
 const NAME_CHARS_MAX: usize = 64;
 
-/// For each host and name, when all its failures will be forgotten: each failure adds to it.
+/// A leaky bucket of login failures per host and user name, stored as the time when it will be empty.
 #[derive(Debug, Default)]
 pub struct LoginThrottle {
     expiries: Mutex<HashMap<(IpAddr, Box<str>), Instant>>,
 }
 
 impl LoginThrottle {
-    /// Counts a failure. Returns how long its connection has to rest, if it has to.
+    /// Counts a failure. Returns how long to pause its connection, if at all.
     pub fn record_failure(&self, host: IpAddr, name: &str, now: Instant) -> Option<Duration> {
         let mut expiries = self.expiries.lock();
         if expiries.len() >= ENTRIES_MAX {
@@ -37,7 +36,7 @@ impl LoginThrottle {
         }
         let name = name.chars().take(NAME_CHARS_MAX).collect::<String>();
         let expires_at = expiries.entry((host, name.into())).or_insert(now);
-        // No more than a burst is remembered, so many failing connections rest no longer than one.
+        // Cap the bucket at one burst, so that many failing connections are throttled no longer than one.
         let latest = now + FAILURE_TTL * FAILURE_BURST;
         *expires_at = ((*expires_at).max(now) + FAILURE_TTL).min(latest);
         (*expires_at == latest).then_some(FAILURE_TTL)

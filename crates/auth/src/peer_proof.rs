@@ -1,7 +1,7 @@
-//! How a broker proves the brokers' password to a peer, on any port (docs/adr/0110-peers-prove-the-password.md). Each port adds only
-//! its frames.
+//! Challenge-response authentication between brokers, with their shared password
+//! (docs/adr/0110-peers-prove-the-password.md). Each port adds only its framing.
 //!
-//! Always true: a signature covers a random number of the side that checks it, and is valid for one kind of [`ProofPayload`] only.
+//! Invariant: a signature covers a nonce chosen by the verifier, and is valid for only one kind of [`ProofPayload`].
 
 use data_encoding::HEXLOWER;
 
@@ -10,7 +10,7 @@ use crate::signature::{Credentials, KeyId, Proof, SigningKey};
 /// The label from which the key of the Raft port is derived.
 const RAFT_LABEL: &[u8] = b"on the Raft port";
 
-/// Random bytes that one side chooses for one connection.
+/// A nonce that one side chooses for one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Challenge<const BYTES: usize>(pub [u8; BYTES]);
 
@@ -23,7 +23,7 @@ impl<const BYTES: usize> Challenge<BYTES> {
         Self(bytes)
     }
 
-    /// Its hexadecimal digits.
+    /// The challenge in hexadecimal.
     pub fn to_hex(&self) -> String {
         HEXLOWER.encode(&self.0)
     }
@@ -43,9 +43,9 @@ pub enum HandshakeSide {
 pub struct HandshakeTranscript<'a> {
     /// The first frame, which names the group and both replicas.
     pub hello: &'a [u8],
-    /// The challenge of the called replica.
+    /// The responder's nonce.
     pub responder_challenge: Challenge<16>,
-    /// The challenge of the caller.
+    /// The initiator's nonce.
     pub initiator_challenge: Challenge<16>,
 }
 
@@ -56,7 +56,7 @@ pub enum ProofPayload<'a> {
     Replica(HandshakeSide, HandshakeTranscript<'a>),
     /// On a master's port for slaves. It is signed with the password itself, so that the master can check it for any user.
     Slave(Challenge<8>),
-    /// On a connection that forwards requests. A broker signs any text there, so the key signs nothing else.
+    /// On a request-forwarding connection. A broker signs arbitrary text there, so that key is used for nothing else.
     Link(&'a str),
 }
 
@@ -72,7 +72,7 @@ impl ProofPayload<'_> {
         }
     }
 
-    /// Its signature with this password.
+    /// Signs the payload with `password`.
     pub fn sign(&self, password: &Credentials) -> [u8; 20] {
         self.key(password).mac(&self.to_bytes())
     }
@@ -90,7 +90,7 @@ impl ProofPayload<'_> {
     }
 }
 
-/// The passwords that a broker accepts from its peers. It signs with the first, and has a second while that is replaced.
+/// The passwords that a broker accepts from its peers. It signs with the first; a second exists during rotation.
 #[derive(Debug, Clone, Default)]
 pub struct PeerPasswords(pub Vec<Credentials>);
 
@@ -100,13 +100,13 @@ impl PeerPasswords {
         self.0.first().map_or_else(|| SigningKey::new("").mac(&payload.to_bytes()), |own| payload.sign(own))
     }
 
-    /// The password that has made this signature, if it is one of these.
+    /// Identifies which accepted password made the signature, if any.
     pub fn signer(&self, payload: ProofPayload<'_>, mac: &[u8]) -> Option<KeyId> {
         let signer = self.0.iter().find(|password| payload.verify(&payload.key(password), mac));
         signer.map(Credentials::key_id)
     }
 
-    /// Whether a peer has signed with one of these passwords, or has none either.
+    /// Whether the peer signed with an accepted password, or neither side has a password.
     pub fn accepts(&self, payload: ProofPayload<'_>, mac: &[u8]) -> bool {
         let both_without_password = self.0.is_empty() && payload.verify(&SigningKey::new(""), mac);
         both_without_password || self.signer(payload, mac).is_some()
@@ -133,7 +133,7 @@ mod tests {
         PeerPasswords(all.iter().map(|password| Credentials::new("broker", password)).collect())
     }
 
-    /// Computed by Python's `hmac`, from the formulas of that release.
+    /// The expected values come from Python's `hmac` and the formulas of release 0.10.0.
     #[test]
     fn the_signatures_are_those_of_release_0_10_0() {
         let signatures = KINDS.map(|payload| HEXLOWER.encode(&passwords(&["secret"]).sign(payload)));

@@ -1,12 +1,12 @@
-//! The permissions that each request needs. One table for brokers and name servers; a new request code does not compile before it
-//! has its line here.
+//! The permissions that each request needs, in one table for brokers and name servers. The match is exhaustive, so a
+//! new request code needs an entry.
 //!
-//! The lines are RocketMQ 5.3.3's (`DefaultAuthorizationContextBuilder`, and `@RocketMQAction` of each header). Where it needs
-//! nothing although the request changes something or reads messages, the line is Trireme's own and has a comment: RocketMQ lets
-//! every authenticated user do that.
+//! The entries follow RocketMQ 5.3.3 (`DefaultAuthorizationContextBuilder`, and `@RocketMQAction` of each header).
+//! RocketMQ lets any authenticated user send some requests that change state or read messages. Trireme is stricter
+//! there, and a comment marks those entries.
 //!
-//! Always true: every resource of a request is checked, whether it is named in the header, in the body, or by a stored message
-//! whose position the request names ([`stored_message_ref`]). `permission_tests.txt` shows the whole table.
+//! Invariant: every resource of a request is checked, whether it is named in the header, in the body, or through the
+//! position of a stored message ([`stored_message_ref`]). `permission_tests.txt` lists the whole table.
 
 use protocol::RequestCode;
 
@@ -24,11 +24,10 @@ pub enum Permission {
     Cluster(Actions),
     /// These actions on every resource in these fields.
     Fields(&'static [ResourceField], Actions),
-    /// Permission to send to the topic in the header; for a retry topic, to consume in its group. A message that deletes a waiting
-    /// one needs the same for the topic of that one.
+    /// Permission to send to the topic in the header; for a retry topic, to consume in its group. A message that
+    /// cancels a timer message also needs this for that message's topic.
     Send,
-    /// Permission to answer another client's request through the cluster's topic for replies, which every client has; for any other
-    /// topic, the same as [`Permission::Send`].
+    /// None for the cluster's reply topic, which every client may use. Any other topic needs [`Permission::Send`].
     SendReply,
     /// Permission to consume all subscriptions in the body.
     Heartbeat,
@@ -52,7 +51,7 @@ pub enum Permission {
     GroupDeletions,
 }
 
-/// A field that names a resource; a missing one needs no permission.
+/// A header field that names a resource. An absent field needs no permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResourceField {
     /// The type of the resource.
@@ -68,7 +67,7 @@ pub struct ResourceField {
 /// A stored message that a request names by its position in the log, and not by its topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredMessageRef {
-    /// The field with the position: a physical offset, or a message id that holds one.
+    /// The header field with the position: a physical offset, or a message id that encodes one.
     pub field: &'static str,
     /// The actions that must be allowed on the message's own topic.
     pub actions: Actions,
@@ -115,7 +114,7 @@ pub fn permission(code: RequestCode) -> Permission {
         // messages
         Code::SendMessage | Code::SendMessageV2 | Code::SendBatchMessage => Send,
         Code::EndTransaction | Code::RecallMessage | Code::CheckTransactionState => Fields(&[TOPIC], Actions::from_slice(&[Pub])),
-        // RocketMQ 5.3.3 needs no permission, and stores the answer in whatever topic it names.
+        // RocketMQ 5.3.3 needs no permission, and stores the reply in whatever topic it names.
         Code::SendReplyMessage | Code::SendReplyMessageV2 | Code::PushReplyMessageToClient => SendReply,
         Code::ConsumerSendMsgBack => Fields(&[GROUP], CONSUME),
         // RocketMQ 5.3.3 needs no permission for a lite pull.
@@ -131,7 +130,8 @@ pub fn permission(code: RequestCode) -> Permission {
 
         // clients
         Code::HeartBeat | Code::RelayHeartbeat => Heartbeat,
-        // It names a secret from an earlier RELAY_HEARTBEAT, and gets only the commands for the clients of such heartbeats.
+        // Authorized by a secret from an earlier RELAY_HEARTBEAT; returns only commands for the clients relayed with
+        // that secret.
         Code::RelayCommands => Nothing,
         Code::LockBatchMq | Code::UnlockBatchMq => QueueLock,
         Code::UnregisterClient | Code::NotifyConsumerIdsChanged | Code::HeldMessages => Fields(&[CONSUMER_GROUP], CONSUME),
@@ -141,7 +141,7 @@ pub fn permission(code: RequestCode) -> Permission {
         // RocketMQ 5.3.3 needs no permission for these two.
         Code::BatchAckMessage => Acknowledgements,
         Code::QueryAssignment => Assignment,
-        // It only reads an expression; the consumer that subscribes with it sends a heartbeat.
+        // Only parses a filter expression. The subscription itself is checked with the heartbeat.
         Code::CheckClientConfig | Code::PopRollback => Authenticated,
 
         // lite topics
@@ -203,8 +203,8 @@ pub fn permission(code: RequestCode) -> Permission {
         Code::RaftAnnounceReplica | Code::TakeTransactionChecks | Code::UploadSegment => Cluster(CHANGE),
         Code::GetTieredCatalog | Code::GetAllLiteGroups => Cluster(READ),
         Code::ChangeTieredStorage | Code::RecordBackup => Cluster(CHANGE),
-        // The first proves by itself which broker sends it; the probes of containers have no password. A connection can give up
-        // only its own calls.
+        // `TrustedLink` authenticates itself, container probes have no password, and a connection can cancel only its
+        // own calls.
         Code::TrustedLink | Code::Ready | Code::GiveUpCall => Nothing,
 
         // users and permissions; RocketMQ 4 lets every user change all accounts
@@ -254,7 +254,8 @@ pub fn stored_message_ref(code: RequestCode) -> Option<StoredMessageRef> {
     Some(StoredMessageRef { field, actions: Actions::from_slice(actions) })
 }
 
-/// Whether operators send this request, and neither clients nor brokers do: such requests can be closed to other machines.
+/// Whether only operators send this request, never clients or brokers. `localAdminOnly` restricts such requests to the
+/// local machine.
 pub fn is_admin_request(code: RequestCode) -> bool {
     use RequestCode as Code;
     let is_between_servers = matches!(

@@ -1,4 +1,4 @@
-//! The whole table: a change of one line shows its effect here.
+//! Snapshot test of the permission table.
 
 use super::*;
 

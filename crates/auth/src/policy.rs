@@ -1,7 +1,8 @@
-//! Policies of RocketMQ 5 and their decisions. Source: RocketMQ 5.5.0 `AclAuthorizationHandler`, `Acl`, `Policy`, `AclConverter`.
+//! RocketMQ 5 policies and their evaluation. Source: RocketMQ 5.5.0 `AclAuthorizationHandler`, `Acl`, `Policy`,
+//! `AclConverter`.
 //!
-//! Always true: the user's own policies (`Custom`) have precedence over its defaults. Of the entries that match, the one with the
-//! narrowest resource decides. The order in which they were written does not matter.
+//! Invariant: a user's `Custom` policies take precedence over its defaults. Among the matching entries, the most
+//! specific resource decides, regardless of their order.
 
 use std::net::IpAddr;
 
@@ -14,15 +15,15 @@ use crate::hosts::HostRange;
 use crate::resource::{Resource, ResourceType};
 use crate::resource_access::ResourceAccess;
 
-/// How many resources of a request a refusal examines, from the first refused one.
+/// How many resources are examined, from the first denied one, to list the missing permissions.
 const EXAMINED_MAX: usize = 8;
 
 /// The decision of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PolicyDecision {
-    /// Yes.
+    /// Grants access.
     Allow,
-    /// No.
+    /// Denies access.
     Deny,
 }
 
@@ -37,7 +38,7 @@ impl PolicyDecision {
 pub enum PolicyType {
     /// Checked first.
     Custom,
-    /// Checked when no entry of the others matches.
+    /// Checked when no `Custom` entry matches.
     Default,
 }
 
@@ -62,7 +63,7 @@ impl PolicyType {
 pub struct PolicyEntry {
     /// The resource.
     pub resource: Resource,
-    /// The actions of the requests.
+    /// The actions that the entry applies to.
     pub actions: Vec<Action>,
     /// The hosts of the clients; empty for all.
     pub hosts: Vec<HostRange>,
@@ -111,7 +112,7 @@ impl PolicyEntry {
 /// The entries of one type, in the order in which they were written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Their type.
+    /// The policy type.
     pub kind: PolicyType,
     /// The entries.
     pub entries: Vec<PolicyEntry>,
@@ -137,7 +138,7 @@ impl Acl {
         if acl.policies.is_empty() { Err(AuthError::Illegal("The policies is empty.")) } else { Ok(acl) }
     }
 
-    /// The policies in the form of tools and files.
+    /// The policies as tools and files represent them.
     pub fn info(&self, user: &str) -> AclInfo {
         let policy = |policy: &Policy| PolicyInfo {
             entries: policy.entries.iter().map(PolicyEntry::info).collect(),
@@ -149,7 +150,7 @@ impl Acl {
         }
     }
 
-    /// Adds the entries of another one; they replace those of the same resource.
+    /// Merges `changes`; an entry replaces the existing one for the same resource.
     pub fn update(&mut self, changes: Self) {
         for policy in changes.policies {
             let Some(old) = self.policies.iter_mut().find(|old| old.kind == policy.kind) else {
@@ -183,13 +184,13 @@ impl Acl {
         self.policies.iter().find(|policy| policy.kind == kind).into_iter().flat_map(|policy| &policy.entries)
     }
 
-    /// Lets a user pass if all these resources are allowed, or returns why not.
+    /// Succeeds only if the policies allow all `accesses`.
     pub fn check(&self, user: &str, accesses: &[ResourceAccess<'_>], ip: IpAddr) -> Result<(), AuthError> {
         self.check_with(|_| PolicyDecision::Deny, user, accesses, ip)
     }
 
-    /// Lets a user pass unless an entry denies one of these resources. The brokers' own topics need an entry that allows them, because
-    /// they hold the waiting messages of all topics.
+    /// Succeeds unless an entry denies one of `accesses`. Internal topics still need an explicit `Allow`, because they
+    /// hold the pending messages of all topics.
     pub fn check_denials(
         &self,
         user: &str,
@@ -240,7 +241,7 @@ impl Acl {
     pub fn decide(&self, access: &ResourceAccess<'_>, host: IpAddr) -> Option<PolicyDecision> {
         [PolicyType::Custom, PolicyType::Default].into_iter().find_map(|kind| {
             let matching = self.entries(kind).filter(|entry| entry.matches(access, host));
-            // Of two entries for the same resource, the one that denies decides.
+            // For the same resource, `Deny` wins.
             let deciding = matching
                 .max_by_key(|entry| (entry.resource.specificity(), entry.decision == PolicyDecision::Deny));
             deciding.map(|entry| entry.decision)

@@ -8,7 +8,7 @@ use protocol::topic::{DLQ_PREFIX, RETRY_PREFIX};
 /// The type of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourceType {
-    /// No existing type.
+    /// An unknown type.
     Unknown,
     /// Everything.
     Any,
@@ -45,7 +45,7 @@ impl ResourceType {
 /// How a name is matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourcePattern {
-    /// All.
+    /// Every name.
     Any,
     /// The exact name.
     Literal,
@@ -53,7 +53,7 @@ pub enum ResourcePattern {
     Prefixed,
 }
 
-/// How narrow a resource is, from the widest to the narrowest.
+/// How specific a resource is, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Specificity {
     Everything,
@@ -65,9 +65,9 @@ pub(crate) enum Specificity {
 /// A resource of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
-    /// Its type.
+    /// The resource type.
     pub kind: ResourceType,
-    /// Its name or prefix; empty for all.
+    /// The name or prefix; empty for all.
     pub name: String,
     /// How the name is matched.
     pub pattern: ResourcePattern,

@@ -16,12 +16,12 @@ use crate::error::AuthError;
 use crate::permission::{Permission, ResourceField};
 use crate::resource::{ResourceType, group_of};
 
-/// An action of a request on a resource: one of these actions must be allowed.
+/// A request's access to one resource. At least one of the actions must be allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceAccess<'a> {
     /// The type of the resource.
     pub kind: ResourceType,
-    /// Its name.
+    /// The name of the resource.
     pub name: Cow<'a, str>,
     /// The actions.
     pub actions: Actions,
@@ -64,7 +64,7 @@ pub fn required_accesses<'a>(
 fn push_send_accesses<'a>(name: &'a str, text: &'a str, list: &mut AccessList<'a>) {
     const TOPIC_SEPARATOR: char = '+';
     push_destination(list, name);
-    // It deletes a waiting message, which may have another topic: `topic+uniqueKey`.
+    // The message cancels a timer message, possibly of another topic: `topic+uniqueKey`.
     let deleted =
         properties::get(text, properties::TIMER_DEL_UNIQKEY).and_then(|key| key.split_once(TOPIC_SEPARATOR));
     deleted.into_iter().for_each(|(name, _)| push_destination(list, name));
@@ -75,7 +75,7 @@ fn push_destination<'a>(list: &mut AccessList<'a>, name: &'a str) {
     push(list, ResourceType::Topic, Cow::Borrowed(name), Actions::from_slice(&[action]));
 }
 
-/// Whether this is the topic for replies between clients. Without the cluster's name, that of any cluster counts.
+/// Whether `name` is the cluster's reply topic. An empty `cluster` matches any cluster.
 fn is_reply_topic(name: &str, cluster: &str) -> bool {
     let topic_cluster = name.strip_suffix(topic::REPLY_SUFFIX).and_then(|name| name.strip_suffix('_'));
     topic_cluster.is_some_and(|topic_cluster| cluster.is_empty() || topic_cluster == cluster)
@@ -121,7 +121,7 @@ fn push_body_accesses(
         Permission::LiteSubscriptions => {
             for subscription in decode_body::<LiteSubscriptionCtlRequestBody>(request)?.subscription_set {
                 push(list, group, subscription.group.into(), consume);
-                // A client that leaves may name no parent.
+                // A client that removes all its subscriptions may omit the parent topic.
                 let leaves = subscription.action == LiteSubscriptionAction::CompleteRemove;
                 if !(leaves && subscription.topic.is_empty()) {
                     push(list, topic, subscription.topic.into(), consume);
@@ -156,7 +156,7 @@ fn push_body_accesses(
     Ok(())
 }
 
-/// The permissions to create a group. A lite group shows the names and the lag of its parent's lite topics.
+/// The permissions to create a group. A lite group reveals the names and the lag of its parent's lite topics.
 fn push_group(list: &mut AccessList<'_>, config: SubscriptionGroupConfig) {
     push(list, ResourceType::Group, config.group_name.into(), Actions::from_slice(&[Action::Create]));
     for (key, parent) in config.attributes {
@@ -188,14 +188,15 @@ fn push<'a>(list: &mut AccessList<'a>, kind: ResourceType, name: Cow<'a, str>, a
         (_, Cow::Borrowed(name)) => (ResourceType::Group, Cow::Borrowed(group_of(name))),
         (_, Cow::Owned(name)) => (ResourceType::Group, Cow::Owned(group_of(&name).to_owned())),
     };
-    // A commit, a pull or a pop in this group closes dead letters. A user who only reads messages has `Sub` on all groups.
+    // A commit, pull or pop in this group marks dead letters as handled. Require `Update`, since a read-only user has
+    // `Sub` on all groups.
     let closes_dead_letters = kind == ResourceType::Group
         && name == topic::DEAD_LETTERS_GROUP
         && actions.contains(Action::Sub)
         && !actions.contains(Action::Get);
     let actions = if closes_dead_letters { Actions::from_slice(&[Action::Update]) } else { actions };
     let access = ResourceAccess { kind, name, actions };
-    // A body may have a million names, so only the first few are compared.
+    // A body may have a million names, so deduplicate against the first few only.
     if !list.iter().take(64).any(|existing| *existing == access) {
         list.push(access);
     }
@@ -230,7 +231,7 @@ mod tests {
             // Consumers send messages back under the name of their inner producer; the retry topic names the group.
             (Code::SendMessageV2, &[("b", "%RETRY%g"), ("a", "CLIENT_INNER_PRODUCER")], "Group:g"),
             (Code::SendMessageV2, &[("b", "%RETRY%victim"), ("a", "g")], "Group:victim"),
-            // Of two spellings the broker reads the last, whatever the request's code.
+            // If both the short and the long field name are present, the last wins, whatever the request code.
             (Code::SendMessageV2, &[("b", "t"), ("topic", "u")], "Topic:u"),
             (Code::SendMessage, &[("b", "t"), ("topic", "u")], "Topic:u"),
             (Code::SendMessageV2, &[("b", "t"), ("i", "TIMER_DEL_UNIQKEY\u{1}u+K\u{2}")], "Topic:t Topic:u"),

@@ -29,7 +29,7 @@ const ID_LABEL: &[u8] = b"id of a key";
 /// 20 bytes in Base64.
 const SIGNATURE_LEN: usize = 28;
 
-/// A secret key, ready to sign with: half of the work of a short signature is done once.
+/// A secret key with its HMAC state precomputed, which halves the cost of a short signature.
 #[derive(Clone)]
 pub struct SigningKey(Hmac<Sha1>);
 
@@ -39,7 +39,7 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// Stands for one password.
+/// Identifies a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct KeyId([u8; 20]);
 
@@ -49,7 +49,7 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// The evidence for who has sent a request.
+/// The signature that authenticates a request.
 #[derive(Debug, Clone, Copy)]
 pub enum Proof<'a> {
     /// The signature in a request of the remoting protocol.
@@ -58,7 +58,7 @@ pub enum Proof<'a> {
     Mac {
         /// The signed text.
         text: &'a [u8],
-        /// Its 20 bytes.
+        /// The 20-byte HMAC.
         mac: &'a [u8],
     },
 }
@@ -73,13 +73,13 @@ impl SigningKey {
         Self(Hmac::new_from_slice(secret).expect("HMAC takes keys of any length"))
     }
 
-    /// Whether the request has the signature that this key gives it.
+    /// Whether the request was signed with this key.
     pub fn verify_request(&self, request: &RemotingCommand) -> bool {
         let Some(signature) = request.ext_fields.get_bytes(SIGNATURE) else { return false };
         self.verify_base64(signature, self.request_mac(request))
     }
 
-    /// Whether this key has made the signature in this proof.
+    /// Whether `proof` was signed with this key.
     pub fn verify(&self, proof: Proof<'_>) -> bool {
         match proof {
             Proof::Request(request) => self.verify_request(request),
@@ -92,7 +92,8 @@ impl SigningKey {
         self.0.clone().chain_update(text).finalize().into_bytes().into()
     }
 
-    /// Tells this key from the other keys of its user. It could confirm a guessed password, so it must not leave the process.
+    /// Distinguishes this key from the user's other keys. The id could confirm a guessed password, so it must not leave
+    /// the process.
     pub fn id(&self) -> KeyId {
         KeyId(self.mac(ID_LABEL))
     }
@@ -102,7 +103,7 @@ impl SigningKey {
         BASE64.encode(&self.mac(bytes))
     }
 
-    /// The comparison takes as long for a wrong signature as for the right one.
+    /// Compares in constant time.
     fn verify_base64(&self, signature: &[u8], mac: Hmac<Sha1>) -> bool {
         signature.len() == SIGNATURE_LEN
             && BASE64.decode(signature).is_ok_and(|claimed| mac.verify_slice(&claimed).is_ok())
@@ -117,7 +118,7 @@ impl SigningKey {
         fields.sort_by_key(|(name, _)| *name);
         let mut mac = self.0.clone();
         for (at, (name, value)) in fields.iter().enumerate() {
-            // Of a repeated field the last value counts, as in all code that reads it.
+            // For a repeated field the last value wins, as in all code that reads it.
             if fields.get(at + 1).is_none_or(|(next, _)| next != name) {
                 mac.update(value);
             }
@@ -146,12 +147,12 @@ impl Credentials {
         &self.access_key
     }
 
-    /// Stands for the password.
+    /// Identifies the password.
     pub fn key_id(&self) -> KeyId {
         self.key.id()
     }
 
-    /// Signs a request, which must not change any more.
+    /// Signs a request, which must not be modified afterwards.
     pub fn sign(&self, request: &mut RemotingCommand) {
         request.ext_fields.insert(ACCESS_KEY, &self.access_key);
         if let Some(token) = &self.security_token {
@@ -173,8 +174,8 @@ impl Credentials {
         Ok(name.zip(secret).map(|(name, secret)| Self::new(name, secret)))
     }
 
-    /// The key with which brokers of a group authenticate each other. Requests are signed with another one, so that no
-    /// challenge can be a request that an attacker wants to have signed.
+    /// The key with which brokers of a group authenticate each other. It differs from the request key, so that an
+    /// attacker cannot get a request signed by posing it as a challenge.
     pub fn link_key(&self) -> SigningKey {
         SigningKey::new(&self.key.sign_bytes(LINK_LABEL))
     }

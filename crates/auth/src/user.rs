@@ -10,9 +10,9 @@ use crate::signature::{KeyId, Proof, SigningKey};
 /// The type of a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UserType {
-    /// Everything.
+    /// May do everything.
     Super,
-    /// What its policies allow.
+    /// May do what its policies allow.
     Normal,
 }
 
@@ -83,7 +83,8 @@ impl User {
         Self::create(info).ok()
     }
 
-    /// This user with an administrator's changes: missing and unknown values stay unchanged. A password ends all others.
+    /// Returns this user with `change` applied; missing and unknown values are ignored. Setting a password revokes all
+    /// others.
     pub fn updated(&self, change: &UserInfo) -> Result<Self, AuthError> {
         let password = change.password.as_ref().filter(|password| !password.is_blank());
         let kind = change.user_type.as_deref().and_then(UserType::from_name);
@@ -100,10 +101,11 @@ impl User {
         })
     }
 
-    /// This user with a new password. Its current one becomes the former, which is valid until `expiry_ms`, or else until it is dropped.
+    /// Returns this user with a new password. The current one becomes the former password, valid until `expiry_ms` or
+    /// until it is dropped.
     ///
-    /// If the password is the current one already, a repeat with an expiry changes nothing, so a retry cannot postpone the expiry. A
-    /// repeat without an expiry asks to keep the former password, and cancels its expiry.
+    /// If `password` is already current, a call with an expiry changes nothing, so a retry cannot postpone the expiry.
+    /// A call without an expiry cancels the former password's expiry.
     pub fn with_added_password(&self, password: &Secret, expiry_ms: Option<i64>) -> Result<Self, AuthError> {
         let mut info = self.info.clone();
         if info.password.as_ref() != Some(password) {
@@ -115,7 +117,7 @@ impl User {
         Self::create(info)
     }
 
-    /// This user with a record of whether an operator has replaced its expiring password, and not a resource file.
+    /// Records whether the expiring password was replaced by an operator rather than by a resource file.
     pub fn with_replaced_by_hand(self, is_by_hand: bool) -> Result<Self, AuthError> {
         Self::create(UserInfo { is_replaced_by_hand: is_by_hand.then_some(true), ..self.info })
     }
@@ -134,7 +136,7 @@ impl User {
         self.info.former_password_expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms())
     }
 
-    /// Stands for the current password.
+    /// Identifies the current password.
     pub fn current_key(&self) -> KeyId {
         self.keys[0].0
     }
@@ -144,7 +146,7 @@ impl User {
         self.keys.iter().any(|(id, _)| *id == key)
     }
 
-    /// The user in the form of tools and files, with its password.
+    /// The user as tools and files represent it, including the password.
     pub fn info(&self) -> &UserInfo {
         &self.info
     }
@@ -159,17 +161,17 @@ impl User {
         self.kind == UserType::Super
     }
 
-    /// Lets the user pass unless it is disabled.
+    /// Fails if the user is disabled.
     pub fn check_enabled(&self) -> Result<(), AuthError> {
         if self.is_enabled { Ok(()) } else { Err(AuthError::UserDisabled(self.name().to_owned())) }
     }
 
-    /// Lets a request of the remoting protocol pass that this user has signed.
+    /// Verifies that this user is enabled and has signed the remoting request.
     pub fn check_signature(&self, request: &RemotingCommand) -> Result<(), AuthError> {
         self.check_proof(Proof::Request(request)).map(drop)
     }
 
-    /// Lets a request pass that this user has signed, and tells with which password.
+    /// Verifies that this user is enabled and has signed `proof`. Returns the id of the password used.
     pub fn check_proof(&self, proof: Proof<'_>) -> Result<KeyId, AuthError> {
         self.check_enabled()?;
         self.keys

@@ -1,6 +1,6 @@
-//! YAML as a tree with line numbers, as far as files of accounts need it: one document, no references, no deep nesting.
+//! Parses the YAML subset of account files into a tree with line numbers: one document, no aliases, limited nesting.
 //!
-//! Always true: a scalar is the text that was written, so the password `012345678` keeps its zero, and no error quotes a value.
+//! Invariant: scalars stay text, so the password `012345678` keeps its zero. Errors never quote a value.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +13,11 @@ use crate::error::AuthError;
 const TEXT_BYTES_MAX: usize = 4 << 20;
 /// The limit of nesting; files of accounts have three levels.
 const DEPTH_MAX: usize = 8;
-/// The parser refuses control characters, which passwords and comments in other code pages have. While it reads, they are moved by
-/// this distance, into a plane for private use.
+/// The parser rejects control characters, which occur in passwords and in comments in other encodings. Adding this
+/// offset maps them to a private-use plane during parsing.
 const MASK_OFFSET: u32 = 0xF_0000;
 
-/// A value and the line where it begins, or where its name is.
+/// A value and the line of its key, or else of its start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct YamlNode {
     pub(crate) line: usize,
@@ -28,14 +28,14 @@ pub(crate) struct YamlNode {
 pub(crate) enum YamlValue {
     Null,
     Text(String),
-    /// A text with bytes that are not UTF-8. It is an error only where it is read.
+    /// A scalar that is not UTF-8. It is an error only when read.
     Undecodable,
     List(Vec<YamlNode>),
     Map(Vec<(String, YamlNode)>),
 }
 
 impl YamlNode {
-    /// Parses a whole file; an empty one is `Null`. Its comments may be in any code page.
+    /// Parses a whole file; an empty one is `Null`. Comments may be in any encoding.
     pub(crate) fn parse(file: &[u8]) -> Result<Self, AuthError> {
         let (text, _, has_undecodable) = UTF_8.decode(file);
         if text.len() > TEXT_BYTES_MAX {

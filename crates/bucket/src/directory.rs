@@ -15,7 +15,7 @@ use crate::settings::check_key;
 use crate::{Bucket, BucketError, BucketFuture, Upload};
 
 const UPLOADS: &str = "uploads";
-/// An upload that was not written to for so long was left behind by a crash.
+/// An upload that has been idle for this long was abandoned by a crash.
 const UPLOAD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ impl DirectoryBucket {
             format!("tieredStoreFilePath: {error}{}", error.write_permission_hint("tieredStoreFilePath"))
         })?;
         let root = base.join(prefix);
-        // Earlier releases left their objects open. The prefix belongs to one broker name, while `base` may be shared.
+        // Existing objects may be world-readable. Only the prefix is ours: other broker names may share `base`.
         revoke_world_access(&*disk, &root);
         Ok(Self { disk, base: base.to_owned(), root, location })
     }
@@ -73,7 +73,7 @@ impl DirectoryBucket {
         let file = self.disk.open(&temporary, OpenMode::CreateNew)?;
         let upload =
             FileUpload { bucket: self.clone(), key: key.to_owned(), target, temporary, file, len: 0 };
-        // The file server's clock, which also stamped the others.
+        // Use the file server's clock, which also set the mtimes of the other uploads.
         let now = self.disk.metadata(&upload.temporary)?.modified;
         // Listing fails when another replica renames its upload meanwhile. The next upload then cleans up.
         for other in self.disk.list(&uploads).unwrap_or_default() {
@@ -175,7 +175,7 @@ impl Upload for FileUpload {
             let written = self.file.write_at(self.len, &bytes);
             self.len += bytes.len() as u64;
             written.map_err(|error| {
-                // Without its file, an upload that lacks a part cannot be completed.
+                // Remove the file, so that an upload with a missing part cannot be completed.
                 _ = self.bucket.disk.remove(&self.temporary);
                 self.bucket.to_error("write", &self.key, &error)
             })

@@ -26,18 +26,18 @@ pub use settings::{
 /// The size of each part of an upload but the last. S3 allows 10,000 parts, and some servers want them equal.
 pub const PART_BYTES: usize = 16 << 20;
 
-/// The end of an operation. Dropping it abandons the operation, which may still take effect.
+/// The future of a bucket operation. If it is dropped, the operation may still take effect.
 pub type BucketFuture<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
 
-/// The objects below one prefix. Every operation ends within a limited time.
+/// The objects below one prefix. Every operation has a timeout.
 pub trait Bucket: Debug + Send + Sync + 'static {
-    /// Where it is, for an operator, without credentials: `s3://bucket/prefix`.
+    /// The location for operators, without credentials: `s3://bucket/prefix`.
     fn location(&self) -> &str;
 
     /// Stores an object with one request. Readers see all of it or nothing.
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> BucketFuture<'a, ()>;
 
-    /// Begins an object that is stored in parts.
+    /// Starts a multipart upload.
     fn upload<'a>(&'a self, key: &'a str) -> BucketFuture<'a, Box<dyn Upload>>;
 
     /// Reads a range of an object, or all of it.
@@ -50,7 +50,7 @@ pub trait Bucket: Debug + Send + Sync + 'static {
     fn delete<'a>(&'a self, key: &'a str) -> BucketFuture<'a, ()>;
 }
 
-/// An object that is being stored. It is not visible before it is complete.
+/// A multipart upload. The object is invisible until the upload is complete.
 pub trait Upload: Send {
     /// Adds the next part. It may return while a few parts are still in flight.
     fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()>;
@@ -58,17 +58,17 @@ pub trait Upload: Send {
     /// Makes the object visible.
     fn complete(self: Box<Self>) -> BucketFuture<'static, ()>;
 
-    /// Frees the parts.
+    /// Aborts the upload and discards its parts.
     fn abort(self: Box<Self>) -> BucketFuture<'static, ()>;
 }
 
-/// Why an operation failed. No text has a credential. A write that failed may have taken effect.
+/// Why an operation failed. Never contains credentials. A failed write may still have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketError {
     /// The object does not exist.
     #[error("{object} does not exist")]
     Missing {
-        /// Its location and key.
+        /// The location and key.
         object: String,
     },
     /// The store did not respond, or refused.
@@ -78,7 +78,7 @@ pub enum BucketError {
         action: &'static str,
         /// The location and key.
         object: String,
-        /// What the store said, and what to do where that is known.
+        /// The store's error, with advice if there is any.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Where a bucket is.
+//! The settings of a bucket: its location and credentials.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use url::Url;
 pub struct BucketSettings {
     /// The object store.
     pub backend: Backend,
-    /// [Names](is_key_component) separated by `/`, which precede every key.
+    /// The prefix of every key: [components](is_key_component) separated by `/`.
     pub prefix: String,
 }
 
@@ -21,7 +21,7 @@ pub enum Backend {
     S3(S3Settings),
     /// A directory, usually on a network file system.
     Directory(PathBuf),
-    /// None that can be opened: the program hands the broker its bucket.
+    /// Cannot be opened: the embedding program supplies the bucket.
     Injected,
 }
 
@@ -32,15 +32,15 @@ pub struct S3Settings {
     pub endpoint: Option<String>,
     /// The bucket's name.
     pub bucket: String,
-    /// The region that signatures name.
+    /// The signing region.
     pub region: String,
     /// Whether a request names the bucket in its path instead of its host name.
     pub path_style: bool,
-    /// Whether writes have the header `x-amz-checksum-sha256` until the server refuses it.
+    /// Whether writes send `x-amz-checksum-sha256`, until the server rejects it.
     pub checksum_header: bool,
-    /// A PEM file of the trusted authorities; `None` for those of the system.
+    /// A PEM file of trusted CAs; `None` for the system's.
     pub ca_file: Option<PathBuf>,
-    /// What signs the requests.
+    /// The credentials that sign requests.
     pub credentials: Credentials,
 }
 
@@ -58,7 +58,7 @@ pub enum Credentials {
     File(PathBuf),
     /// The variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
     Environment {
-        /// Without the variables, whether a metadata service is asked. Nothing else ever asks one.
+        /// Whether to query the instance metadata service if the variables are unset. No other setting queries it.
         or_instance_role: bool,
     },
 }
@@ -80,7 +80,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Whether a text can stand between two `/` of a key.
+/// Whether `text` is a valid path component of a key.
 pub fn is_key_component(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains(|c: char| c == '/' || c.is_control())
 }
@@ -95,7 +95,7 @@ pub fn is_endpoint(text: &str) -> bool {
     })
 }
 
-/// Whether the server at an [endpoint](is_endpoint) takes requests that name the bucket in their path, as far as is known.
+/// Whether the [endpoint](is_endpoint) accepts path-style requests, as far as is known.
 pub fn supports_path_style(endpoint: &str) -> bool {
     // Alibaba OSS, Tencent COS, Huawei OBS and Volcengine TOS.
     const VIRTUAL_HOST_ONLY_DOMAINS: [&str; 5] =
@@ -104,7 +104,7 @@ pub fn supports_path_style(endpoint: &str) -> bool {
     Url::parse(endpoint).is_ok_and(|url| !url.host_str().is_some_and(refuses))
 }
 
-/// Refuses a key that could leave the prefix.
+/// Rejects a key that could escape the prefix.
 #[cfg(feature = "open")]
 pub(crate) fn check_key(key: &str) -> Result<(), String> {
     if key.split('/').all(is_key_component) {

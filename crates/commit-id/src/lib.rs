@@ -1,7 +1,7 @@
 //! The Git commit that a program is built from.
 //!
-//! This is a macro, because a build script would compile its whole package again after each commit, and every crate above it.
-//! Only the `main` functions expand the macro, so a commit costs a link of the programs.
+//! This is a macro because a build script would recompile its package and all dependents after each commit. Only `main`
+//! functions expand it, so a commit only relinks the programs.
 
 use std::path::Path;
 use std::process::Command;

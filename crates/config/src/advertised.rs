@@ -1,5 +1,5 @@
-//! The addresses that name servers give to clients for this broker (docs/adr/0061). They follow the configuration at run time,
-//! while the [`Identity`](crate::Identity) stays as it was at the start.
+//! Validates the addresses that name servers advertise for this broker (docs/adr/0061). They can change at run time,
+//! while the [`Identity`](crate::Identity) is fixed at startup.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::identity::{is_host, parse_ip};
 /// The longest host or zone. Source: RFC 1035, for a host name.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Checks the keys of the further addresses, and the zone.
+/// Checks the external and group addresses, and the zone.
 pub(crate) fn check<'a>(mut binding: Binding<'a>, config: &Config) -> Binding<'a> {
     let (external, zone) = (&config.broker.external_address, &config.broker.zone);
     let group_address = ("raftGroupAddress", &config.raft.group_address);

@@ -42,7 +42,7 @@ daemon::settings! {
     }
 }
 
-/// What an operator has to know whose RocketMQ brokers only store the users that the proxy checks.
+/// The warning for operators whose RocketMQ brokers only store the users that the proxy checks.
 pub const PROXY_USERS_WARNING: &str = "this broker stores users without checking them, and Trireme's brokers do the checking for their \
     proxies: before the start, set authenticationEnabled, authorizationEnabled and innerClientAuthenticationCredentials in its file. \
     Otherwise it serves every client that reaches it, and a proxy that checks users refuses all clients";
@@ -61,7 +61,7 @@ impl AuthKeys {
         self.inner_session().map(|inner| Credentials::from(&inner))
     }
 
-    /// The same, if other brokers check signatures.
+    /// Like [`Self::credentials`], but `None` unless authentication is required.
     pub fn required_credentials(&self) -> Option<Credentials> {
         self.credentials().filter(|_| self.requires_authentication())
     }
@@ -73,12 +73,12 @@ impl AuthKeys {
         PeerPasswords(passwords.map(|password| Credentials::new(&user.username, password.reveal())).collect())
     }
 
-    /// The user of all brokers. Its former password is the `otherSecretKey`.
+    /// The user that brokers use among themselves. Its former password is the `otherSecretKey`.
     pub fn inner_user(&self) -> Option<UserInfo> {
         User::from_inner_credentials(self.inner_credentials.text()).map(|user| user.info().clone())
     }
 
-    /// The first user.
+    /// The initial super user.
     pub fn init_user(&self) -> Option<UserInfo> {
         let user = UserInfo::from_json(self.init_user.text().as_bytes()).ok()?;
         Some(UserInfo { user_type: Some("Super".to_owned()), user_status: None, ..user })
@@ -98,7 +98,7 @@ impl AuthKeys {
         (!inner.access_key.is_empty() && !inner.secret_key.is_blank()).then_some(inner)
     }
 
-    /// The wrong keys, each with its allowed values. Values are not repeated: two of them are secrets.
+    /// The invalid keys, each with its allowed values. The actual values are omitted, because two are secrets.
     pub fn validate(&self, has_peers: bool) -> Vec<(&'static str, &'static str)> {
         let is_user = |user: Option<UserInfo>| user.is_some_and(|user| User::create(user).is_ok());
         let (init, inner) = (self.init_user.text(), self.inner_credentials.text());

@@ -1,7 +1,7 @@
 //! The delay levels: the meaning of `1s 5s 10s …`, and when a message of a level is due.
 //!
-//! Always true: level 0 is "no delay", and level 1 the first word of `messageDelayLevel`. A level beyond the
-//! last means the last.
+//! Invariant: level 0 is "no delay", and level 1 the first word of `messageDelayLevel`. A level beyond the last means
+//! the last.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Finds the keys of a feature whose switch the file has forgotten. The broker would start without that feature.
+//! Detects a configuration that sets a feature's keys but omits its switch. The broker would start without that
+//! feature.
 
 use daemon::{Binding, Properties};
 
@@ -22,7 +23,7 @@ const SWITCHES: [FeatureSwitch; 2] = [
     },
 ];
 
-/// A switch that the file turns off is the operator's choice, so only a missing one is wrong.
+/// An explicit "off" is the operator's choice, so only a missing switch is an error.
 pub(crate) fn check<'a>(mut binding: Binding<'a>, file: &Properties) -> Binding<'a> {
     let is_set = |key: &&&str| file.get(key).is_some_and(|value| !value.trim().is_empty());
     for FeatureSwitch { key, on, off, implied_by } in SWITCHES {

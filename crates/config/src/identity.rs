@@ -17,11 +17,11 @@ pub struct Identity {
     pub broker_id: i64,
     /// `brokerIP1:listenPort`: in messages, in message ids.
     pub address: SocketAddr,
-    /// The same as registered at the start: a host name is kept, and each client resolves it.
+    /// The client address as registered at startup: a host name is kept, and each client resolves it.
     pub advertised: Arc<str>,
     /// `brokerIP2:haListenPort`.
     pub ha_address: SocketAddr,
-    /// The same as registered, for slaves.
+    /// The replication address as registered, for slaves.
     pub ha_advertised: Arc<str>,
 }
 
@@ -31,7 +31,7 @@ impl Identity {
         Self::with_resolver(Resolver::System, config, port, ha_port)
     }
 
-    /// The same with the host names of another network than this machine's.
+    /// Like [`Self::new`], with another resolver for host names.
     pub fn with_resolver(resolver: Resolver<'_>, config: &Config, port: u16, ha_port: u16) -> Self {
         let keys = &config.broker;
         let ip = resolve(resolver, &keys.broker_ip1).unwrap_or_else(|| default_ip(resolver, config));
@@ -76,7 +76,7 @@ fn look_up(resolver: Resolver<'_>, host: &str) -> Option<IpAddr> {
     found.iter().map(SocketAddr::ip).min_by_key(IpAddr::is_ipv6)
 }
 
-/// The same for the address that clients get.
+/// Like `look_up`, but warns if an advertised name does not resolve.
 fn resolve(resolver: Resolver<'_>, host: &str) -> Option<IpAddr> {
     let ip = look_up(resolver, host);
     if ip.is_none() && !host.trim().is_empty() {

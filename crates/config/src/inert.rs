@@ -1,14 +1,14 @@
-//! RocketMQ's keys that have no effect here: thread pools and queues that this broker does not have, and absent features.
-//! At the start one log line lists those that the configuration file has, instead of a warning for each.
+//! RocketMQ's keys that have no effect here, such as its thread pools, or that need unsupported features. At startup
+//! one log line lists the inert keys in the file, instead of a warning for each.
 
 use daemon::Properties;
 
 use self::BlockCondition::{BelowMax, FalseWith, True};
 
-/// Keys for features that this release lacks, such as other authentication providers, with the values that need no such feature.
-/// Any other value ends the start, because the operator relies on it.
+/// Keys for unsupported features, such as other authentication providers, each with the values that do not need the
+/// feature. Any other value fails startup, because the operator relies on it.
 pub const UNSUPPORTED_KEYS: &[(&str, &[&str])] = &[
-    // RocketMQ loads these classes. The behaviour of its own ones is built in here.
+    // RocketMQ loads these classes. The behaviour of its default classes is built in here.
     (
         "authenticationProvider",
         &["org.apache.rocketmq.auth.authentication.provider.DefaultAuthenticationProvider", ""],
@@ -52,7 +52,7 @@ pub const UNSUPPORTED_KEYS: &[(&str, &[&str])] = &[
     ("enableSlaveActingMaster", &["false", ""]),
     ("duplicationEnable", &["false", ""]),
     ("rejectPullConsumerEnable", &["false", ""]),
-    // The instructions for lite topics ask for RocksDB. A start refuses a store that really has one.
+    // RocketMQ's instructions for lite topics ask for RocksDB. Startup refuses only a store that really has one.
     ("storeType", &["default", "defaultRocksDB", "default;defaultRocksDB", "defaultRocksDB;default", ""]),
     ("allAckInSyncStateSet", &["false", ""]),
     ("timerStopEnqueue", &["false", ""]),
@@ -68,8 +68,8 @@ enum BlockCondition {
     BelowMax,
 }
 
-/// Keys that change what RocketMQ's clients get, each with what this broker does instead. They block a move, but not a start: earlier
-/// releases have started with them.
+/// Keys that change what RocketMQ's clients get, each with what this broker does instead. They block a migration, but
+/// not startup, because earlier releases accepted them.
 const BLOCKERS: [(&str, BlockCondition, &str); 10] = [
     ("coldDataFlowControlEnable", True, "does not slow down groups that read old messages"),
     ("disableConsumeIfConsumerReadSlowly", True, "never disables a group that lags"),
@@ -98,8 +98,8 @@ const BLOCKERS: [(&str, BlockCondition, &str); 10] = [
 /// The first release of RocketMQ that ignores `aclEnable`.
 const ACL_IGNORED_SINCE: [u32; 3] = [5, 3, 3];
 
-/// The keys of a RocketMQ broker with which clients would get something else after a move, each with what to do. `version` is its
-/// `brokerVersionDesc`, such as `V5_3_3`.
+/// The keys of a RocketMQ broker that would change its clients' behaviour after a migration, each with its remedy.
+/// `version` is its `brokerVersionDesc`, such as `V5_3_3`.
 pub fn migration_blockers(keys: &Properties, version: Option<&str>) -> Vec<String> {
     let is = |key: &str, expected: &str| {
         keys.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case(expected))
@@ -132,7 +132,7 @@ pub(crate) fn ignores_accounts(version: Option<&str>) -> bool {
     numbers.map_while(|number| number.parse::<u32>().ok()).ge(ACL_IGNORED_SINCE)
 }
 
-/// What an operator does about a key of `UNSUPPORTED_KEYS` whose value ends the start.
+/// The remedy for a key of `UNSUPPORTED_KEYS` whose value fails startup.
 pub(crate) fn remedy(key: &str) -> &'static str {
     match key {
         "enableControllerMode" => {

@@ -37,7 +37,8 @@ pub fn is_list(file: &[u8]) -> bool {
     !matches!(json::parse_file(UTF_8.decode(file).0.as_bytes(), |_| false), Ok(Value::Object(_)))
 }
 
-/// A sentence for each number of a `T` that is `null` in a file. A reader takes the default for it, which its author hardly meant.
+/// An error message for each numeric field of `T` that is `null` in a file. Parsing would use the default, which is
+/// unlikely to be intended.
 pub fn null_numbers<T: Json + Default>(file: &[u8]) -> Vec<String> {
     let defaults = json::parse(&T::default().to_json()).unwrap_or(Value::Null);
     find_errors(file, |ObjectMember { name, value, .. }| {
@@ -46,7 +47,7 @@ pub fn null_numbers<T: Json + Default>(file: &[u8]) -> Vec<String> {
     })
 }
 
-/// A sentence for each `message.type` in a file of topics that has no valid value.
+/// An error message for each invalid `message.type` in a file of topics.
 pub fn invalid_message_types(file: &[u8]) -> Vec<String> {
     find_errors(file, |ObjectMember { name, value, .. }| {
         // Requests write a `+` before the name, or a `-` to remove it.
@@ -80,7 +81,8 @@ fn members<F>(text: &[u8], find: impl Fn(ObjectMember<'_>) -> Option<F>) -> Vec<
     found
 }
 
-/// Where the member is that an error names: the first that causes the error without the later ones of its name.
+/// The position of the member that an error names: the first one that causes the error when later members of that name
+/// are ignored.
 fn find_invalid_member<T: Json>(text: &[u8], error: &BodyError) -> Option<usize> {
     let BodyError::Member { member: name, .. } = error else { return None };
     let named = members(text, |member| (member.name == *name).then_some(member.at));

@@ -11,7 +11,7 @@ use super::Config;
 #[derive(Debug)]
 pub struct LiveConfig {
     current: RwLock<Arc<Config>>,
-    /// Held during a change: of two simultaneous changes one would be lost.
+    /// Serializes updates, so that none is lost.
     updating: Mutex<()>,
 }
 

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The first words of the broker's and the store's keys that each replica of a group has for itself: names, addresses, ports, paths, the
-/// layout of its files, and the role in a classic pair.
+/// Prefixes of the broker and store keys that the replicas of a group do not share: names, addresses, ports, paths,
+/// file layout and classic role.
 const PER_REPLICA: [&str; 20] = [
     "bindAddress",
     "brokerClusterName",
@@ -39,7 +39,7 @@ const PER_REPLICA: [&str; 20] = [
     "storePath",
 ];
 
-/// The one key of Raft that concerns the group's clients instead of a replica and its links.
+/// The only Raft key that the replicas share, because it concerns the group's clients.
 const SHARED_RAFT_KEY: &str = "handOverWaitTimeSeconds";
 
 /// The key of the retention time. A plus sign before its value makes that time a minimum: see [`Config::keeps_unread`].
@@ -91,7 +91,7 @@ impl Config {
     /// Parses a configuration. The second value lists the keys that were not bound.
     pub fn parse(properties: &Properties) -> Result<(Self, BindReport), DaemonError> {
         let (config, binding) = Self::default().bind(properties);
-        // Only a start checks this: `updateBrokerConfig` changes the role and the id one after the other.
+        // Checked only at startup: `updateBrokerConfig` changes the role and the id one after the other.
         let id = config.broker.broker_id;
         let has_own_id = config.is_slave() || config.raft.enabled;
         let allowed = "0 for a master. For a slave, also set brokerRole=SLAVE";
@@ -107,7 +107,7 @@ impl Config {
 
     fn bind<'a>(&self, changes: &'a Properties) -> (Self, Binding<'a>) {
         let mut config = self.clone();
-        // This comes first, so that a list of RocketMQ gets this advice and not that for any wrong path.
+        // Check this first, so that RocketMQ's list of directories gets this advice, not the generic path error.
         let log = changes.get("storePathCommitLog").unwrap_or_default();
         let one_log = "one directory. mqbroker import reads a store of RocketMQ that has several";
         let binding = Binding::new(changes)
@@ -202,7 +202,7 @@ impl Config {
         daemon::suggestion::nearest(unknown, keys.map(|key| key.name))
     }
 
-    /// Whether a change of this key at run time is for all replicas of a Raft group.
+    /// Whether a run-time change of this key applies to all replicas of a Raft group.
     pub fn is_shared(&self, key: &str) -> bool {
         let sections: [&dyn ConfigSection; 3] = [&self.broker, &self.store, &self.tiered];
         let is_known = key == SHARED_RAFT_KEY || sections.iter().any(|section| section.get(key).is_some());
@@ -261,7 +261,7 @@ impl Config {
         !self.raft.enabled && self.store.broker_role == BrokerRole::Slave
     }
 
-    /// What keeps strangers out of this broker or proxy.
+    /// How this broker or proxy restricts access.
     pub fn protection(&self) -> AccessProtection {
         AccessProtection::from_settings(self.auth.requires_authentication(), &self.tls, self.auth.open_to_all)
     }
@@ -316,7 +316,7 @@ fn host_of(advertised: &str) -> String {
     host.trim_matches(['[', ']']).to_owned()
 }
 
-/// Refuses keys whose feature this release lacks, and mistyped ones.
+/// Refuses keys of unsupported features, and mistyped ones.
 fn check_unsupported_keys<'a>(
     mut binding: Binding<'a>,
     config: &Config,

@@ -1,7 +1,7 @@
-//! The settings that change when a broker takes the place of a RocketMQ broker. `mqbroker import` and `mqadmin checkMigration` both
-//! judge by this.
+//! Compares the settings of a RocketMQ broker with those of its replacement, for `mqbroker import` and
+//! `mqadmin checkMigration`.
 //!
-//! Always true: no compared setting is a secret, so their values may be printed and stored.
+//! Invariant: no compared setting is a secret, so their values may be printed and stored.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct SettingChange {
     pub text: String,
 }
 
-/// Those of a running RocketMQ broker's keys that are compared. `version` is its `brokerVersionDesc`.
+/// Selects the keys of a running RocketMQ broker that are compared. `version` is its `brokerVersionDesc`.
 pub fn compared_settings(keys: &Properties, version: Option<&str>) -> BTreeMap<String, String> {
     let config = Config::default();
     let is_on = |key| keys.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
@@ -41,8 +41,8 @@ pub fn compared_settings(keys: &Properties, version: Option<&str>) -> BTreeMap<S
     keys.map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect()
 }
 
-/// What changes if a broker with the keys `ours` replaces one with these [`compared_settings`] settings. That two defaults differ is no change,
-/// unless RocketMQ's loses messages.
+/// What changes if a broker with the keys `target` replaces one with the [`compared_settings`] `source`. Differing
+/// defaults do not count, unless RocketMQ's loses messages.
 pub fn setting_changes(source: &BTreeMap<String, String>, target: &Properties) -> Vec<SettingChange> {
     let (defaults, mut new) = (Config::default(), Config::default());
     for (key, value) in target.iter() {

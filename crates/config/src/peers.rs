@@ -1,7 +1,7 @@
-//! `dLegerPeers`, the list of a group's replicas, and the mistakes that operators make in it.
+//! Parses `dLegerPeers`, the list of a group's replicas, and detects common mistakes in it.
 //!
-//! Always true: an accepted list names every replica that the operator wrote down. A typo that omits one would create a
-//! smaller group, which acknowledges messages that are on fewer disks than the operator believes. Such a file ends the start.
+//! Invariant: an accepted list names every replica that the operator wrote down. A typo that drops one would create a
+//! smaller group, with fewer copies than the operator expects, so it fails startup.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ const EXPECTED_FORMAT: &str = "n0-host:port;n1-host:port;n2-host:port";
 /// One replica of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftPeer {
-    /// Its id, such as `n0`.
+    /// The replica's id, such as `n0`.
     pub id: String,
     /// The address of its Raft port.
     pub address: String,
@@ -69,8 +69,7 @@ fn parse_one(word: &str) -> Option<RaftPeer> {
     is_valid.then(|| RaftPeer { id: id.to_owned(), address: address.to_owned() })
 }
 
-/// Whether this is one host, and not several replicas in a row. Whether the name has an address shows when
-/// it is connected to.
+/// Whether this is a single host, not several replicas run together. The name is resolved only on connecting.
 fn is_host(host: &str, address: &str) -> bool {
     let is_name = !host.is_empty() && host.chars().all(is_part_of_name);
     is_name || super::identity::parse_ip(host).is_some() || address.parse::<SocketAddr>().is_ok()
@@ -87,7 +86,7 @@ fn normalize_address(address: &str) -> (String, u16) {
     (host, port.parse().unwrap_or_default())
 }
 
-/// The correction for `word`, which is no replica.
+/// The correction for `word`, which does not parse as a replica.
 fn advice(text: &str, word: &str) -> String {
     let separated: String = text.chars().map(|c| if is_part_of_list(c) { c } else { ';' }).collect();
     let parts = separated.split(';').filter(|part| !part.is_empty());
@@ -137,7 +136,7 @@ pub(super) fn find_typos(file: &Properties, is_replica: bool) -> Vec<(String, St
     found
 }
 
-/// A replica that only an earlier line with the same key contains, and not the last one, which counts.
+/// A replica that is only in an earlier `dLegerPeers` line, which the last one overrides.
 fn overwritten_peer(file: &Properties) -> Option<String> {
     let effective = parse(file.get(PEERS)?).ok()?;
     let earlier = file.overwritten(PEERS).iter().filter_map(|text| parse(text).ok()).flatten();

@@ -1,7 +1,8 @@
-//! Static topics: which logical queues of a topic are which queues of this broker (docs/adr/0047-static-topics.md). Pure.
+//! Static topics: maps a topic's logical queues to this broker's physical queues (docs/adr/0047-static-topics.md).
+//! Pure.
 //!
-//! Always true: a logical queue is one physical queue from offset 0 on, so only queue ids are translated, never offsets. Source of
-//! the JSON forms: RocketMQ `TopicQueueMappingDetail`, `TopicQueueMappingInfo`, `LogicQueueMappingItem`.
+//! Invariant: a logical queue is one physical queue from offset 0 on, so only queue ids are translated, never offsets.
+//! Source of the JSON forms: RocketMQ `TopicQueueMappingDetail`, `TopicQueueMappingInfo`, `LogicQueueMappingItem`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,7 +113,7 @@ impl QueueMapping {
         self.checked()
     }
 
-    /// The logical queue that a physical one is.
+    /// The logical queue that maps to this physical one.
     pub fn logical(&self, physical: i32) -> Option<i32> {
         self.queues.iter().find(|(_, known)| **known == physical).map(|(logical, _)| *logical)
     }
@@ -156,7 +157,7 @@ impl QueueMapping {
         ]
     }
 
-    /// The keys are texts: routes go to clients that read only standard JSON too.
+    /// The keys are strings, because some clients of the routes read only standard JSON.
     fn by_logical_queue(&self, value: impl Fn(i32) -> Value) -> Value {
         let member =
             |(logical, physical): (&i32, &i32)| (Value::String(logical.to_string()), value(*physical));
@@ -176,8 +177,9 @@ pub fn reads_logical_queue(request: &RemotingCommand) -> bool {
     name.is_some_and(|name| name.starts_with(broker_name::LOGICAL_PREFIX.as_bytes()))
 }
 
-/// Whether a send to a static topic names a logical queue. A send has the real broker name or none. Older clients see the physical
-/// queues in routes, and others that address those say `lo=false`, as RocketMQ's brokers do among themselves.
+/// Whether a send to a static topic names a logical queue. The broker name cannot tell: a send has the real one or
+/// none. Older clients see physical queues in routes. Newer ones address those with `lo=false`, as RocketMQ's brokers
+/// do among themselves.
 pub fn sends_to_logical_queue(request: &RemotingCommand) -> bool {
     request.version >= FIRST_VERSION && request.ext_fields.get("lo") != Some("false")
 }

@@ -52,7 +52,7 @@ daemon::settings! {
 pub struct InvalidKey {
     /// The key.
     pub key: &'static str,
-    /// Its value.
+    /// The key's value.
     pub value: String,
     /// What is allowed.
     pub allowed: String,

@@ -1,7 +1,7 @@
-//! Whether clients can reach the broker at its registered address, as far as that can be known at the start. Pure.
+//! Startup checks of whether clients can reach the broker at its registered address. Pure.
 //!
-//! A client gets the broker's address from the name server and connects to exactly that one. So an address that only works
-//! where the broker runs looks like a broken broker.
+//! A client connects to exactly the address that the name server returns, so an address that only works locally looks
+//! like a broken broker.
 
 use std::net::IpAddr;
 

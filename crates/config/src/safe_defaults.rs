@@ -1,6 +1,6 @@
 //! The settings whose default differs from RocketMQ's, because RocketMQ's value loses messages.
 //!
-//! Always true: no tool advises or copies a value for which [`risk`] has a reason.
+//! Invariant: no tool advises or copies a value for which [`risk`] has a reason.
 
 /// The longest `fileReservedTime` that RocketMQ's defaults and samples have. A longer one is an operator's choice to keep more.
 const ROCKETMQ_HOURS: u64 = 72;
@@ -25,7 +25,7 @@ pub fn risk(key: &str, value: &str) -> Option<&'static str> {
     }
 }
 
-/// The value to advise in place of one that has a [`risk`], if the default would keep less than that one does.
+/// The value to advise instead of one with a [`risk`], if the default would retain less than that value.
 pub fn replacement(key: &str, value: &str) -> Option<String> {
     let hours = fixed_hours(value.trim()).filter(|_| key == "fileReservedTime")?;
     (hours > ROCKETMQ_HOURS).then(|| format!("+{hours}"))

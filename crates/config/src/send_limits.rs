@@ -53,7 +53,7 @@ impl SendLimit {
         }
     }
 
-    /// Its rates in words: `1000 messages and 1048576 bytes a second`.
+    /// The rates in words: `1000 messages and 1048576 bytes a second`.
     pub fn rates(&self) -> String {
         let rates = self.limited_rates().map(|(unit, rate)| format!("{rate} {unit}"));
         format!("{} a second", Vec::from_iter(rates).join(" and "))
@@ -115,7 +115,7 @@ impl SendLimits {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// These limits with one replaced. One without a rate is removed.
+    /// These limits with one replaced, or removed if it has no rate.
     pub fn with(&self, limit: SendLimit) -> Self {
         let mut all: Vec<SendLimit> = self.0.iter().filter(|one| one.key() != limit.key()).cloned().collect();
         if limit.messages > 0 || limit.bytes > 0 {

@@ -1,6 +1,6 @@
 //! The keys of tiered storage. Source of names and defaults: RocketMQ 5.5.0 `tieredstore.MessageStoreConfig`.
 //!
-//! Only the file sets the keys that say where messages go and with which credentials.
+//! Only the configuration file can set the destination and the credentials.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ pub(crate) const PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageS
 const MEMORY_PROVIDER: &str = "org.apache.rocketmq.tieredstore.provider.MemoryFileSegment";
 /// The class has had several packages.
 const DIRECTORY_PROVIDER: &str = "PosixFileSegment";
-/// The endpoint of a broker that is handed its bucket, as in a simulation.
+/// The endpoint of a broker whose bucket is injected, as in a simulation.
 const INJECTED_ENDPOINT: &str = "memory";
 
 daemon::setting_words! {
@@ -163,7 +163,7 @@ impl TieredKeys {
         self.provider.rsplit('.').next() == Some(DIRECTORY_PROVIDER)
     }
 
-    /// The wrong keys. Without the plug-in the others have no effect, and are not checked.
+    /// The invalid keys. Without the plug-in the other keys have no effect, and are not checked.
     pub(crate) fn validate(&self) -> Vec<InvalidValue> {
         let mut invalid = Vec::new();
         let mut check = |is_valid: bool, key: &str, allowed: &str| {

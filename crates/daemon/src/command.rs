@@ -1,8 +1,7 @@
-//! The common part of all servers' command lines: the options that every one takes, how a failed start ends, how
-//! logging begins.
+//! The command line shared by all servers: common options, startup errors, and logging setup.
 //!
-//! Always true: an error is one line on stderr and a non-zero exit, and nothing was started. Called by each server's
-//! own `command`.
+//! Invariant: an error is one line on stderr and a non-zero exit, with nothing started. Called by each server's own
+//! `command`.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -68,19 +67,19 @@ impl ServerOptions {
         Ok(properties)
     }
 
-    /// Whether the configuration is to be printed instead of serving, and then whether only the important keys.
+    /// `Some(important_only)` if the configuration is to be printed instead of serving.
     pub fn print_mode(&self) -> Option<bool> {
         (self.print_all || self.print_important).then_some(!self.print_all)
     }
 
-    /// Refuses positional arguments that stand for another program than `program`, or for another configuration. Without a
-    /// configuration file any unknown word may be meant as one, so `ignores_unknown` is true only beside a file.
+    /// Rejects positional arguments that suggest another program than `program`, or another configuration. Set
+    /// `ignores_unknown` only if a configuration file is given; otherwise any unknown word may be meant as one.
     pub fn check_ignored(&self, program: &str, ignores_unknown: bool) -> Result<(), DaemonError> {
         crate::positional::check(program, &self.ignored, ignores_unknown)
     }
 
-    /// Begins the start of the program `mq<name>`, whose servers have these protections. It logs to stderr, or to
-    /// `<directory>/<name>.log` when a directory is named. The first lines name the version, who is served, and what has no effect.
+    /// Checks `protections` and starts logging for `mq<name>`: to stderr, or to `<directory>/<name>.log` if `directory`
+    /// is set. Logs the version, which clients are served, and the ignored settings.
     pub fn prepare_start(
         &self,
         name: &str,
@@ -93,7 +92,7 @@ impl ServerOptions {
             "" => LogTarget::Stderr,
             directory => LogTarget::file(directory, name),
         })?;
-        // Neither case is a fault: a closed server is the default, and an open one is its operator's explicit choice.
+        // Not a warning: local-only is the default, and open access is the operator's explicit choice.
         for notice in protections.iter().filter_map(|protection| protection.notice()) {
             tracing::info!("{notice}");
         }
@@ -107,10 +106,10 @@ impl ServerOptions {
         Ok(())
     }
 
-    /// Warns of words that had no effect, and may have been meant to have one.
+    /// Warns of ignored arguments that may have been meant as settings.
     fn warn_ignored(&self, program: &str) {
         for word in self.ignored.iter().filter(|word| !is_harmless(program, word)) {
-            // A value may be a password, unless it is a truth value.
+            // Any value but a boolean may be a password.
             let is_shown = |value: &str| matches!(value, "true" | "false");
             let word = match word.split_once('=') {
                 Some((key, value)) if !is_shown(value) => key,
@@ -124,8 +123,7 @@ impl ServerOptions {
     }
 }
 
-/// Parses `arguments`, which begin with the program's name, and serves; `program` begins the line that reports a
-/// failure.
+/// Parses `arguments`, including the program's name, and calls `serve`. `program` prefixes an error message.
 pub fn run<A: Parser, E: Display>(
     program: &str,
     arguments: impl IntoIterator<Item = OsString>,

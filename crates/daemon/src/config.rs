@@ -1,9 +1,9 @@
-//! Configuration under RocketMQ's own names: `.properties` text bound to plain structs.
+//! Binds `.properties` text with RocketMQ's key names to plain structs.
 //!
-//! A struct is declared once with [`crate::settings!`]; each field names its key, type, default, range and meaning. Always
-//! true: all wrong values end in one error that lists key, value and allowed values; unknown keys are returned by name, so
-//! that the caller can warn. One flat file may feed several structs, as in RocketMQ. Called by `mqnamesrv`, `mqbroker` and
-//! everything that starts or reconfigures them.
+//! A struct is declared with [`crate::settings!`]; each field gives its key, type, default, range and meaning.
+//! Invariant: all invalid values are reported in one error with key, value and allowed values; unknown keys are
+//! returned so that the caller can warn. One file may feed several structs, as in RocketMQ. Used by everything that
+//! starts or reconfigures `mqnamesrv` and `mqbroker`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,11 +23,11 @@ pub enum KeyFlag {
     Important,
     /// A change at run time takes effect without a restart.
     Live,
-    /// It names a file, a directory, an address or a port: only the file sets it, and no request over the network.
+    /// Only the file may set it, never a network request: it names a file, directory, address or port.
     Local,
-    /// It is a path, which must not be in the notation of a shell.
+    /// A path; shell notation is rejected.
     Path,
-    /// It is a list with this separator.
+    /// A list with this separator.
     List(char),
 }
 
@@ -36,11 +36,11 @@ pub enum KeyFlag {
 pub struct ConfigKey {
     /// RocketMQ's name.
     pub name: &'static str,
-    /// Its meaning, with the unit.
+    /// The description, with the unit.
     pub doc: &'static str,
     /// The allowed values, in words.
     pub allowed: String,
-    /// Its flags.
+    /// Special properties.
     pub flags: &'static [KeyFlag],
 }
 
@@ -60,7 +60,7 @@ impl ConfigKey {
         self.flags.contains(&KeyFlag::Local)
     }
 
-    /// What is allowed, if this value of a path or a list would do something else than its writer means.
+    /// The allowed form, if a path or list uses a notation that would be taken literally.
     fn notation_violation(&self, value: &str) -> Option<String> {
         self.flags.iter().find_map(|flag| match flag {
             KeyFlag::Path if !is_plain_path(value) => Some(PLAIN_PATH.to_owned()),
@@ -76,9 +76,9 @@ impl ConfigKey {
 pub trait ConfigSection {
     /// Every key in the order of declaration.
     fn keys(&self) -> Vec<ConfigKey>;
-    /// Sets a key from text: `None` when the key is not one of these, else the result.
+    /// Sets a key from text; `None` if this section has no such key.
     fn set(&mut self, key: &str, value: &str) -> Option<Result<(), InvalidValue>>;
-    /// The text of a key's present value; `None` when the key is not one of these.
+    /// A key's current value; `None` if this section has no such key.
     fn get(&self, key: &str) -> Option<String>;
 }
 
@@ -176,7 +176,7 @@ macro_rules! units {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The default of a limit that holds only if it is set. It is written as an empty value.
+            /// The default of an optional limit, written as an empty value.
             pub const UNLIMITED: Self = Self(u64::MAX);
         }
 
@@ -209,21 +209,21 @@ units! {
 }
 
 impl Millis {
-    /// The duration itself.
+    /// Converts to a `Duration`.
     pub const fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
 }
 
 impl Seconds {
-    /// The duration itself.
+    /// Converts to a `Duration`.
     pub const fn duration(self) -> Duration {
         Duration::from_secs(self.0)
     }
 }
 
 impl Hours {
-    /// The duration itself.
+    /// Converts to a `Duration`.
     pub const fn duration(self) -> Duration {
         Duration::from_secs(self.0.saturating_mul(3600))
     }
@@ -237,7 +237,7 @@ pub fn allowed<V: ConfigValue>(range: Option<&RangeInclusive<V::Number>>) -> Str
     }
 }
 
-/// Parses one value and checks its range. Blanks around it do not count.
+/// Parses one value, ignoring surrounding whitespace, and checks its range.
 pub fn read<V: ConfigValue>(
     key: &str,
     text: &str,
@@ -254,26 +254,26 @@ pub fn read<V: ConfigValue>(
     })
 }
 
-/// Accepts an empty value for a key whose default is written so, although its type or its range has no such value.
+/// Accepts an empty value if the key's default prints as empty, even where its type or range would not.
 #[doc(hidden)]
 pub fn empty_default<V: ConfigValue>(invalid: InvalidValue, default: V) -> Result<V, InvalidValue> {
     if invalid.value.trim().is_empty() && default.print().is_empty() { Ok(default) } else { Err(invalid) }
 }
 
-/// The result of a pass, with the keys that were not bound.
+/// Which keys a [`Binding`] set, and which it did not use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BindReport {
     /// Unknown keys, to be named in a warning.
     pub unknown: Vec<String>,
-    /// Keys of RocketMQ without a meaning here: worth one line at most.
+    /// RocketMQ keys without effect here, logged in one line.
     pub inert: Vec<String>,
     /// Keys of RocketMQ that have no effect as they are written, each with the advice for its warning.
     pub replaced: Vec<(String, &'static str)>,
     /// Keys that were set.
     pub set: Vec<String>,
-    /// Those of them whose value ends with what looks like a comment: to be named in a warning.
+    /// Set keys whose value seems to end in a comment, for a warning.
     pub commented: Vec<String>,
-    /// The names of all keys, of which an unknown one may be a misspelling.
+    /// All valid keys, for spelling suggestions.
     pub known: Vec<&'static str>,
 }
 
@@ -289,13 +289,13 @@ pub struct Binding<'a> {
 }
 
 impl<'a> Binding<'a> {
-    /// Starts a pass.
+    /// Starts binding `properties`.
     pub fn new(properties: &'a Properties) -> Self {
         let (set, inert, commented, known, invalid) = Default::default();
         Self { properties, set, inert, commented, known, invalid }
     }
 
-    /// Sets the keys of this struct; wrong values are kept for [`Binding::finish`].
+    /// Sets the keys of this struct; [`Binding::finish`] reports invalid values.
     pub fn bind(mut self, section: &mut dyn ConfigSection) -> Self {
         for (key, value) in self.properties.iter() {
             match section.set(key, value) {
@@ -303,7 +303,7 @@ impl<'a> Binding<'a> {
                 Some(Ok(())) => {}
                 Some(Err(invalid)) => self.invalid.push(invalid),
             }
-            // Java takes comments only in lines of their own. A password, which is not shown, may well contain a `#`.
+            // Java has no trailing comments. But a password, which is masked, may well contain a `#`.
             let is_shown = || section.get(key).is_some_and(|shown| shown.contains('#'));
             if value.contains('#') && (is_shown() || self.properties.commented().any(|other| other == key)) {
                 self.commented.push(key.to_owned());
@@ -320,14 +320,14 @@ impl<'a> Binding<'a> {
         self
     }
 
-    /// Names keys of RocketMQ that have no meaning here.
+    /// Declares RocketMQ keys that have no effect here.
     pub fn inert(mut self, keys: &[&str]) -> Self {
         let present = keys.iter().filter(|key| self.properties.get(key).is_some());
         self.inert.extend(present.map(|key| (*key).to_owned()));
         self
     }
 
-    /// Checks a condition across several values: unless `fits`, the key is wrong as well.
+    /// Reports `key` as invalid unless `is_valid`; for conditions across several values.
     pub fn check(mut self, is_valid: bool, key: &str, value: impl fmt::Display, allowed: &str) -> Self {
         let is_reported = self.invalid.iter().any(|invalid| invalid.key == key);
         if !is_valid && !is_reported {
@@ -340,7 +340,7 @@ impl<'a> Binding<'a> {
         self
     }
 
-    /// Ends the pass: one error with all wrong values, or the keys that were not bound.
+    /// Returns one error with all invalid values, or else the report.
     pub fn finish(self) -> Result<BindReport, DaemonError> {
         self.properties.check_decoded(|key| self.set.contains(key))?;
         if !self.invalid.is_empty() {

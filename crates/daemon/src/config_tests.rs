@@ -1,4 +1,4 @@
-//! Tests of the promises for configuration files.
+//! Tests of configuration binding.
 
 use super::*;
 

@@ -19,16 +19,16 @@ pub enum PropertiesError {
         /// The limit.
         bytes_max: usize,
     },
-    /// `\u` without four hexadecimal digits behind it.
+    /// `\u` not followed by four hexadecimal digits.
     #[error("line {line} has a \\u escape without four hexadecimal digits")]
     BadEscape {
-        /// The natural line, from 1.
+        /// The line number, from 1.
         line: usize,
     },
     /// A setting in another encoding, such as GBK or ISO-8859-1.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Undecodable {
-        /// The natural line, from 1.
+        /// The line number, from 1.
         line: usize,
     },
 }
@@ -36,7 +36,7 @@ pub enum PropertiesError {
 /// One value that its key does not allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidValue {
-    /// The key as it stands in the file.
+    /// The key as written in the file.
     pub key: String,
     /// The value that was given.
     pub value: String,
@@ -54,7 +54,7 @@ impl fmt::Display for InvalidValue {
 /// Why a process cannot be configured, started or found.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// A broker that serves only its own machine needs another one.
+    /// A local-only broker is configured to use another machine.
     #[error(
         "{key} names {address}, which is another machine, but a broker without users serves only its own. {}. Name servers need \
          the same",
@@ -66,7 +66,7 @@ pub enum DaemonError {
         /// The address there.
         address: String,
     },
-    /// A server would serve only its own container, in an image whose servers must not.
+    /// The server would serve only its own container, which this image forbids.
     #[error(
         "this server has no users, so it would refuse every client outside its container. {}",
         open_to_all_advice()
@@ -83,7 +83,7 @@ pub enum DaemonError {
     /// The configuration is not properties text.
     #[error("invalid properties file: {0}")]
     ConfigMalformed(#[from] PropertiesError),
-    /// Wrong values, all of them at once.
+    /// All invalid values.
     #[error("{} wrong configuration value{}: {}", .0.len(), if .0.len() == 1 { "" } else { "s" }, list(.0))]
     ConfigInvalid(Vec<InvalidValue>),
     /// The log file cannot be opened.
@@ -97,7 +97,7 @@ pub enum DaemonError {
     /// A thread that writes the log cannot be started.
     #[error("cannot start a thread for the log: {0}")]
     LogThread(io::Error),
-    /// An argument that is no option, and must not be ignored.
+    /// A positional argument that must not be ignored.
     #[error("unexpected argument {word:?}: {advice}")]
     UnexpectedArgument {
         /// The argument.

@@ -1,10 +1,10 @@
-//! The end of a process that can no longer keep its promises.
+//! Ends the process after an unrecoverable error.
 
 use std::fmt;
 
 use runtime::SimulatedProcess;
 
-/// Exit status of [`fatal`]: `EX_SOFTWARE` of `sysexits.h`, which differs from that of a refused start (1).
+/// Exit status of [`fatal`]: `EX_SOFTWARE` of `sysexits.h`, distinct from that of a failed start.
 pub const EXIT_FATAL: i32 = 70;
 
 /// Logs the reason, prints it on stderr and ends the process at once, without any clean-up: after a failed fsync or a

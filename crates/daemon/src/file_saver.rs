@@ -1,6 +1,6 @@
 //! Saves a small file in the background whenever its content has changed.
 //!
-//! Always true: a change counts as saved only after a write that began after it has succeeded. Changes that come during a write share
+//! Invariant: a change counts as saved only once a write that started after it has succeeded. Changes that come during a write share
 //! the next one.
 
 use std::fmt::Display;
@@ -13,12 +13,12 @@ use runtime::{Runtime, watch};
 /// A failed write is repeated after this time, unless a change comes first.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The changes of one file, and how its writes went.
+/// Tracks the changes of one file and the results of its writes.
 #[derive(Debug)]
 pub struct FileSaver {
     /// Counts the changes.
     changes: watch::Sender<u64>,
-    /// The count at the beginning of the last write that has ended.
+    /// The change count at the start of the last finished write.
     attempted: watch::Sender<u64>,
     failure: Mutex<Option<(Instant, String)>>,
 }
@@ -30,7 +30,7 @@ impl Default for FileSaver {
 }
 
 impl FileSaver {
-    /// Asks for a write. The caller has changed the content before.
+    /// Requests a write. Call it after changing the content.
     pub fn mark_dirty(&self) {
         self.changes.send_if_modified(|changes| {
             *changes += 1;
@@ -49,8 +49,8 @@ impl FileSaver {
         self.failure.lock().clone()
     }
 
-    /// Calls `save` after changes, on a thread that may block, with a `pause` after each call. The log calls the content `what`.
-    /// Runs until it is dropped.
+    /// Calls `save` on a blocking thread after changes, with a `pause` after each call. `what` names the content in the
+    /// log. Runs until dropped.
     pub async fn run<E: Display>(
         &self,
         what: &str,

@@ -1,6 +1,6 @@
-//! Flags with a value, as templates and scripts write them: `--force=false`.
+//! Boolean flags with a value, as templates and scripts write them: `--force=false`.
 //!
-//! Always true: a flag that is false has the effect of one that is left out, also on the options that require or exclude it.
+//! Invariant: a false flag acts like an omitted one, also for options that require or exclude it.
 
 use std::ffi::OsString;
 

@@ -1,6 +1,6 @@
-//! The HTTP requests with which balancers and probes check a server (docs/adr/0091).
+//! HTTP health checks for load balancers and probes (docs/adr/0091).
 //!
-//! Always true: a response has only a status and fixed words, because the request needs neither a user nor TLS.
+//! Invariant: a response has only a status and fixed text, because the request needs neither authentication nor TLS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::page_server::{PLAIN_TEXT, build_response, serve_request};
 const DRAIN_DEFAULT: Duration = Duration::from_secs(16);
 const DRAIN_SECONDS_MAX: u64 = 30;
 
-/// The words of a check that has passed, or of one that has failed.
+/// The response text of a passed or failed check.
 pub type ProbeResult = Result<&'static str, &'static str>;
 
 /// The subject of health checks.
 pub trait HealthProbe: Send + Sync {
-    /// Whether it should get clients. Before a shutdown, the balancer needs the time `drain` to notice that it should not.
+    /// Whether the server should get clients. `drain` is how long the balancer needs to notice a failure before a
+    /// shutdown.
     fn readiness(&self, drain: Duration) -> ProbeResult;
 
-    /// Whether it makes progress.
+    /// Whether the server makes progress.
     fn liveness(&self) -> BoxFuture<'_, ProbeResult>;
 }
 

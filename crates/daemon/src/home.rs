@@ -1,6 +1,7 @@
-//! The home directories of the default paths: where RocketMQ would keep its files, unless ours are already under `HOME`.
+//! Chooses the home directory for default paths: the one RocketMQ would use, unless our files already exist under
+//! `HOME`.
 //!
-//! Always true: files under `HOME`, or under the working directory where that is not set, stay in use (docs/adr/0073).
+//! Invariant: existing files under `HOME`, or under the working directory if it is unset, stay in use (docs/adr/0073).
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -15,7 +16,7 @@ const IMAGE_HOMES: [&str; 2] = ["/home/rocketmq", "/root"];
 
 /// The home of a broker's `store`. If RocketMQ's cannot be written, the start fails.
 pub static STORE_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
-    // `mqbroker import` puts its store beside RocketMQ's, which may be gone since.
+    // `mqbroker import` writes `store.trireme` beside RocketMQ's store, which may since have been deleted.
     HomeDirectory::choose(
         crate::config::home(),
         HomeEnvironment::read().home_for("store"),
@@ -23,7 +24,7 @@ pub static STORE_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
     )
 });
 
-/// The home of `namesrv`. It holds no message, and so a home that cannot be written is no reason to stop.
+/// The home of `namesrv`. It holds no messages, so an unwritable RocketMQ home is skipped instead of failing the start.
 pub static NAMESRV_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
     let is_usable = |home: &String| is_writable(home) || is_writable(&format!("{home}/namesrv"));
     HomeDirectory::choose(
@@ -33,12 +34,12 @@ pub static NAMESRV_HOME: LazyLock<HomeDirectory> = LazyLock::new(|| {
     )
 });
 
-/// The directory in which a default path lies.
+/// The base directory of a default path.
 #[derive(Debug, PartialEq, Eq)]
 pub struct HomeDirectory {
-    /// The one in use.
+    /// The directory in use.
     pub path: String,
-    /// The one that RocketMQ would use, if that is another.
+    /// The directory that RocketMQ would use, if different.
     pub unused_rocketmq_home: Option<String>,
 }
 
@@ -56,11 +57,11 @@ impl HomeDirectory {
     }
 }
 
-/// What tells where RocketMQ's home would be.
+/// The inputs that determine RocketMQ's home.
 #[derive(Default)]
 struct HomeEnvironment {
     java_options: Properties,
-    /// These count only together with a volume.
+    /// Used only if a volume is mounted at their `user.home`.
     image_options: Properties,
     mount_points: Vec<PathBuf>,
     account_homes: Vec<String>,
@@ -93,7 +94,7 @@ impl HomeEnvironment {
     fn home_for(&self, directory: &str) -> Option<String> {
         let is_volume = |home: &&str| {
             let path = Path::new(home);
-            // On a host these are the files of another user.
+            // An account's home holds another user's files, and is no container volume.
             !self.account_homes.iter().any(|taken| Path::new(taken) == path)
                 && self
                     .mount_points

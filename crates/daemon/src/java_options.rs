@@ -31,7 +31,7 @@ pub(crate) fn parse(options: &str) -> Properties {
     properties
 }
 
-/// One option in another encoding must not hide the others.
+/// Reads lossily, so that one option in another encoding does not hide the others.
 fn variable(name: &str) -> String {
     std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned()
 }

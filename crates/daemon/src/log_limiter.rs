@@ -1,8 +1,8 @@
-//! Keeps the log readable and its disk free, whatever clients write into names and remarks that appear in log lines.
+//! Sanitizes and rate-limits log lines, which may contain text from clients.
 //!
-//! Always true: an event is one line of bounded length, so that a client cannot forge a second one. Each place in the code that
-//! logs has an allowance of bytes a second: a client that causes one line again and again does not fill the disk, and hides no
-//! other line. Omitted lines are counted in the next line of their kind. Only [`CONSOLE_AUDIT`] has no allowance.
+//! Invariant: an event is one line of bounded length, so a client cannot forge a second one. Each call site has its own
+//! byte rate, so a client that triggers one line repeatedly neither fills the disk nor hides other lines. The call
+//! site's next line reports how many were suppressed. Only [`CONSOLE_AUDIT`] is not rate-limited.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -15,15 +15,15 @@ use tracing::Metadata;
 use tracing::callsite::Identifier;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The target of what a user of the console has done. These lines are never omitted: otherwise a user could hide a download in a flood of
-/// other requests.
+/// The log target for console users' actions. Never suppressed: a user could otherwise hide a download in a flood of
+/// requests.
 pub const CONSOLE_AUDIT: &str = "audit::console";
 
-/// Longer lines are cut.
+/// Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 8 * 1024;
-/// The allowance of one place in the code for a burst…
+/// The burst size per call site.
 const BURST_BYTES: f64 = 1024.0 * 1024.0;
-/// …and in the long run, a second.
+/// The sustained rate per call site.
 const BYTES_PER_SECOND: f64 = 32.0 * 1024.0;
 
 /// Writes events through another writer.
@@ -37,7 +37,7 @@ impl<M> RateLimitedWriter<M> {
         Self { inner, buckets: Mutex::default() }
     }
 
-    /// The line to write, if its place may log now.
+    /// The line to write, unless its call site is over its rate.
     fn admit<'a>(&self, callsite: Option<Identifier>, event: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let line = one_line(event);
         let Some(callsite) = callsite else { return Some(line) };
@@ -89,7 +89,7 @@ impl<'a, M: MakeWriter<'a>> Write for EventWriter<'a, M> {
     }
 }
 
-/// The allowance of one place in the code.
+/// The rate limit of one call site.
 struct TokenBucket {
     bytes: f64,
     refilled_at: Option<Instant>,
@@ -103,8 +103,7 @@ impl Default for TokenBucket {
 }
 
 impl TokenBucket {
-    /// Takes a line's bytes off the allowance. Returns how many lines were omitted before it, or `None` when it is omitted
-    /// itself.
+    /// Charges a line. Returns how many lines were suppressed before it, or `None` to suppress it too.
     fn try_acquire(&mut self, bytes: usize, now: Instant) -> Option<u64> {
         let elapsed =
             self.refilled_at.map_or(Duration::ZERO, |refilled_at| now.saturating_duration_since(refilled_at));
@@ -119,7 +118,7 @@ impl TokenBucket {
     }
 }
 
-/// The event with its inner control characters escaped, cut to the longest line.
+/// The event with inner control characters escaped, truncated to [`LINE_BYTES_MAX`].
 fn one_line(event: &[u8]) -> Cow<'_, [u8]> {
     let text = event.strip_suffix(b"\n").unwrap_or(event);
     let is_control = |byte: u8| byte == 0x7F || (byte < 0x20 && byte != b'\t');
@@ -167,7 +166,7 @@ mod tests {
         }
     }
 
-    /// The text that `log` writes into a guarded log.
+    /// The text that `log` writes through a [`RateLimitedWriter`].
     fn logged(log: impl FnOnce()) -> String {
         let memory = Memory::default();
         let writer = memory.clone();

@@ -1,8 +1,8 @@
 //! The log of a server process: stderr, or a file that rotates by size.
 //!
-//! The level comes from the environment (`TRIREME_LOG`, else `RUST_LOG`, else `info`), in the filter language of
-//! tracing-subscriber (`info,broker=debug`). Always true: the newest file has the plain name, older ones `.1`, `.2`, …,
-//! and never more than the configured bytes are kept. Called once, by each program's `main`.
+//! The level comes from `TRIREME_LOG`, else `RUST_LOG`, else `info`, in tracing-subscriber's filter syntax
+//! (`info,broker=debug`). Invariant: the newest file has the plain name, older ones `.1`, `.2`, …, and at most the
+//! configured bytes are retained. Called once, by each program's `main`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::{File, Metadata, OpenOptions};
@@ -17,7 +17,7 @@ use crate::error::DaemonError;
 use crate::log_limiter::RateLimitedWriter;
 use crate::output::{self, LOG_FILE, STDERR};
 
-/// The environment variables that set the level, first one first.
+/// The environment variables that set the level, by precedence.
 const LEVEL_VARIABLES: [&str; 2] = ["TRIREME_LOG", "RUST_LOG"];
 
 /// Openraft logs every failed heartbeat; `raft-log` reports the events that matter.
@@ -30,11 +30,11 @@ pub enum LogTarget {
     Stderr,
     /// To `<directory>/<name>.log`.
     File {
-        /// The directory; made when it is missing.
+        /// The directory; created if missing.
         directory: PathBuf,
         /// Name of the process, without `.log`.
         name: String,
-        /// Size at which a new file is begun.
+        /// The size at which the file is rotated.
         file_bytes_max: u64,
         /// How many older files are kept.
         backups_max: u32,
@@ -120,7 +120,8 @@ impl RotatingFile {
         Ok(Self { path: path.to_owned(), file, bytes, bytes_max, backups_max })
     }
 
-    /// Stands in for a file that a full disk has no room for: each write fails until the file can be created. Other errors are returned.
+    /// A placeholder for a log file that cannot be created on a full disk; writes fail until it can. Other errors are
+    /// returned.
     fn without_space(error: io::Error, path: &Path, bytes_max: u64, backups_max: u32) -> io::Result<Self> {
         if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             return Err(error);
@@ -175,7 +176,7 @@ impl RotatingFile {
 
 impl Write for RotatingFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // While one of these fails, for example because the process has too many open files, the open file stays in use.
+        // If either step fails, as with too many open files, keep writing to the open file.
         let _ = self.follow_path();
         if self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
             let _ = self.rotate();

@@ -1,8 +1,8 @@
-//! The metrics of the `/metrics` page: those of `prometheus-client`, under names that Prometheus users know.
+//! Helpers for the `/metrics` page, on top of `prometheus-client`.
 //!
-//! A metric that counts events is a [`Counter`] or [`Gauge`], registered once. A number that exists anyway (the size of a
-//! table, the end of a log) is read for each page by a [`Collector`] that writes it with [`write_gauge`] or
-//! [`write_counter`]: its labels are those of the moment, so nothing has to be removed when a topic or a slave goes.
+//! Events are counted in a [`Counter`] or [`Gauge`], registered once. A value that exists anyway (a table's size, a
+//! log's end) is read at each scrape by a [`Collector`], with [`write_gauge`] or [`write_counter`]. Its labels are
+//! always current, so nothing needs removing when a topic or slave disappears.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,10 +23,10 @@ pub use prometheus_client::registry::Registry;
 /// Label names and values.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// The number of values in each class, which is named by its upper bound, and the sum of all values.
+/// Each bucket's upper bound and count, and the sum of all values.
 pub type HistogramBuckets = (Vec<(f64, u64)>, f64);
 
-/// Durations as multiples of a unit.
+/// Converts a histogram of durations to multiples of `unit`.
 pub fn buckets_in(unit: Duration, durations: &HistogramSnapshot) -> HistogramBuckets {
     let in_unit = |duration: Duration| duration.div_duration_f64(unit);
     let buckets =
@@ -63,7 +63,7 @@ pub fn write_counter<L: EncodeLabelSet>(
     Ok(())
 }
 
-/// Writes a histogram, one for each set of labels: the count of each class with its upper bound, and the sum of all values.
+/// Writes one histogram for each set of labels.
 pub fn write_histogram<L: EncodeLabelSet>(
     page: &mut DescriptorEncoder<'_>,
     name: &str,

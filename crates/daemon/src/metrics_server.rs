@@ -29,8 +29,7 @@ impl MetricsServer {
         PageServer::start("metrics", address, network, tasks, pages(registry)).map(Self)
     }
 
-    /// The same for metrics that may have to be read from a disk: they are read on another thread than those that serve
-    /// the network.
+    /// Like [`Self::start`], but collects off the network threads, for metrics that may need disk I/O.
     pub fn start_blocking(
         runtime: &Runtime,
         address: SocketAddr,
@@ -41,7 +40,7 @@ impl MetricsServer {
         PageServer::start_blocking(runtime, "metrics", address, network, tasks, pages(registry)).map(Self)
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr()
     }

@@ -1,17 +1,17 @@
-//! Finds the notation of shells and of other programs in a path or a list. A properties file takes such text literally, so the
-//! value would be accepted and do something else.
+//! Detects shell and template notation in a path or a list. A properties file takes such text literally, so the value
+//! would silently mean something else.
 //!
-//! Always true: a name that exists in the file system is accepted, so a store stays where an earlier start has put it.
+//! Invariant: a path that exists is accepted, so a store stays where an earlier start put it.
 
 use std::path::Path;
 
 const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
-/// What a path must be.
+/// The allowed form of a path, for error messages.
 pub(crate) const PLAIN_PATH: &str = "one path, written out: a server expands no ~, variable or template, removes no quotes, and \
                                      takes no list, URL or drive letter";
 
-/// Whether the path has no name in another program's notation that would have to be created.
+/// Whether every path component that looks like such notation already exists.
 pub(crate) fn is_plain_path(text: &str) -> bool {
     let is_notation = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -50,8 +50,8 @@ impl Watchdog {
         Self { socket, timeout, sender: timeout.and_then(|_| open().inspect_err(warn).ok()) }
     }
 
-    /// Reports that the server stops, so that the service manager's limit for a stop applies. A task feeds the watchdog until the
-    /// runtime ends, because closing a store blocks the caller's thread.
+    /// Reports that the server is stopping, so that the service manager's stop timeout applies. A task keeps feeding
+    /// the watchdog, because closing a store blocks the caller's thread.
     pub fn stopping(self) {
         let Some(sender) = &self.sender else { return };
         if let Err(error) = send(sender, &self.socket, "STOPPING=1") {

@@ -1,14 +1,14 @@
-//! How many files and sockets the process may have open, and how many of them clients may use.
+//! The limit of open files, and the clients' share of it.
 //!
-//! If clients can take the last descriptor, a server cannot open its own files any more, and a store that cannot open a
-//! file has failed. So the limit is raised as far as the system allows, and a part of it is never given to clients.
+//! If clients took the last descriptor, the store could not open a file and would fail. So the limit is raised as far
+//! as allowed, and part of it is reserved.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// What macOS grants where it reports no hard limit (`OPEN_MAX`). Linux always has one.
 const OPEN_MAX: u64 = 10_240;
 
-/// Raises the soft limit of open files to the hard one, and returns the limit in force.
+/// Raises the soft limit of open files to the hard one, and returns the resulting limit.
 pub fn raise_open_files() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let desired = maximum.unwrap_or(OPEN_MAX);
@@ -21,8 +21,8 @@ pub fn raise_open_files() -> u64 {
     current.unwrap_or(u64::MAX)
 }
 
-/// How many connections may be served when `limit` files may be open and the server itself needs `own` of them: `wanted`,
-/// or as many as are left. A server with too small a limit keeps half of it for itself.
+/// The connection limit: `desired`, capped to what is left of `limit` open files after `reserved` for the server. At
+/// most half of `limit` is reserved.
 pub fn connection_limit(limit: u64, desired: usize, reserved: u64) -> usize {
     let left = limit - reserved.min(limit / 2);
     desired.min(usize::try_from(left).unwrap_or(usize::MAX)).max(1)

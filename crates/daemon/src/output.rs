@@ -1,7 +1,8 @@
-//! What a server prints and logs. Each destination has a bounded queue and a thread that writes it (docs/adr/0073).
+//! Non-blocking stdout, stderr and log output. Each destination has a bounded queue and a writer thread
+//! (docs/adr/0073).
 //!
-//! Always true: after [`detach`], a destination that fails or stalls costs lines, which are counted. It delays only the callers
-//! of [`flush`], once for each stall.
+//! Invariant: after [`detach`], a failing or stalled destination drops lines, which are counted. It delays only callers
+//! of [`flush`], once per stall.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -37,7 +38,7 @@ struct Queue {
     dropped: u64,
 }
 
-/// Hands stdout and stderr to their threads. Until then a program is a command, which waits for its reader.
+/// Moves stdout and stderr to their writer threads. Until then, writes block.
 pub fn detach() -> io::Result<()> {
     STDOUT.start("stdout", io::stdout())?;
     STDERR.start("stderr", io::stderr())
@@ -48,7 +49,7 @@ pub fn print_line(line: &str) {
     STDOUT.print(line, io::stdout());
 }
 
-/// The same on stderr.
+/// Like [`print_line`], on stderr.
 pub fn print_error(line: &str) {
     STDERR.print(line, io::stderr());
 }

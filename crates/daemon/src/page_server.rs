@@ -1,7 +1,7 @@
-//! Pages over HTTP: metrics, and other information for programs that do not use RocketMQ's protocol.
+//! A minimal HTTP server for metrics and other pages that the caller provides.
 //!
-//! Always true: a request's head is bounded and has to arrive within five seconds. A limited number of readers is served at a
-//! time, and further ones are closed at once. Each connection carries one answer. The caller provides the pages.
+//! Invariant: a request's head is bounded and must arrive within five seconds. Connections beyond the limit are closed
+//! at once. Each connection serves one request.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -25,38 +25,38 @@ use crate::tasks::Tasks;
 /// The limit for a request's head; hyper allows no less.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a whole connection, for readers that stop reading.
+/// The timeout of a whole connection, for clients that stop reading.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECTIONS_MAX: usize = 32;
 
-/// A reader's request.
+/// A request for a page.
 #[derive(Debug, Clone, Copy)]
 pub struct PageRequest<'a> {
-    /// The path, without what follows a question mark.
+    /// The path, without the query.
     pub path: &'a str,
-    /// The name or address, and maybe the port, by which the reader knows this machine.
+    /// The `Host` header.
     pub host: &'a str,
 }
 
-/// The answer to one reader.
+/// The response to a [`PageRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Page {
     /// A text of this content type.
     Text(&'static str, String),
     /// The page does not exist; the text names those that do.
     Missing(&'static str),
-    /// The page cannot be written now; the text gives the reason.
+    /// Rendering failed; the text gives the reason.
     Failed(&'static str),
 }
 
 /// Plain text.
 pub const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
-/// The function that writes the pages, and the thread on which it runs.
+/// The function that renders pages, and where it runs.
 #[derive(Clone)]
 struct PageHandler {
     render: Arc<dyn Fn(PageRequest<'_>) -> Page + Send + Sync>,
-    /// Absent where writing takes no time: then it happens on the thread that serves the connection.
+    /// `None` to render on the connection's thread.
     blocking_runtime: Option<Runtime>,
 }
 
@@ -68,14 +68,14 @@ impl PageHandler {
     }
 }
 
-/// Listening pages; they stop with the [`Tasks`] that own them.
+/// A running page server; it stops with the [`Tasks`] that own it.
 #[derive(Debug)]
 pub struct PageServer {
     local: SocketAddr,
 }
 
 impl PageServer {
-    /// Listens, and answers with `pages` until `tasks` stop. Must be called on a tokio runtime.
+    /// Listens, and serves `pages` until `tasks` stop. Must be called on a tokio runtime.
     pub fn start(
         name: &'static str,
         address: SocketAddr,
@@ -92,7 +92,7 @@ impl PageServer {
         )
     }
 
-    /// The same for pages that may have to wait for a disk.
+    /// Like [`Self::start`], for pages that may block on disk I/O.
     pub fn start_blocking(
         runtime: &Runtime,
         name: &'static str,
@@ -120,7 +120,7 @@ impl PageServer {
         Ok(Self { local })
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
@@ -213,7 +213,7 @@ mod tests {
         let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
         stream.write_all(request).await.unwrap();
         let mut response = Vec::new();
-        // A refused request may end in a reset after the answer.
+        // A refused request may end in a reset after the response.
         let _ = stream.read_to_end(&mut response).await;
         String::from_utf8(response).unwrap()
     }

@@ -1,6 +1,6 @@
-//! What only Linux tells about processes, and its abstract sockets.
+//! Process information and abstract sockets, with a Linux and a portable implementation.
 //!
-//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+//! `--cfg portable` selects the portable one on Linux too. Linux always compiles both, so that both are linted.
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -19,7 +19,7 @@ pub(crate) mod linux {
         SocketAddr::from_abstract_name(name)
     }
 
-    /// The id of each process, and its arguments with a zero between them.
+    /// Each process's id and NUL-separated arguments.
     pub(crate) fn command_lines() -> Vec<(u32, String)> {
         command_lines_in(Path::new("/proc"))
     }

@@ -1,7 +1,7 @@
-//! Arguments that are not options. RocketMQ ignores them, and existing start scripts pass some. Pure.
+//! Checks positional arguments, which RocketMQ ignores and existing start scripts pass. No I/O.
 //!
-//! Always true: an argument that stands for another configuration or another program is refused. The server would otherwise
-//! accept messages under a name, in a store and with a durability that the operator has not chosen.
+//! Invariant: an argument that suggests another configuration or program is rejected. The server would otherwise run
+//! with a name, store and durability that the operator did not choose.
 
 use std::ffi::OsString;
 
@@ -19,7 +19,7 @@ const PROGRAMS: [&str; 10] = [
     "mqproxy",
     "mqshutdown",
 ];
-/// What start scripts and the commands of compose files have around a program's name, or after a flag.
+/// Words that start scripts and compose files put around a program's name, or after a flag.
 const HARMLESS: [&str; 7] = ["", "true", "sh", "bash", "exec", "nohup", "start"];
 const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
 const SUBCOMMANDS: [&str; 2] = ["import", "restore"];
@@ -51,7 +51,7 @@ pub(crate) fn check(program: &str, words: &[String], ignores_unknown: bool) -> R
     Ok(())
 }
 
-/// Whether the word only belongs to the start of `program`, so that nothing is lost by ignoring it.
+/// Whether the word is only part of invoking `program`, and safe to ignore.
 pub(crate) fn is_harmless(program: &str, word: &str) -> bool {
     let name = program_name(word);
     let is_own_name = name == program || program.strip_prefix("mq") == Some(word);

@@ -1,8 +1,7 @@
 //! Finds running servers and asks them to stop: `mqshutdown broker|namesrv`.
 //!
-//! The convention: a server runs as a program called `mqbroker` or `mqnamesrv`, or as `mqlocal broker` / `mqlocal
-//! namesrv`. It is found by its command line and gets a SIGTERM, which starts its orderly stop. Called by
-//! `mqshutdown`; tests pass command lines.
+//! A server is recognized by its command line: `mqbroker`, `mqnamesrv`, `mqlocal broker` or `mqlocal namesrv`. It gets
+//! a SIGTERM, which starts a graceful shutdown.
 
 use std::io::Write;
 use std::process::ExitCode;

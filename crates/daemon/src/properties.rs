@@ -1,9 +1,8 @@
-//! Text as `java.util.Properties` reads and writes it: the form of every configuration file
-//! and of the bodies that carry configuration over the wire.
+//! Reads and writes the `java.util.Properties` format, used by configuration files and by request bodies that carry
+//! configuration.
 //!
-//! Always true: [`Properties::parse`] reads the output of [`Properties::to_text`] back unchanged, and plain values (paths,
-//! addresses, numbers) look exactly as RocketMQ prints them. Called by configuration binding, by the name server and by the
-//! broker.
+//! Invariant: [`Properties::parse`] reads the output of [`Properties::to_text`] back unchanged, and plain values
+//! (paths, addresses, numbers) look exactly as RocketMQ prints them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -31,7 +30,7 @@ impl Properties {
         Self::default()
     }
 
-    /// Parses a text; of a key that is there twice, the last value counts.
+    /// Parses a text; for a duplicate key, the last value wins.
     pub fn parse(text: &str) -> Result<Self, PropertiesError> {
         Self::parse_decoded(text, false)
     }
@@ -55,12 +54,12 @@ impl Properties {
         Ok(properties)
     }
 
-    /// The earlier values of a key in the text, before the one that counts.
+    /// The overridden earlier values of a duplicate key.
     pub fn overwritten(&self, key: &str) -> &[String] {
         self.overwritten.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// The keys whose value has a blank and a `#`. Java takes comments only in lines of their own: `/data # ours` is a path.
+    /// The keys whose value has a blank and a `#`. Java has no trailing comments: `/data # ours` is a path.
     pub fn commented(&self) -> impl Iterator<Item = &str> {
         let is_commented = |value: &str| value.contains(" #") || value.contains("\t#");
         self.iter().filter(move |(_, value)| is_commented(value)).map(|(key, _)| key)
@@ -70,14 +69,14 @@ impl Properties {
     /// characters: call [`Properties::check_decoded`] before a value takes effect.
     pub fn parse_bytes(bytes: &[u8]) -> Result<Self, PropertiesError> {
         let (text, _, has_undecodable) = UTF_8.decode(bytes);
-        // Every key of UTF-16 without its mark would be unknown, and a server would start with its defaults.
+        // Reject UTF-16 without a BOM: every key would be unknown, and a server would start with its defaults.
         if text.chars().take(2).any(|c| c == '\0') {
             return Err(PropertiesError::Undecodable { line: 1 });
         }
         Self::parse_decoded(&text, has_undecodable)
     }
 
-    /// The entries of such a file in their order: the number of the line, the key and the value. All must be UTF-8.
+    /// The line number, key and value of each entry of a file, in order. All entries must be decodable.
     pub fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, PropertiesError> {
         Self::parse_bytes(bytes)?.check_decoded(|_| true)?;
         let entry = |line: LogicalLine| {
@@ -93,13 +92,13 @@ impl Properties {
         lines.min().map_or(Ok(()), |line| Err(PropertiesError::Undecodable { line }))
     }
 
-    /// The same file with these changes: changed keys get their new value where they stood, and new keys go to the end. All
-    /// other bytes stay, and new lines have the encoding and the line break of the file.
+    /// Applies `changes` to a file: existing keys are updated in place, and new ones appended. All other bytes stay,
+    /// and new lines use the file's encoding and line break.
     pub fn edit_bytes(bytes: &[u8], changes: &Self) -> Result<Vec<u8>, PropertiesError> {
         Self::edit_bytes_removing(bytes, changes, &[])
     }
 
-    /// The same as [`Properties::edit_bytes`], and the lines of the keys in `removed` are left out.
+    /// Like [`Properties::edit_bytes`], and also deletes the keys in `removed`.
     pub fn edit_bytes_removing(
         bytes: &[u8],
         changes: &Self,
@@ -253,7 +252,7 @@ impl Iterator for LogicalLines<'_> {
     }
 }
 
-/// A line goes on when an odd number of backslashes ends it.
+/// An odd number of trailing backslashes continues a line.
 fn is_continued(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }

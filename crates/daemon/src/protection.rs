@@ -1,6 +1,6 @@
-//! What keeps strangers out of a broker, a name server or a proxy (docs/adr/0102).
+//! Which clients may reach a broker, a name server or a proxy (docs/adr/0102).
 //!
-//! Always true: a server that does not know its clients serves only its own machine, unless its operator has set `openToAll`.
+//! Invariant: a server without authentication serves only its own machine, unless `openToAll` is set.
 
 use net::{AllowedHosts, Network, OPEN_TO_ALL_VARIABLE, open_to_all_advice};
 
@@ -10,23 +10,23 @@ use crate::properties::Properties;
 use crate::tls::TlsKeys;
 
 const OPEN_KEY: &str = "openToAll";
-/// Makes a closed server end at its start. The image for RocketMQ's compose files sets it.
+/// Makes a local-only server fail at startup. The image for RocketMQ's compose files sets it.
 const REFUSE_CLOSED_VARIABLE: &str = "TRIREME_REFUSE_CLOSED_START";
 
-/// What keeps strangers out of a server.
+/// How a server keeps out unknown clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessProtection {
     /// Clients need a user or a certificate.
     Credentials,
-    /// It refuses other machines.
+    /// Other machines are refused.
     LocalOnly,
-    /// Nothing does, as its operator has chosen.
+    /// No protection, by the operator's choice.
     OpenToAll,
 }
 
 impl AccessProtection {
-    /// That of a server with these settings. Required certificates also close the replication ports, which have the same TLS
-    /// or a stricter one.
+    /// The protection that these settings give. Required client certificates also protect the replication ports, whose
+    /// TLS is at least as strict.
     pub fn from_settings(has_users: bool, tls: &TlsKeys, open_to_all: bool) -> Self {
         if has_users || tls.verifies_every_client() {
             Self::Credentials
@@ -60,7 +60,8 @@ impl AccessProtection {
         }
     }
 
-    /// Refuses a closed server where the environment asks for that. It would pass its health check, and serve no client.
+    /// Fails for a local-only server if [`REFUSE_CLOSED_VARIABLE`] is set: it would pass its health check but serve no
+    /// client.
     pub(crate) fn check_start(self) -> Result<(), DaemonError> {
         if self == Self::LocalOnly && env_flag(REFUSE_CLOSED_VARIABLE)? {
             return Err(DaemonError::LocalOnlyRefused);

@@ -1,6 +1,6 @@
 //! Finds the addresses that belong to another machine (docs/adr/0102).
 //!
-//! Always true: a name that does not resolve in time may be this machine.
+//! A name that does not resolve in time is not considered remote.
 
 use std::net::SocketAddr;
 use std::time::Duration;

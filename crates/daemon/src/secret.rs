@@ -1,4 +1,4 @@
-//! A password in a configuration, and a change of the configuration without passwords.
+//! Keeps passwords out of printed configurations and logged changes.
 
 use std::fmt;
 
@@ -38,8 +38,8 @@ impl ConfigValue for Secret {
     }
 }
 
-/// The changes that a request asks for, as one line for a log. The value of a key that these structs lack, or that only the file
-/// sets, is left out: both can be a password, the first under a mistyped key.
+/// Formats requested changes as one log line. Masks the values of file-only keys and of unknown (perhaps mistyped)
+/// keys, since both can be passwords.
 pub fn without_secrets(changes: &Properties, sections: &[&dyn ConfigSection]) -> String {
     let keys: Vec<_> = sections.iter().flat_map(|section| section.keys()).collect();
     let is_shown = |key: &str| keys.iter().any(|known| known.name == key && !known.is_local());

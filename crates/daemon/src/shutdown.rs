@@ -1,7 +1,7 @@
-//! The request to stop: made by a signal, by a command, or by the code that started the server.
+//! The shutdown request, made by a signal, a command, or the code that started the server.
 //!
-//! Always true: once made, the request stays, and later waiters see it too. Every long-lived task waits for it, through
-//! [`crate::Tasks`] or directly.
+//! Invariant: the request is permanent, so later waiters see it too. Every long-lived task waits for it, directly or
+//! through [`crate::Tasks`].
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -22,7 +22,7 @@ pub const EXIT_SECOND_SIGNAL: i32 = 130;
 /// `ExecStop=mqshutdown broker` has returned. SIGINT always counts, because a person presses Ctrl-C twice in less time.
 const SIGNAL_DEBOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request to stop for which many tasks can wait. Clones are the same one.
+/// A shutdown request that many tasks can wait for. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     token: CancellationToken,
@@ -61,7 +61,7 @@ impl Shutdown {
         self.hurried.cancel();
     }
 
-    /// Waits until the stop must not wait for others any more.
+    /// Waits until [`Self::hurry`] is called.
     pub async fn hurried(&self) {
         self.hurried.cancelled().await;
     }
@@ -76,14 +76,15 @@ impl Shutdown {
         self.token.cancelled().await;
     }
 
-    /// The same request as tokio-util's type, for `run_until_cancelled` and the like.
+    /// The request as a `CancellationToken`.
     pub fn token(&self) -> &CancellationToken {
         &self.token
     }
 }
 
-/// The signals that request a stop. A server under `nohup` outlives its terminal, and a Ctrl-C there to the script that started it.
-/// Elsewhere an ignored SIGINT counts: a script's background jobs all ignore it, and scripts stop them with `kill -INT`.
+/// The signals that request a stop. A server under `nohup` survives both a hangup and a Ctrl-C aimed at its start
+/// script. Otherwise SIGINT is handled even if ignored: a script's background jobs all ignore it, yet scripts stop them
+/// with `kill -INT`.
 fn stop_signals(ignored: u64, has_terminal: bool) -> impl Iterator<Item = (&'static str, SignalKind)> {
     let is_ignored = |kind: SignalKind| ignored & (1 << (kind.as_raw_value() - 1)) != 0;
     let (interrupt, hangup) = (SignalKind::interrupt(), SignalKind::hangup());

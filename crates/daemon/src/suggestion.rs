@@ -1,4 +1,4 @@
-//! The name that an operator probably meant. Pure.
+//! "Did you mean" suggestions for misspelled names.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub fn nearest_of_each(unknown: &[String], candidates: &[&str]) -> BTreeMap<Stri
     unknown.iter().map(|name| (name.clone(), suggestion(name))).collect()
 }
 
-/// The end of an error's text that names the nearest candidate; empty without one.
+/// A "did you mean" suffix for an error message; empty if no candidate is near.
 pub fn hint<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     let others = candidates.into_iter().filter(|candidate| *candidate != typed);
     nearest(typed, others).map(|name| format!("; did you mean {name}?")).unwrap_or_default()

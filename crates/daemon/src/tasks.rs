@@ -1,8 +1,7 @@
-//! Background tasks with names, an owner and a way to stop.
+//! Named background tasks that stop together. Every server starts its tasks here.
 //!
-//! Always true: a task ends by itself soon after [`Tasks::stop`] requested its [`Shutdown`], or is cancelled when its time is
-//! up, and then the log names it. A task that panics ends the process, because its state is left half done. Every server
-//! starts its tasks here and nowhere else.
+//! Invariant: after [`Tasks::stop`], a task ends by itself or is cancelled and logged at the timeout. A panic ends the
+//! process, because the task's state may be inconsistent.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -62,7 +61,7 @@ impl Tasks {
         Self::with_panic_handler(|name, reason| fatal(format_args!("task {name} panicked: {reason}")))
     }
 
-    /// The same with another reaction to a panic: `on_panic` gets the task's name and the reason.
+    /// Like [`Self::new`], but a panic calls `on_panic` with the task's name and the reason.
     pub fn with_panic_handler(on_panic: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
         Self {
             shutdown: Shutdown::new(),
@@ -74,7 +73,7 @@ impl Tasks {
         }
     }
 
-    /// The same as [`Self::new`], for periodic tasks that share their wake-ups with other work on this grid.
+    /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `grid`.
     pub fn with_grid(grid: TickGrid) -> Self {
         Self { grid, ..Self::new() }
     }
@@ -104,7 +103,7 @@ impl Tasks {
         }));
     }
 
-    /// Starts a task that may be dropped wherever it waits: it ends at once when the stop is requested.
+    /// Starts a task that is dropped at its current `await` when the stop is requested.
     pub fn spawn_until_stopped(
         &self,
         name: impl Into<String>,

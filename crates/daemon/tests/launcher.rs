@@ -1,4 +1,5 @@
-//! `deploy/install-tree` and `deploy/launcher`: what packages have in `bin`, called in every way in which RocketMQ's instructions and their readers call it.
+//! Tests `deploy/install-tree` and `deploy/launcher`: the packaged `bin` scripts, invoked in every way that RocketMQ's
+//! users do.
 
 use std::fs::{create_dir_all, write};
 use std::os::unix::fs::symlink;
@@ -9,11 +10,12 @@ use std::process::{Command, Stdio};
 const PROGRAM: &str =
     "#!/bin/sh\necho $$\necho home $ROCKETMQ_HOME\nfor word in \"$@\"; do echo \"[$word]\"; done\nexit 7\n";
 
-/// An installation in `root`, and its `bin`.
+/// Installs into `root`, and returns its `bin`.
 fn install(root: &Path) -> PathBuf {
     let built = tempfile::tempdir().unwrap();
     write(built.path().join("mqadmin"), PROGRAM).unwrap();
-    // What this process writes itself cannot be started while another test's child still holds the open file.
+    // Install in a child process: a file that this process writes cannot be executed while another test's child still
+    // has it open.
     let install_tree = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/install-tree");
     let output = Command::new(install_tree).arg(built.path()).arg(root).status().unwrap();
     assert!(output.success());
@@ -42,7 +44,7 @@ fn a_program_gets_its_words_and_signals_however_it_is_called() {
     ];
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     for (from, call) in calls {
-        // The shell finds what is named relative to the directory, also where the test's own process would not.
+        // Use a shell, which resolves relative paths against the new working directory.
         let mut command = Command::new("sh");
         command.args(["-c", "exec \"$@\"", "sh"]).args(call).args(["updateTopic", "a  b", "", "*"]);
         command.current_dir(from).env("PATH", &path).env_remove("ROCKETMQ_HOME").stdout(Stdio::piped());

@@ -9,7 +9,7 @@ facts! {
         user: String,
         /// The time until the password expires; `None` if it is valid until it is dropped.
         expires_in_ms: Option<i64>,
-        /// The last request that this process has accepted with it.
+        /// The last request that this process accepted with this password.
         last_use: Option<PasswordUse>,
     }
 

@@ -1,4 +1,4 @@
-//! A commit that came too late.
+//! Transaction commits that arrived after the rollback.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,8 @@
-//! The response to GET_DIAGNOSTICS, as JSON: facts that only a broker knows, from which `mqadmin doctor` draws its findings.
+//! The JSON response to GET_DIAGNOSTICS: facts that only a broker knows, from which `mqadmin doctor` derives its
+//! findings.
 //!
-//! Always true: times are durations on the broker's own clock, so clock skew changes no age. A reader ignores fields that it does
-//! not know and gives missing ones their default, so brokers and tools of different releases understand each other.
+//! Invariant: times are durations on the broker's own clock, so clock skew changes no age. A reader ignores unknown
+//! fields and defaults missing ones, so brokers and tools of different releases are compatible.
 
 mod fields;
 
@@ -44,35 +45,35 @@ pub use usage::{ResourceUsage, USAGE, USAGE_SCAN_ID, UsageQuery};
 facts! {
     /// The facts of one broker process.
     Diagnostics {
-        /// Its clock, in milliseconds since 1970.
+        /// The broker's clock, in Unix milliseconds.
         now_ms: i64,
-        /// Replication.
+        /// Replication problems.
         replication: ReplicationFacts,
-        /// Its disk.
+        /// The store's disk.
         disk: DiskFacts,
-        /// The name servers at which its registration fails, by address.
+        /// The name servers at which registration fails, by address.
         failing_name_servers: BTreeMap<String, FailingRegistration>,
-        /// Its TLS certificates.
+        /// The TLS certificates.
         certificates: Vec<CertificateFacts>,
         /// Recent requests that failed authentication or authorization.
         refusals: Vec<Refusal>,
         /// The other recent refusals.
         other_refusals: Vec<Refusal>,
-        /// The settings that it was started with, and that its group's log has replaced, by key.
+        /// The startup settings that the Raft group's replicated settings override, by key.
         overridden_settings: BTreeMap<String, OverriddenSetting>,
-        /// The settings that were changed at run time, and take effect at its next startup.
+        /// The settings that were changed at run time and need a restart.
         pending_settings: BTreeSet<String>,
-        /// The keys of its configuration that it does not know.
+        /// Unknown configuration keys.
         unknown_settings: UnknownSettings,
-        /// The user as which it signs its requests to other servers.
+        /// The user that signs the broker's requests to other servers.
         inner_user: Option<String>,
-        /// Whether that user has another password than the one in this broker's configuration.
+        /// Whether the password of `inner_user` differs from the configured one.
         inner_password_differs: bool,
-        /// The former passwords that it accepts, up to a limit. Those that have signed come first.
+        /// The former passwords still accepted, up to a limit. Those in use come first.
         former_passwords: Vec<FormerPassword>,
-        /// The producer groups that it can send transaction checks to.
+        /// The producer groups that are reachable for transaction checks.
         producer_groups: BTreeSet<String>,
-        /// The latest commits that came to it after a rollback.
+        /// The latest commits that arrived after a rollback.
         late_commits: Vec<LateCommit>,
         /// The connected consumers, by group.
         consumers: BTreeMap<String, Vec<ConsumerFacts>>,
@@ -80,13 +81,13 @@ facts! {
         messages: Option<MessageFacts>,
         /// Tiered storage, if it is configured or has objects.
         tiered: Option<TieredFacts>,
-        /// The consumer groups that the budget for bulk reads has slowed in the last half minute.
+        /// The consumer groups that the bulk read budget has throttled in the last 30 s.
         slowed_groups: BTreeSet<String>,
-        /// Its background work that keeps failing.
+        /// Background tasks that keep failing.
         failing_tasks: Vec<FailingTask>,
     }
 
-    /// What a broker keeps in its object store. Counters begin at the start of the process.
+    /// The state of a broker's tiered storage. Counters start with the process.
     TieredFacts {
         /// Where the objects are; empty if this broker has no object store configured.
         location: String,
@@ -94,9 +95,9 @@ facts! {
         is_disabled: bool,
         /// The number of objects.
         objects: u64,
-        /// Their size.
+        /// The total size of the objects.
         object_bytes: u64,
-        /// The age of the oldest message in them.
+        /// The age of the oldest uploaded message.
         oldest_ms: Option<i64>,
         /// The first position of the log that an object holds.
         uploaded_from: u64,
@@ -106,9 +107,9 @@ facts! {
         local_from: u64,
         /// The end of the log.
         local_to: u64,
-        /// The size of the finished segments that are not uploaded.
+        /// The size of the sealed segments not yet uploaded.
         behind_bytes: u64,
-        /// For how long no segment was uploaded although one was waiting.
+        /// How long uploads have stalled with a segment pending.
         behind_ms: i64,
         /// Why uploads or deletions fail now; only a leader or master reports it.
         upload_error: Option<String>,
@@ -116,11 +117,11 @@ facts! {
         read_error: Option<String>,
         /// The bytes sent to the object store.
         upload_bytes: u64,
-        /// The bytes read from it.
+        /// The bytes read from the object store.
         download_bytes: u64,
-        /// The requests to it.
+        /// The requests to the object store.
         requests: u64,
-        /// Those that failed, or returned wrong bytes.
+        /// The requests that failed or returned wrong bytes.
         failed_requests: u64,
         /// The time that all requests took, in microseconds.
         request_us: u64,
@@ -128,17 +129,17 @@ facts! {
         cache_bytes: u64,
         /// Whether the store was restored or copied, and only reads the object store until it is told to take over.
         reads_only: bool,
-        /// The retention in force for topics without `reserve.time`; `u64::MAX` while nothing is deleted.
+        /// The effective retention of topics without `reserve.time`; `u64::MAX` while nothing is deleted.
         kept_hours: Option<u64>,
-        /// For how long removed objects stay.
+        /// The grace period before removed objects are deleted.
         grace_hours: Option<u64>,
-        /// The settings that ask for a shorter retention than the one in force; only a leader or master reports them.
+        /// The settings that request a shorter retention than the effective one; only a leader or master reports them.
         shorter_settings: Vec<String>,
     }
 
     /// How long each problem of replication has lasted.
     ReplicationFacts {
-        /// This replica has no leader with a majority.
+        /// This replica has no leader with a quorum.
         leaderless_ms: Option<i64>,
         /// The members that do not respond to this leader.
         down_ms: BTreeMap<String, i64>,
@@ -148,27 +149,27 @@ facts! {
         without_slave_ms: Option<i64>,
         /// This slave is not connected to its master.
         without_master_ms: Option<i64>,
-        /// Why its last connection to the master ended, while that lasts.
+        /// Why this slave's last connection to its master ended, while it is disconnected.
         slave_error: Option<String>,
         /// The time since the last leader change.
         failover_ago_ms: Option<i64>,
-        /// The time since this replica last gave up leadership on an unhealthy machine, by reason.
+        /// The time since this replica last gave up leadership because its machine was unhealthy, by reason.
         unhealthy_ago_ms: BTreeMap<String, i64>,
         /// By how much this replica's clock is ahead of its group's time; 0 if it is right.
         clock_ahead_ms: i64,
-        /// How many bytes at the start of its group's log this replica lacks.
+        /// The bytes that this replica is missing at the start of its group's log.
         missing_bytes: u64,
         /// The leader to which this follower cannot forward requests.
         unreachable_leader: Option<UnreachableLeader>,
     }
 
-    /// A leader that did not respond to its follower at its address for clients.
+    /// A leader that its follower could not reach at its client address.
     UnreachableLeader {
-        /// The term in which it leads.
+        /// The leader's term.
         term: i64,
-        /// The address that it has announced.
+        /// The leader's advertised address.
         address: String,
-        /// What the follower found there.
+        /// The follower's error.
         error: String,
     }
 
@@ -176,11 +177,11 @@ facts! {
     DiskFacts {
         /// Whether sends are rejected because it is full.
         is_full: bool,
-        /// The forecast time until then.
+        /// The estimated time until the disk is full.
         full_in_ms: Option<i64>,
         /// In how many of the last 30 seconds a write or sync was slow.
         slow_seconds: u32,
-        /// The longest wait that was seen in them.
+        /// The longest write or sync in the last 30 seconds.
         slowest_ms: i64,
         /// The median time to store a message in the last minute.
         median_put_ms: i64,
@@ -192,11 +193,11 @@ facts! {
         corrupt_at: Option<u64>,
         /// What a shorter retention could delete. It is computed only while a disk is filling.
         consumed: Option<ConsumedPrefix>,
-        /// Whether unread messages outlive their expiry now: no fixed retention is set, and the disk has space for them.
+        /// Whether unread messages are retained past their expiry: no fixed retention is set, and there is free space.
         keeps_unread: bool,
-        /// The readers that keep expired segments, the oldest first. Only a leader or master reports them.
+        /// The consumers for which expired segments are retained, oldest first. Only a leader or master reports them.
         held_by: Vec<UnreadMessages>,
-        /// The readers whose unread messages were deleted for a crowded disk in the last day.
+        /// The consumers whose unread messages were deleted under disk pressure in the last day.
         lost_by: Vec<UnreadMessages>,
     }
 
@@ -206,55 +207,55 @@ facts! {
         group: String,
         /// The topic.
         topic: String,
-        /// The bytes of expired segments that stay for them.
+        /// The bytes of expired segments retained for these messages.
         held_bytes: u64,
-        /// The time since the last of them were deleted.
+        /// The time since such messages were last deleted.
         lost_ago_ms: i64,
     }
 
-    /// The beginning of the commit log, up to the first segment that a stored consumer offset needs.
+    /// The prefix of the commit log before the first segment that a stored consumer offset needs.
     ConsumedPrefix {
-        /// The age of the oldest segment; `None` if the log has no finished one.
+        /// The age of the oldest segment; `None` if no segment is sealed.
         oldest_age_ms: Option<i64>,
         /// The consumer group and the topic of the first unconsumed message, if there is one.
         needed_by: Option<(String, String)>,
-        /// The age of the segment with that message; 0 for the last segment.
+        /// The age of the segment with the first unconsumed message; 0 for the last segment.
         needed_age_ms: i64,
     }
 
     /// A registration at a name server that keeps failing.
     FailingRegistration {
-        /// Since the first failure.
+        /// The time since the first failure.
         for_ms: i64,
-        /// The error of that failure.
+        /// The error of the first failure.
         error: String,
     }
 
-    /// A setting that a replica does not use as it was given.
+    /// A startup setting that the Raft group overrides.
     OverriddenSetting {
-        /// The value in its configuration file or on its command line.
+        /// The value in the configuration file or on the command line.
         given: String,
-        /// The value in its group's log.
+        /// The replicated value.
         shared: String,
     }
 
     /// One connection of a consumer.
     ConsumerFacts {
-        /// Its client id.
+        /// The client id.
         id: String,
-        /// Its address.
+        /// The client's address.
         address: String,
         /// Whether it speaks gRPC.
         is_grpc: bool,
-        /// Whether the application pulls, rather than being called.
+        /// Whether it is a pull consumer rather than a push consumer.
         is_pull: bool,
-        /// Whether it gets every message, and keeps its offsets itself.
+        /// Whether it is in broadcasting mode, with local offsets.
         is_broadcasting: bool,
-        /// The time since it joined its group; unknown for brokers without diagnostics.
+        /// The time since the client joined its group; unknown for brokers without diagnostics.
         joined_ms: Option<i64>,
-        /// The time since its last heartbeat.
+        /// The time since the last heartbeat.
         silent_ms: i64,
-        /// Its own filter for each topic: sorted tags, or `SQL92: ` and an expression. Empty if unknown.
+        /// This client's filter for each topic: sorted tags, or `SQL92: ` and an expression. Empty if unknown.
         subscriptions: BTreeMap<String, String>,
     }
 
@@ -270,21 +271,21 @@ facts! {
         dead_letters: BTreeMap<String, ParkedMessages>,
         /// The oldest open transactions, by producer group and topic.
         transactions: Vec<OpenTransactions>,
-        /// The messages that wait for a delay level or a delivery time, retries among them.
+        /// The messages that wait for a delay level or a delivery time, including retries.
         delayed: u64,
         /// The transactions that were still open after the last check.
         expired_transactions: Option<ParkedMessages>,
-        /// Whether a limit cut the lists short.
+        /// Whether a limit truncated the lists.
         is_truncated: bool,
         /// Light queues and lite groups. These groups are not in `progress`.
         lite: LiteFacts,
         /// The groups that wait for their members to agree on a filter.
         filter_changes: Vec<FilterChange>,
-        /// The groups that have skipped messages despite that wait.
+        /// The groups that skipped messages despite waiting for their members to agree on a filter.
         filter_skips: Vec<FilterSkip>,
     }
 
-    /// The members of a group differ in their filter for a topic, and leave messages to each other.
+    /// The members of a group have different filters for a topic, so each leaves non-matching messages to the others.
     FilterChange {
         /// The group.
         group: String,
@@ -294,33 +295,34 @@ facts! {
         left_ms: Option<i64>,
         /// The filters that no other one includes, in the form of [`ConsumerFacts::subscriptions`].
         awaited: BTreeSet<String>,
-        /// All filters, each with the first clients that have named it in their receives.
+        /// All filters, each with the first clients that used it in a receive request.
         receivers: BTreeMap<String, BTreeSet<String>>,
     }
 
-    /// A group has skipped messages that a member wanted.
+    /// A group has skipped messages that matched a member's filter.
     FilterSkip {
         /// The group.
         group: String,
         /// The topic.
         topic: String,
-        /// The store time of the oldest, in milliseconds since 1970.
+        /// The store time of the oldest skipped message, in Unix milliseconds.
         oldest_stored_ms: i64,
-        /// The time since it skipped the last one.
+        /// The time since the last skip.
         ago_ms: i64,
-        /// That member's filter, if it has had no member since. A deployment may have removed a tag, or been rolled back.
+        /// The matching filter, if no member has used it since. A deployment may have removed a tag, or been rolled
+        /// back.
         absent_filter: Option<String>,
     }
 
     /// The light queues and lite groups of one broker name.
     LiteFacts {
-        /// The number of light queues, lite topics among them.
+        /// The number of light queues, including lite topics.
         queues: u64,
-        /// Its limit.
+        /// The limit of `queues`.
         queues_max: u64,
         /// The number of pairs of client and lite topic.
         subscriptions: u64,
-        /// Its limit.
+        /// The limit of `subscriptions`.
         subscriptions_max: u64,
         /// The lite groups, by name.
         groups: BTreeMap<String, LiteLag>,
@@ -328,15 +330,15 @@ facts! {
 
     /// The lag of one lite group.
     LiteLag {
-        /// The topic that it is bound to.
+        /// The parent topic that the group is bound to.
         parent: String,
-        /// Its clients that have subscriptions.
+        /// The clients with subscriptions.
         clients: u64,
-        /// Its unconsumed messages.
+        /// The unconsumed messages.
         messages: u64,
-        /// The lite topics that they are in.
+        /// The lite topics with unconsumed messages.
         lite_topics: u64,
-        /// The age of the oldest of them that the broker has found.
+        /// The age of the oldest unconsumed message found.
         age_ms: Option<i64>,
     }
 
@@ -346,25 +348,25 @@ facts! {
         group: String,
         /// The topic.
         topic: String,
-        /// Whether the group pops: any consumer then gets messages of any queue.
+        /// Whether the group uses POP, so that any consumer gets messages of any queue.
         is_pop: bool,
-        /// Its unconsumed messages.
+        /// The unconsumed messages.
         lag: i64,
-        /// The time since it last consumed a message, as far as the broker has observed.
+        /// The time since the broker last saw the group consume.
         idle_ms: i64,
-        /// The last minute.
+        /// Throughput in the last minute.
         minute: Throughput,
-        /// The last seconds.
+        /// Throughput in the last few seconds.
         recent: Throughput,
         /// The queues with lag or with an offset out of range, the longest stalled first.
         queues: Vec<QueueLag>,
-        /// Set if its filter has let no message through and matches none of the latest ones.
+        /// Set if the group's filter has let no message through and matches none of the latest.
         unmatched: Option<UnmatchedFilter>,
     }
 
-    /// Messages within a time.
+    /// Message counts in a time window.
     Throughput {
-        /// The time.
+        /// The window's length.
         ms: i64,
         /// Messages that were stored.
         produced: i64,
@@ -384,19 +386,19 @@ facts! {
         max: i64,
         /// Unconsumed messages.
         lag: i64,
-        /// Those of them that consumers have fetched.
+        /// The unconsumed messages that consumers have fetched.
         in_flight: i64,
         /// The age of the oldest unconsumed message that the group's filter matches; `None` if there is none.
         age_ms: Option<i64>,
-        /// Why the broker cannot read that message.
+        /// Why the oldest unconsumed message is unreadable.
         read_error: Option<String>,
-        /// How long that message has waited while the group consumed nothing of this queue.
+        /// How long the oldest message has waited while the group consumed nothing of this queue.
         stalled_ms: i64,
-        /// How long a push consumer that pops has held that message.
+        /// How long a push consumer in POP mode has held the oldest message.
         held_ms: i64,
-        /// That message, if the queue is stalled or the message is held.
+        /// The oldest message, if the queue is stalled or the message is held.
         message: Option<MessageSummary>,
-        /// Whether the later messages wait for it.
+        /// Whether consumption is ordered, so that the oldest message blocks the rest.
         is_ordered: bool,
         /// The limit of unacknowledged messages, if the queue has reached it.
         reached_limit: Option<u64>,
@@ -410,11 +412,11 @@ facts! {
 
     /// A stored message.
     MessageSummary {
-        /// The id that its producer gave it.
+        /// The producer-assigned id.
         id: String,
-        /// The topic that it was sent to.
+        /// The topic it was sent to.
         topic: String,
-        /// Its queue id and offset there, if known.
+        /// The queue id and offset, if known.
         position: Option<(u32, i64)>,
     }
 
@@ -422,9 +424,9 @@ facts! {
     UnmatchedFilter {
         /// The filter.
         filter: String,
-        /// The number of messages that were tried.
+        /// The number of messages sampled.
         sampled: u32,
-        /// Some of their tags; an empty one stands for messages without.
+        /// Some sampled tags; an empty string stands for untagged messages.
         tags: BTreeSet<String>,
     }
 
@@ -432,7 +434,7 @@ facts! {
     TopicActivity {
         /// Messages in its queues.
         stored: i64,
-        /// Those in queues beyond `readQueueNums`.
+        /// Messages in queues beyond `readQueueNums`.
         unreadable: i64,
         /// The messages of the last minutes, by queue; empty if there were none.
         recent: Vec<i64>,
@@ -444,33 +446,34 @@ facts! {
         group: String,
         /// The message.
         message: MessageSummary,
-        /// Its failed deliveries.
+        /// The number of failed deliveries.
         failures: u32,
         /// The client that holds it now.
         holder: Option<String>,
     }
 
-    /// A broker name whose last process left a name server while it still took messages.
+    /// A broker name whose last process left a name server while it was still writable.
     LostBroker {
-        /// Its cluster; empty if that is not known.
+        /// The cluster; empty if unknown.
         cluster: String,
-        /// That process.
+        /// The address of the last process.
         address: String,
-        /// The time since then; since the name server's start if it has not seen the process leave.
+        /// The time since the process left, or since the name server's start if it did not see that.
         ago_ms: i64,
-        /// Whether it left over a day ago, or before the name server's start. A change then misses it only if it had the resource.
+        /// Whether it left over a day ago, or before the name server's start. An admin change then reports it as missed
+        /// only if it had the resource.
         is_long_absent: bool,
-        /// Whether a new broker name has taken its place. Only a deletion then misses it.
+        /// Whether a new broker name has replaced it. Only a deletion then reports it as missed.
         is_replaced: bool,
     }
 
     /// How one broker process has left a name server in the last hour.
     DepartedBroker {
-        /// Its broker name.
+        /// The broker name.
         broker: String,
         /// The time since it unregistered, as it does at a planned stop; `None` if it last left in another way.
         unregistered_ago_ms: Option<i64>,
-        /// The time since each of its latest dropouts: its connection closed, or it fell silent.
+        /// The time since each recent dropout: a closed connection or a heartbeat timeout.
         dropouts_ago_ms: Vec<i64>,
     }
 
@@ -478,11 +481,11 @@ facts! {
     OpenTransactions {
         /// The producer group; the topic for gRPC producers.
         producer_group: String,
-        /// Their number.
+        /// The number of transactions.
         count: u64,
-        /// The oldest one.
+        /// The oldest transaction's message.
         oldest: MessageSummary,
-        /// Its age.
+        /// The age of `oldest`.
         age_ms: i64,
     }
 }
@@ -490,7 +493,7 @@ facts! {
 /// The prefix of a filter that is an SQL92 expression.
 pub const SQL_PREFIX: &str = "SQL92: ";
 
-/// A filter in the form of [`ConsumerFacts::subscriptions`], in which equivalent lists of tags are equal.
+/// Normalizes a filter to the form of [`ConsumerFacts::subscriptions`], so that equivalent tag lists compare equal.
 pub fn filter_text(is_tag: bool, expression: &str) -> String {
     if !is_tag {
         return format!("{SQL_PREFIX}{}", expression.trim());

@@ -7,27 +7,29 @@ use crate::MessageSummary;
 facts! {
     /// A topic in which messages wait for an operator.
     ParkedMessages {
-        /// Their number.
+        /// The number of messages.
         count: i64,
-        /// The latest one; without an id if it is only in the object store.
+        /// The latest message; without an id if it is only in the object store.
         latest: MessageSummary,
-        /// Its id by its position in the commit log.
+        /// The offset message id of `latest`.
         latest_offset_id: String,
-        /// Its age.
+        /// The age of `latest`.
         latest_ago_ms: i64,
-        /// Whether they are transactions that the broker knows to be undecided. Otherwise they are copies, which may be outdated.
+        /// Whether the messages are transactions known to be undecided. Otherwise they are copies, which may be
+        /// outdated.
         is_undecided: bool,
     }
 
-    /// The response to GET_MESSAGE_STATES about `TRANS_CHECK_MAX_TIME_TOPIC`: some parked transactions, in the order of the log.
+    /// The response to GET_MESSAGE_STATES for `TRANS_CHECK_MAX_TIME_TOPIC`: a page of parked transactions, in log
+    /// order.
     ParkedTransactions {
-        /// They have had all their checks, and are still undecided.
+        /// The transactions that are undecided after their last check.
         transactions: Vec<ParkedTransaction>,
-        /// The offset in the half queue at which the list continues.
+        /// The half queue offset of the next page.
         next: Option<u64>,
     }
 
-    /// A transaction that has had all its checks.
+    /// A transaction that has exhausted its checks.
     ParkedTransaction {
         /// The id that its producer gave the message.
         id: String,
@@ -37,9 +39,9 @@ facts! {
         producer_group: String,
         /// The offset message id of its half message.
         offset_id: String,
-        /// The offset of that message in the half queue.
+        /// The message's offset in the half queue.
         queue_offset: u64,
-        /// The time since the broker stored that message.
+        /// The time since the half message was stored.
         age_ms: i64,
     }
 }

@@ -1,7 +1,6 @@
-//! What a server has recently refused (docs/adr/0064). Pure: time is an argument.
+//! Tracks the requests that a server has recently refused (docs/adr/0064). Pure: time is an argument.
 //!
-//! Always true: the table has a limited number of entries, each of a limited size. A refusal that repeats an earlier one allocates
-//! at most once a second.
+//! Invariant: the table is bounded in number and size of entries. A repeated refusal allocates at most once a second.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -11,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// The most entries.
 const ENTRIES_MAX: usize = 256;
-/// The most hosts of one entry.
+/// The most hosts recorded per entry.
 const HOSTS_MAX: usize = 5;
-/// The longest name or reason that is kept, in characters.
+/// Names and reasons are truncated to this many characters.
 const TEXT_MAX: usize = 255;
 /// How long an entry is reported.
 const ENTRY_TTL: Duration = Duration::from_secs(600);
@@ -27,53 +25,53 @@ const MINUTE_MASK: u64 = (1 << 60) - 1;
 facts! {
     /// A series of equal refusals.
     Refusal {
-        /// Their class.
+        /// The class of refusal.
         kind: RefusalKind,
         /// The name of the request's code, or of the gRPC method; empty for connections.
         request: String,
         /// The name of the response's code.
         code: String,
-        /// The topic that the requests name, or nothing.
+        /// The topic of the requests; may be empty.
         topic: String,
-        /// The consumer group that they name, or nothing. For registrations, the broker name.
+        /// The consumer group; may be empty. For registrations, the broker name.
         group: String,
-        /// The user that they name; empty for unsigned requests.
+        /// The user; empty for unsigned requests.
         user: String,
-        /// The permissions that the user lacked, each as a resource and an action.
+        /// The missing permissions, each as a resource and an action.
         missing: Vec<(String, String)>,
         /// The IP address of the last client.
         host: String,
-        /// Those of a few earlier ones.
+        /// The IP addresses of a few earlier clients.
         other_hosts: Vec<String>,
-        /// The reason for one of the last.
+        /// The reason for a recent refusal.
         reason: String,
-        /// Their number.
+        /// The number of refusals.
         count: u64,
-        /// The time since the last one.
+        /// The time since the last refusal.
         ago_ms: i64,
-        /// The time from the first to the last.
+        /// The time from the first refusal to the last.
         lasted_ms: i64,
-        /// In how many of the last 60 seconds there was one.
+        /// How many of the last 60 seconds had a refusal.
         seconds: u32,
     }
 }
 
-/// The class of a refusal, which decides when it is a finding.
+/// The class of a refusal, which decides when the doctor reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RefusalKind {
     /// Authentication or authorization failed.
     #[default]
     Login,
-    /// The request was signed with the password that its user had before the last change.
+    /// The request was signed with its user's previous password.
     OldPassword,
     /// The request can never succeed as it is, such as a message that is too large.
     Invalid,
     /// The topic does not exist.
     UnknownTopic,
-    /// The consumer group does not exist, or may not.
+    /// The consumer group does not exist, or may not be created.
     UnknownGroup,
-    /// A setting or a permission stands against it. A client with an old route gets a few of these.
+    /// A setting or a permission forbids the request. A client with a stale route gets a few of these.
     Disallowed,
     /// A send limit is exceeded.
     SendLimit,
@@ -89,15 +87,15 @@ pub enum RefusalKind {
     Peer,
     /// A broker's registration conflicts with another one.
     Registration,
-    /// Clients also get it during a start, a failover or a rebalance.
+    /// A refusal that is also normal during a start, a failover or a rebalance.
     #[serde(other)]
     Transient,
 }
 
-/// What was refused. Refusals that are equal in this share an entry.
+/// What was refused. Refusals with equal keys share an entry.
 #[derive(Debug, Clone, Copy, Default, Hash)]
 pub struct RefusalKey<'a> {
-    /// Its class.
+    /// The class of refusal.
     pub kind: RefusalKind,
     /// The name of the request's code, or of the gRPC method; empty for a connection.
     pub request: &'static str,
@@ -109,7 +107,7 @@ pub struct RefusalKey<'a> {
     pub group: &'a str,
     /// The user.
     pub user: &'a str,
-    /// The few permissions that the user lacks, each as a resource and an action.
+    /// The missing permissions, each as a resource and an action.
     pub missing: &'a [(String, String)],
 }
 
@@ -133,7 +131,7 @@ impl RefusalKey<'_> {
 /// The refusals of one server.
 #[derive(Debug, Default)]
 pub struct RefusalTable {
-    /// By the hash of what was refused.
+    /// Keyed by the hash of the [`RefusalKey`].
     entries: BTreeMap<u64, RefusalSeries>,
     totals: BTreeMap<(&'static str, &'static str), u64>,
 }
@@ -141,13 +139,13 @@ pub struct RefusalTable {
 /// One series of equal refusals.
 #[derive(Debug)]
 struct RefusalSeries {
-    /// Its texts and its count.
+    /// The strings and the count; `report` fills in the rest.
     refusal: Refusal,
     /// The latest first.
     hosts: VecDeque<IpAddr>,
     first_at: Instant,
     last_at: Instant,
-    /// The seconds that had a refusal; the lowest bit is that of `last`.
+    /// One bit per second that had a refusal; the lowest is the second of `last_at`.
     second_bits: u64,
 }
 
@@ -158,7 +156,7 @@ impl RefusalTable {
         let mut hasher = DefaultHasher::new();
         refused.hash(&mut hasher);
         let key = hasher.finish();
-        // The doctor warns of a replaced password once its use has lasted, also if only a periodic job has it.
+        // The doctor warns of an old password only after sustained use, and its only user may be a periodic job.
         let gap_max = if refused.kind == RefusalKind::OldPassword { ENTRY_TTL } else { SERIES_GAP_MAX };
         if self.entries.get(&key).is_none_or(|known| now.saturating_duration_since(known.last_at) > gap_max) {
             self.entries.remove(&key);
@@ -174,12 +172,13 @@ impl RefusalTable {
         recent.map(|entry| entry.report(now)).collect()
     }
 
-    /// The number of all refusals since the start, by request and code. Neither is a client's text.
+    /// The number of refusals since the start, by request and code. Neither label is client-supplied.
     pub fn totals(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         self.totals.iter().map(|(&(request, code), &count)| (request, code, count))
     }
 
-    /// Removes the least persistent entry from a full table, so that a client that invents names displaces no lasting trouble.
+    /// Evicts the least active entry from a full table, so that a client that invents names cannot displace a lasting
+    /// problem.
     fn evict_if_full(&mut self, now: Instant) {
         if self.entries.len() < ENTRIES_MAX {
             return;
@@ -203,7 +202,7 @@ impl RefusalSeries {
             topic: truncated(refused.topic),
             group: truncated(refused.group),
             user: truncated(refused.user),
-            // A clipped name would be that of another resource.
+            // Drop long names: a truncated one would name another resource.
             missing: refused
                 .missing
                 .iter()

@@ -1,4 +1,4 @@
-//! The facts of a name server, and those that it has in common with a broker.
+//! The diagnostics of a name server, and the parts that it shares with a broker.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +12,25 @@ facts! {
     NameServerFacts {
         /// Whether changes need a user's signature.
         requires_authentication: bool,
-        /// Its configuration key that has another password for the user who signed the request.
+        /// The configuration key that holds a different password for the user who signed the request.
         key_with_other_password: Option<String>,
-        /// Whether it refuses plain connections.
+        /// Whether plaintext connections are refused.
         requires_tls: bool,
-        /// Its TLS certificates.
+        /// The TLS certificates.
         certificates: Vec<CertificateFacts>,
-        /// Its background work that keeps failing.
+        /// Background tasks that keep failing.
         failing_tasks: Vec<FailingTask>,
-        /// The keys of its configuration that it does not know.
+        /// Unknown configuration keys.
         unknown_settings: UnknownSettings,
     }
 
-    /// Work that a server repeats until it succeeds.
+    /// A task that a server retries until it succeeds.
     FailingTask {
         /// What the server cannot do, and what follows from that.
         effect: String,
         /// Why it fails.
         error: String,
-        /// Since the first failure.
+        /// The time since the first failure.
         for_ms: i64,
     }
 
@@ -38,9 +38,9 @@ facts! {
     CertificateFacts {
         /// Its path.
         path: String,
-        /// Negative once it has expired.
+        /// The time until expiry; negative once expired.
         expires_in_ms: Option<i64>,
-        /// Whether that is the time of an authority in its chain.
+        /// Whether the expiry is that of a CA certificate in the chain.
         is_expiry_of_authority: bool,
         /// Why the file cannot be used.
         error: Option<String>,
@@ -48,7 +48,7 @@ facts! {
 }
 
 impl CertificateFacts {
-    /// A certificate whose chain ends at this second since 1970.
+    /// A certificate whose chain expires at `at`, in Unix seconds.
     pub fn expiring(path: String, at: u64, is_expiry_of_authority: bool, now_ms: i64) -> Self {
         let at_ms = i64::try_from(at).unwrap_or(i64::MAX).saturating_mul(1_000);
         Self { path, expires_in_ms: Some(at_ms - now_ms), is_expiry_of_authority, error: None }

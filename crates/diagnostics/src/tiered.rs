@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 facts! {
     /// The response to CHANGE_TIERED_STORAGE.
     TieredChange {
-        /// Whether the broker still works on it. The request is repeated until it has ended.
+        /// Whether the change is still in progress. The caller polls until it is not.
         is_running: bool,
         /// What the change does, or would do; empty if there is nothing to change.
         steps: Vec<String>,

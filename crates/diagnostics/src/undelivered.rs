@@ -1,6 +1,6 @@
-//! The response to GET_UNDELIVERED, as JSON: all that a broker name can still deliver, for `mqadmin drainBroker`.
+//! The JSON response to GET_UNDELIVERED: all that a broker name can still deliver, for `mqadmin drainBroker`.
 //!
-//! Always true: no limit cuts a list short, and a count errs on the high side.
+//! Invariant: no list is truncated, and counts err on the high side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +14,20 @@ pub type GroupsByTopic = BTreeMap<String, BTreeSet<String>>;
 facts! {
     /// The messages of one broker name that have not reached their consumers.
     UndeliveredMessages {
-        /// Its `brokerPermission`.
+        /// The `brokerPermission`.
         permission: i32,
-        /// The sum of the ends of all its queues, after everything else was counted. A message that goes from one kind of waiting to
-        /// another is stored again, so the counts miss none if this is the same as in the response before.
+        /// The sum of all queues' end offsets, read after the other counts. A message that moves between pending states
+        /// is stored again, so the counts are complete if this is unchanged since the previous response.
         stored: u64,
         /// The messages that groups have not consumed or not acknowledged.
         lags: Vec<GroupLag>,
-        /// The connected consumers that keep their offsets themselves, by group. Their groups are not in `lags`.
+        /// The connected broadcasting consumers, by group. Their groups are not in `lags`.
         broadcasting: BTreeMap<String, Vec<ConsumerFacts>>,
-        /// The messages that wait for a delay level, retries among them.
+        /// The messages that wait for a delay level, including retries.
         delayed: u64,
         /// The messages that wait for a delivery time.
         timers: u64,
-        /// The time until the last of both kinds is due; unknown for very many timers.
+        /// The time until the last delayed or timer message is due; unknown for very many timers.
         last_due_in_ms: Option<i64>,
         /// The open transactions.
         transactions: u64,
@@ -45,7 +45,7 @@ facts! {
         group: String,
         /// The topic; for a lite group its parent.
         topic: String,
-        /// Their number.
+        /// The number of messages.
         messages: u64,
         /// Whether a consumer of the group is connected.
         is_online: bool,

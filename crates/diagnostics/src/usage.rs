@@ -1,17 +1,17 @@
-//! What a change of a topic or consumer group would cost at one broker name (docs/adr/0115-the-broker-judges-harm.md).
+//! The impact of changing a topic or consumer group at one broker name (docs/adr/0115-the-broker-judges-harm.md).
 //!
-//! Always true: a count errs on the high side.
+//! Invariant: counts err on the high side.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// A field with a [`UsageQuery`] as JSON: of QUERY_TOPIC_CONSUME_BY_WHO for its topic, and of QUERY_TOPICS_BY_CONSUMER for its
-/// group. A broker that knows the field repeats it in the response, whose body is then the [`ResourceUsage`].
+/// A field with a [`UsageQuery`] as JSON, in QUERY_TOPIC_CONSUME_BY_WHO (for a topic) or QUERY_TOPICS_BY_CONSUMER (for
+/// a group). A broker that supports it echoes it, and the response body is then a [`ResourceUsage`].
 pub const USAGE: &str = "usage";
 
-/// A field beside [`USAGE`], with a random number. Requests with the same number share one scan of the waiting messages.
+/// A random number sent with [`USAGE`]. Requests with the same number share one scan of the pending messages.
 pub const USAGE_SCAN_ID: &str = "usageScanId";
 
 /// The change that a tool plans.
@@ -24,9 +24,9 @@ pub enum UsageQuery {
     HiddenQueues(Range<u32>),
     /// A lite group is reset. It has no offsets that a tool could compare.
     LiteReset {
-        /// Its parent, or one lite topic.
+        /// The parent topic, or one lite topic.
         topic: String,
-        /// Where it continues, in milliseconds since 1970.
+        /// The time to reset to, in Unix milliseconds.
         time_ms: i64,
     },
 }
@@ -48,7 +48,7 @@ facts! {
         delayed: u64,
         /// The open transactions of a topic.
         transactions: u64,
-        /// Whether the time for the search ran out, so that the counts may be too low.
+        /// Whether the scan timed out, so that the counts may be too low.
         is_partial: bool,
         /// The ids of the connected consumers, by group.
         consumers: BTreeMap<String, Vec<String>>,

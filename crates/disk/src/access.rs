@@ -1,6 +1,6 @@
-//! Which accounts of the machine may read a file (docs/design/membership.md#who-owns-a-store).
+//! File permissions (docs/design/membership.md#who-owns-a-store).
 //!
-//! Always true: a new file grants nothing to accounts outside its group, from its first byte on. The umask decides what the group may do.
+//! Invariant: a new file is never accessible to accounts outside its group. The umask decides what the group may do.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -16,13 +16,13 @@ use crate::real_disk::parent_of;
 pub(crate) const OWNER_ONLY: u32 = 0o600;
 /// The mode of every other new file, before the umask. Backup jobs and Kubernetes' `fsGroup` read through the group.
 const OWNER_AND_GROUP: u32 = 0o660;
-/// The bits of a mode that are those of other accounts.
+/// The permission bits for "others".
 const OTHERS_MASK: u32 = 0o007;
 /// Marks a directory that all accounts share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Takes the rights of other accounts from a file or directory, if it exists. Returns false, with a warning, if they remain: a volume
-/// may belong to another user, or have no modes.
+/// Runs `chmod o=` on a path, if it exists. Logs a warning and returns false if that fails: a volume may belong to
+/// another user, or have no modes.
 pub fn revoke_world_access(disk: &dyn Disk, path: &Path) -> bool {
     match disk.deny_others(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -35,7 +35,8 @@ pub fn revoke_world_access(disk: &dyn Disk, path: &Path) -> bool {
 
 /// Writes a tool's output to a file that only this account can read.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    // An existing file would keep its mode, and in `/tmp` it may be another account's. If it stays, the creation fails.
+    // An existing file would keep its mode, and in `/tmp` may belong to another account. If the removal fails, so does
+    // `create_new`.
     _ = fs::remove_file(path);
     OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?.write_all(content)
 }
@@ -53,14 +54,14 @@ pub(crate) fn deny_others(path: &Path) -> io::Result<()> {
 
 pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
     match accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS) {
-        // The filters of older container engines give this error for the system call itself.
+        // The seccomp filters of older container engines reject the system call with this error.
         Err(rustix::io::Errno::PERM) => Ok(()),
         checked => Ok(checked?),
     }
 }
 
-/// Opens a file with options that may create it. A file that root creates goes to the owner of its directory. Otherwise a command of root
-/// would leave files in a store that the broker's user cannot read.
+/// Opens a file with options that may create it. A file that root creates is given to the owner of its directory;
+/// otherwise a command run as root would leave files that the broker cannot read.
 pub(crate) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let is_created_by_root = rustix::process::geteuid().is_root() && path.symlink_metadata().is_err();
     if !is_created_by_root {

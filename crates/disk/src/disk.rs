@@ -1,6 +1,7 @@
-//! The file system that the crates above need, as two traits: `Disk` and `DiskFile`.
+//! The file system abstraction: [`Disk`] and [`DiskFile`].
 //!
-//! `RealDisk` implements them, and so does the tests' `MemDisk`. All code above takes an `Arc<dyn Disk>`, so that a test can cut the power.
+//! `RealDisk` and the tests' `MemDisk` implement it. All other code takes an `Arc<dyn Disk>`, so that a test can
+//! simulate a power cut.
 
 use std::any::Any;
 use std::fmt::{self, Debug};
@@ -14,21 +15,21 @@ use bytes::Bytes;
 
 use crate::platform;
 
-/// Where Linux identifies the present boot. Simulated machines do the same.
+/// Where Linux, and a simulated machine, expose the boot id.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// How a file is opened. Accounts outside its group can open no file that is created.
+/// How a file is opened. A created file is never accessible to "others".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
     /// To read a file that exists.
     Read,
     /// To read and write a file that exists.
     Write,
-    /// To read and write; the file is made when it does not exist.
+    /// To read and write; creates a missing file.
     Create,
     /// To read and write a file that must not exist yet.
     CreateNew,
-    /// The same; only the file's owner can open it.
+    /// Like `CreateNew`, but only the owner can open the file.
     CreatePrivate,
 }
 
@@ -41,18 +42,18 @@ pub struct DirectoryEntry {
     pub is_directory: bool,
     /// The size of the file; 0 for a directory.
     pub bytes: u64,
-    /// When its bytes last changed.
+    /// The modification time.
     pub modified: SystemTime,
 }
 
-/// How much room a file system has.
+/// The size and usage of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     /// The size of the file system.
     pub total: u64,
     /// Bytes that an ordinary process may still write.
     pub available: u64,
-    /// Bytes that files hold. What is neither used nor available is reserved for other users.
+    /// Bytes in use. What is neither used nor available is reserved for other users.
     pub used: u64,
 }
 
@@ -89,14 +90,13 @@ impl Debug for DiskLock {
 
 /// A file system.
 pub trait Disk: Send + Sync + Debug {
-    /// Creates a directory and its missing parents, and syncs each new name into the directory that holds it.
+    /// Creates a directory and its missing parents, and syncs the parent of each new directory.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// The same without a sync: after a crash the directories may be gone, unless `sync_dir` of each parent or `sync_all` came
-    /// before.
+    /// Like `create_dir_all`, but not durable until `sync_dir` of each parent, or `sync_all`.
     fn create_dir_all_unsynced(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory in the order of names. It follows symbolic links.
     fn list(&self, path: &Path) -> io::Result<Vec<DirectoryEntry>>;
-    /// Describes the file or directory of this name.
+    /// The metadata of a file or directory.
     fn metadata(&self, path: &Path) -> io::Result<DirectoryEntry>;
     /// Opens a file. The name of a new file is durable only after `sync_dir` of its directory.
     fn open(&self, path: &Path, open_mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
@@ -106,17 +106,17 @@ pub trait Disk: Send + Sync + Debug {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Renames a file, and replaces a file that has the new name already.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Gives a file a second name, which must not exist yet. Some file systems cannot do that.
+    /// Creates a hard link; `to` must not exist. Some file systems do not support this.
     fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Gives a file the mode and the owner of another one, as far as this process may; it never grants more than those did. A disk
-    /// without modes and owners has nothing to do.
+    /// Copies the mode and owner of `from` to `to`, as far as this process may. Never grants more access than `from`
+    /// does. A no-op on a disk without modes.
     fn copy_access(&self, from: &Path, to: &Path) -> io::Result<()> {
         let _ = (from, to);
         Ok(())
     }
-    /// Takes all rights to a file or directory from the accounts outside its group. A disk without modes has nothing to do.
+    /// Like `chmod o=`. A no-op on a disk without modes.
     fn deny_others(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -124,37 +124,37 @@ pub trait Disk: Send + Sync + Debug {
     fn check_writable(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes everything durable that was written under the directory `path`, bytes and names: for thousands of small files
-    /// much cheaper than a sync of each.
+    /// Makes all data and directory entries under `path` durable. For thousands of small files this is much cheaper
+    /// than a sync of each.
     fn sync_all(&self, path: &Path) -> io::Result<()>;
-    /// Whether the name exists.
+    /// Whether the path exists.
     fn exists(&self, path: &Path) -> bool;
-    /// Whether the name is a symbolic link.
+    /// Whether the path is a symbolic link.
     fn is_link(&self, _path: &Path) -> bool {
         false
     }
-    /// The room on the file system that holds `path`.
+    /// The usage of the file system that holds `path`.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
-    /// Identifies the present life of the file system that holds `path`. It changes when the machine starts and when the file system
-    /// is mounted; unsynced data may be gone then. `None` when it is not known.
+    /// An id that changes with each boot and each mount of the file system at `path`, after which unsynced data may be
+    /// gone. `None` if unknown.
     fn mount_epoch(&self, _path: &Path) -> Option<u128> {
         None
     }
-    /// A number that a file keeps from its creation on, also when it is renamed, and that a copy of it does not have. `None` when it
-    /// is not known.
+    /// An id that a file keeps across renames, and that a copy does not share. `None` if unknown.
     fn file_identity(&self, _path: &Path) -> Option<u128> {
         None
     }
     /// Locks the file at `path` (created when missing) against every other process and against this one; `WouldBlock` when it is
     /// locked already.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
-    /// The same for a directory that exists. `None` where directories cannot be locked.
+    /// Like `lock`, for an existing directory. `None` where directories cannot be locked.
     fn lock_directory(&self, _path: &Path) -> io::Result<Option<DiskLock>> {
         Ok(None)
     }
-    /// Opens a directory for [`pin_directory`](crate::pin_directory). `None` if it cannot be opened, and on a disk that is not the machine's own.
+    /// Opens a directory for [`pin_directory`](crate::pin_directory). `None` if that fails, or if the disk is
+    /// simulated.
     fn open_directory(&self, _path: &Path) -> Option<File> {
         None
     }
@@ -172,23 +172,25 @@ pub trait DiskFile: Send + Sync + Debug {
     fn write_vectored_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
     /// Reads until the buffer is full or the file ends. Returns how many bytes were read.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
-    /// Shares bytes of the file; on a real disk a slice of a map, without a copy. All of them are read before this returns: bytes
-    /// that the disk cannot read are an error, so request no more than you need. Meant for preallocated files: bytes that were handed
-    /// out must not be written again while a reader holds them.
+    /// Reads a range; on a real disk as a zero-copy slice of a memory map. All pages are faulted in first, and an
+    /// unreadable one is an error, so request no more than you need. Meant for preallocated files: a range must not be
+    /// overwritten while a reader holds it.
     fn read_bytes(&self, position: u64, len: usize) -> io::Result<Bytes>;
-    /// As `read_bytes`, but `None` if that would read the disk: it reads far around the bytes, which suits only a walk through the file.
+    /// Like `read_bytes`, but `None` on a page cache miss. A miss would trigger a large read-ahead, which suits only
+    /// sequential reads.
     fn read_cached(&self, position: u64, len: usize) -> io::Result<Option<Bytes>> {
         self.read_bytes(position, len).map(Some)
     }
-    /// Starts to read the pages of these bytes into the page cache, and does not wait. `read_at` of these bytes then reads no others.
+    /// Starts to load these pages into the page cache, without waiting. A later `read_at` of the range then triggers no
+    /// read-ahead.
     fn advise_will_need(&self, _position: u64, _len: usize) {}
     /// Drops these bytes from the page cache, unless a reader has mapped them.
     fn evict(&self, _position: u64, _len: usize) {}
-    /// Makes bytes and size durable. After an error it is unknown what was kept: the caller must not try again.
+    /// Makes data and size durable. After an error it is unknown what was persisted, so the caller must not retry.
     fn sync_data(&self) -> io::Result<()>;
-    /// Makes the file at least `len` bytes long with room reserved on the disk, so that a later write cannot find the disk full.
+    /// Preallocates at least `len` bytes, so that a later write cannot hit a full disk.
     fn allocate(&self, len: u64) -> io::Result<()>;
-    /// Sets a range inside the file to zero, and keeps its room.
+    /// Zeroes a range inside the file, and keeps its blocks allocated.
     fn zero(&self, position: u64, len: u64) -> io::Result<()>;
     /// The size of the file.
     fn len(&self) -> io::Result<u64>;
@@ -196,10 +198,10 @@ pub trait DiskFile: Send + Sync + Debug {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Sets the size; refused below what was mapped, because a signal kills a process that reads a map beyond the end of its file.
+    /// Sets the size. Refuses to truncate a mapped part, because reading that part would raise `SIGBUS`.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Gives the room of the last `bytes` back to the disk, if the file has no name any more. The caller reads no more of it. A disk
-    /// on which closing a large file costs nothing has nothing to do.
+    /// Frees the last `bytes` of an unlinked file, which the caller no longer reads. A no-op on a disk where closing a
+    /// large file is cheap.
     fn release(&self, _bytes: u64) -> io::Result<ReleaseResult> {
         Ok(ReleaseResult::All)
     }
@@ -209,10 +211,10 @@ pub trait DiskFile: Send + Sync + Debug {
     }
 }
 
-/// What [`DiskFile::release`] has given back.
+/// How much [`DiskFile::release`] has freed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseResult {
-    /// All that it can: the file may be closed.
+    /// All that it can free: the file may be closed.
     All,
     /// A part, and more is left.
     Partial,

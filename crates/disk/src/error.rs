@@ -1,4 +1,4 @@
-//! The errors of file operations, with the numbers that explain the case.
+//! The errors of file operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub enum DiskError {
         /// The size of the segments that belong there.
         segment_bytes: u64,
     },
-    /// A segment has another size than this directory's segments have.
+    /// A segment's size differs from the configured size.
     #[error("segment {} has {bytes} bytes instead of {segment_bytes}: restore it from a copy, or configure the size that the segments have", path.display())]
     SegmentSize {
         /// The segment's file.
@@ -41,7 +41,7 @@ pub enum DiskError {
         /// The size that it should have.
         segment_bytes: u64,
     },
-    /// A symbolic link names a file that does not exist.
+    /// A symbolic link whose target does not exist.
     #[error("{} is a symbolic link to something that does not exist: mount its disk, or restore it from a copy", path.display())]
     DanglingLink {
         /// The link.
@@ -64,7 +64,7 @@ pub enum DiskError {
         position: u64,
         /// How many bytes.
         len: u64,
-        /// The first kept byte.
+        /// The first retained byte.
         start: u64,
         /// The end of the last segment.
         end: u64,
@@ -81,13 +81,13 @@ pub enum DiskError {
         /// The lock file.
         path: PathBuf,
     },
-    /// A sync failed before, and what the disk kept is unknown.
+    /// An earlier sync failed, so it is unknown what was persisted.
     #[error("an earlier flush failed, nothing is flushed any more")]
     FlushFailed,
 }
 
 impl DiskError {
-    /// Whether the disk is full: the one error after which the bytes already kept are still good.
+    /// Whether the disk is full: the only error after which earlier writes can still be trusted.
     pub fn is_full(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
         matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -108,7 +108,7 @@ impl DiskError {
         matches!(self, Self::Io { source, .. } if account::is_denied(source))
     }
 
-    /// The sentence that follows this error, if the process may not use the path in `setting`. Empty for other causes.
+    /// Advice to append to a permission error for the path in `setting`. Empty for other errors.
     pub fn write_permission_hint(&self, setting: &str) -> String {
         match self {
             Self::Io { source, .. } => account::write_permission_hint(source, setting),

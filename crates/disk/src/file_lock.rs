@@ -1,8 +1,8 @@
-//! The lock of a file on the machine's own file system.
+//! An exclusive lock on a file.
 //!
-//! It has two parts. `flock` excludes every release of this broker, also within one process, and `mqadmin backup` looks for it. The record
-//! lock excludes RocketMQ. On NFS and SMB the first is itself a record lock of the whole file: it does both jobs, and conflicts with the
-//! second (flock(2), "NFS details").
+//! It takes two locks. `flock` excludes every version of this broker, also within one process, and `mqadmin backup`
+//! checks for it. The `fcntl` record lock excludes RocketMQ. On NFS and SMB, `flock` is itself a record lock of the
+//! whole file: it does both jobs, and conflicts with our own record lock (flock(2), "NFS details").
 
 use std::fs::File;
 use std::io;
@@ -11,7 +11,6 @@ use rustix::fs::FlockOperation::{self, NonBlockingLockExclusive, Unlock};
 use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-/// A locked file.
 pub(crate) struct FileLock(File);
 
 impl FileLock {
@@ -21,7 +20,7 @@ impl FileLock {
         lock(&held.0).map(|()| held)
     }
 
-    /// The same for a directory, which can have no exclusive record lock.
+    /// Locks a directory with `flock` only, because a directory cannot have an exclusive record lock.
     pub(crate) fn acquire_directory(directory: File) -> io::Result<Self> {
         directory.flock(NonBlockingLockExclusive).map(|()| Self(directory))
     }
@@ -34,7 +33,7 @@ impl Drop for FileLock {
     }
 }
 
-/// The system calls, which a test replaces by those of other file systems.
+/// The locking system calls, which tests mock to simulate other file systems.
 trait Lockable {
     fn flock(&self, operation: FlockOperation) -> io::Result<()>;
     /// Returns whether the record lock was granted.
@@ -54,7 +53,7 @@ fn lock(file: &impl Lockable) -> io::Result<()> {
         return Err(io::ErrorKind::WouldBlock.into());
     }
     file.flock(NonBlockingLockExclusive)?;
-    // This is granted if the conflict was with a RocketMQ broker that has just ended.
+    // This succeeds if the conflict was with a RocketMQ broker that has just exited.
     file.try_record_lock().map(drop)
 }
 
@@ -72,7 +71,7 @@ impl Lockable for File {
     }
 
     fn reports_conflict(&self) -> bool {
-        // The query fails only where a file server answers it, and there `flock` meets every conflict.
+        // The query can fail only on a network file system, where `flock` detects every conflict.
         matches!(fcntl_getlk(self, &Flock::from(FlockType::WriteLock)), Ok(Some(_)))
     }
 }

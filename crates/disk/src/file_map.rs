@@ -1,8 +1,9 @@
-//! The map of a file, and the budget that bounds what all maps of a process keep resident (docs/store.md#memory-maps).
+//! Memory maps of files, and a process-wide budget for their resident pages (docs/store.md#memory-maps).
 //!
-//! Readers charge the budget for each stretch of a map that they use. A worker unmaps the pages of the oldest stretches, and closes
-//! a map that has none left. The pages stay in the page cache. Always true: bytes that a reader holds stay valid, and the budget
-//! never leaves it to a reader to close a map.
+//! Readers charge the budget for each region of a map that they use. A worker unmaps the pages of the oldest regions,
+//! and closes a map that has no charged region left. The pages stay in the page cache.
+//!
+//! Invariant: bytes that a reader holds stay valid, and the budget never makes a reader pay for closing a map.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -22,20 +23,19 @@ use crate::populated_pages::PopulatedPages;
 
 /// What one page table covers. Reading a single byte can make the kernel map all of it.
 const REGION_BYTES: usize = 2 << 20;
-/// The worker unmaps so many stretches in one step.
 const REGIONS_PER_STEP: usize = 8;
 
 /// Page tables belong to the process, so all its files share one budget.
 pub(crate) static PROCESS_BUDGET: MapBudget = MapBudget::new(256 << 20);
 
-/// Where a file keeps its open map.
+/// Holds the open map of a file.
 type Slot = RwLock<Option<MapView>>;
 
 /// The map of one file, which is opened whenever a read needs it.
 #[derive(Debug)]
 pub(crate) struct FileMap {
     slot: Arc<Slot>,
-    /// Each map of the file holds a clone.
+    /// Counts the live maps of the file: each holds a clone.
     users: Arc<()>,
     budget: &'static MapBudget,
 }
@@ -52,20 +52,20 @@ pub(crate) struct MapView {
 struct Mapping {
     memory: Mmap,
     populated: PopulatedPages,
-    /// For each stretch, whether the budget lists it.
+    /// For each region, whether it is charged to the budget.
     charged: Box<[AtomicBool]>,
     budget: &'static MapBudget,
     slot: Weak<Slot>,
     _user: Arc<()>,
 }
 
-/// Limits the stretches whose pages stay mapped.
+/// Limits how many regions keep their pages mapped.
 #[derive(Debug)]
 pub(crate) struct MapBudget {
     regions_max: usize,
-    /// Maps and the numbers of their stretches, oldest first.
+    /// The charged regions, as map and region index, oldest first.
     charged: Mutex<VecDeque<(Weak<Mapping>, usize)>>,
-    /// Maps without a charged stretch that readers still hold. Locked during a step of the worker.
+    /// Maps that readers still hold although no region is charged. Locked during a step of the worker.
     in_use: Mutex<Vec<Weak<Mapping>>>,
     /// Starts when the budget is first exceeded.
     worker: Mutex<Option<Worker>>,
@@ -76,7 +76,7 @@ impl FileMap {
         Self { slot: Arc::default(), users: Arc::default(), budget }
     }
 
-    /// These bytes, if they were populated a moment ago.
+    /// Returns the range if it was populated recently.
     pub(crate) fn get_populated(&self, range: Range<usize>) -> Option<Bytes> {
         let slot = self.slot.read();
         let MapView { map, bytes } = slot.as_ref()?;
@@ -87,7 +87,7 @@ impl FileMap {
     pub(crate) fn view(&self, file: &File, range: &Range<usize>) -> io::Result<MapView> {
         let open = self.slot.read().clone().filter(|view| range.end <= view.bytes.len());
         let view = open.map_or_else(|| self.open(file, range.end), Ok)?;
-        // The worker finds a map only through its stretches, and the caller may populate none.
+        // The worker finds a map only through its charged regions, and the caller may populate none.
         view.charge(range.start / REGION_BYTES);
         Ok(view)
     }
@@ -141,7 +141,7 @@ impl MapView {
         Self { map: Arc::clone(map), bytes: Bytes::from_owner(Owner(Arc::clone(map))) }
     }
 
-    /// As [`PopulatedPages::populate`], one stretch at a time, so that the budget also bounds a read that is larger than itself.
+    /// Calls [`PopulatedPages::populate`] one region at a time, so that the budget also bounds a read that exceeds it.
     pub(crate) fn populate(&self, range: &Range<usize>, data_end: usize) -> bool {
         (range.start / REGION_BYTES..range.end.div_ceil(REGION_BYTES)).all(|region| {
             self.charge(region);
@@ -160,8 +160,8 @@ impl MapView {
 }
 
 impl Mapping {
-    /// Unmaps the pages of all stretches that are not charged, and returns whether that was the whole map. That includes those
-    /// of earlier steps, because a reader that holds bytes maps their pages again when it touches them.
+    /// Unmaps the pages of all uncharged regions, and returns whether that was the whole map. Regions from earlier
+    /// steps are unmapped again, because a reader that holds bytes can fault them back in.
     fn unmap_uncharged(&self) -> bool {
         let charged: Vec<bool> = self.charged.iter().map(|is_charged| is_charged.load(Relaxed)).collect();
         let mut start = 0;
@@ -175,7 +175,7 @@ impl Mapping {
         !charged.contains(&true)
     }
 
-    /// Takes the map from its file, unless a reader holds it. Most kernels free its page tables only when it is closed.
+    /// Closes the map unless a reader holds it. Most kernels free the page tables only then.
     fn close_if_unused(self: Arc<Self>) {
         let Some(slot) = self.slot.upgrade() else { return };
         let mut slot = slot.write();
@@ -206,12 +206,12 @@ impl MapBudget {
         let mut worker = self.worker.lock();
         match &*worker {
             Some(worker) => worker.wake(),
-            // If no thread can start now, the next stretch tries again.
+            // If the thread cannot start, the next charge retries.
             None => *worker = Runtime::system().spawn("disk-unmap", &Wake::default(), self).ok(),
         }
     }
 
-    /// Unmaps the oldest stretches. Returns false if the budget was not exceeded.
+    /// Unmaps the oldest regions. Returns false if the budget was not exceeded.
     fn unmap_oldest(&self) -> bool {
         let mut in_use = self.in_use.lock();
         let oldest: Vec<_> = {
@@ -273,7 +273,7 @@ mod tests {
             })
         }
 
-        /// Reads the file's beginning, and lets the worker finish after each stretch.
+        /// Reads the first `len` bytes, and enforces the budget after each region.
         fn read(&self, len: usize) -> Bytes {
             let view = self.map.view(self.file.as_file(), &(0..len)).unwrap();
             for start in (0..len).step_by(REGION_BYTES) {
@@ -285,7 +285,7 @@ mod tests {
             view.bytes.slice(..len)
         }
 
-        /// As the kernel counts them; `None` if the file has no map.
+        /// The map's RSS according to the kernel; `None` if the file has no map.
         fn resident_bytes(&self) -> Option<usize> {
             let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
             let (_, own) = maps.split_once(self.file.path().file_name()?.to_str()?)?;

@@ -1,8 +1,8 @@
-//! Makes a log durable for many waiters at once: requests that come while a sync runs share the next one.
+//! Group commit for a log: requests that arrive during a sync share the next sync.
 //!
-//! Always true: the callback gets rising positions, each after a sync that covered it; the first error is the last callback. One
-//! thread at a time syncs: as a rule the worker that `start` spawned, or a caller of `flush` while the worker is idle. `store`
-//! answers SYNC_FLUSH sends from the callback, `raft-log` completes its appends there.
+//! Invariant: the callback gets increasing positions, each after a sync that covered it, and is never called again
+//! after an error. Only one thread syncs at a time: the worker, or a caller of `flush`. `store` acknowledges SYNC_FLUSH
+//! sends from the callback, and `raft-log` completes its appends there.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use runtime::{NextStep, Runtime, Wake, Work, Worker};
 use crate::error::DiskError;
 use crate::sync_latency::{SyncLatency, SyncLatencyTracker};
 
-/// A sync of more bytes is worth a thread of its own: the writer goes on meanwhile.
+/// Larger syncs go to the worker, so that the writer can continue meanwhile.
 const INLINE_SYNC_BYTES_MAX: u64 = 64 * 1024;
 
 /// Syncs `from..to` of a log.
 type SyncRange = Box<dyn FnMut(u64, u64) -> Result<(), DiskError> + Send>;
-/// Called with the position up to which the log is durable, or with the error that ended it.
+/// Called with the durable position, or with the error that stopped the flushing.
 type SyncCallback = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
 
-/// The flush of one log. When it is dropped, everything marked is synced a last time.
+/// Flushes one log. Dropping it syncs all recorded writes.
 #[derive(Debug)]
 pub struct GroupFlush {
     shared: Arc<FlushState>,
@@ -46,7 +46,7 @@ struct FlushProgress {
     requested: u64,
     /// Durable up to here.
     synced: u64,
-    /// The thread that syncs looks for new requests before it stops, so none has to wake the worker.
+    /// While this is set, a request need not wake the worker: the syncing thread checks for requests before it stops.
     is_syncing: bool,
     is_failed: bool,
     latencies: SyncLatencyTracker,
@@ -64,10 +64,10 @@ impl fmt::Debug for Syncer {
 }
 
 impl GroupFlush {
-    /// Starts the worker `name` for a log that is durable up to `from`. Positions that are only marked are synced every
+    /// Starts the worker `name` for a log that is durable up to `from`. Writes without a sync request are synced every
     /// `interval`.
     ///
-    /// `synced` is called by the thread that syncs, which may be a caller of `flush`; it must not call `flush` itself.
+    /// `on_synced` runs on the syncing thread, which may be a caller of `flush`. It must not call `flush` itself.
     pub fn start(
         runtime: &Runtime,
         name: &str,
@@ -107,13 +107,14 @@ impl GroupFlush {
         }
     }
 
-    /// Notes that the log was written up to `position`; it is synced with the next request or after the interval.
+    /// Records that the log was written up to `position`. The next request, or the interval, syncs it.
     pub fn record_written(&self, position: u64) {
         let mut progress = self.shared.progress.lock();
         progress.written = progress.written.max(position);
     }
 
-    /// Whether a `flush` up to `position` would be short: the worker is idle, few bytes are new, and the disk has been quick.
+    /// Whether a `flush` up to `position` would be fast: the worker is idle, few bytes are unsynced, and recent syncs
+    /// were fast.
     pub fn is_fast(&self, position: u64) -> bool {
         let progress = self.shared.progress.lock();
         !progress.is_syncing
@@ -123,7 +124,7 @@ impl GroupFlush {
             && !self.shared.runtime.are_steps_delayed()
     }
 
-    /// Syncs everything marked: on the calling thread if that [is quick](Self::is_fast), otherwise on the worker.
+    /// Syncs all recorded writes: on the calling thread if that [is fast](Self::is_fast), otherwise on the worker.
     pub fn flush_or_request(&self) {
         let written = self.shared.progress.lock().written;
         if self.is_fast(written) {
@@ -139,12 +140,12 @@ impl GroupFlush {
         self.shared.progress.lock().synced
     }
 
-    /// How its syncs go now.
+    /// The current sync latency.
     pub fn latency(&self) -> SyncLatency {
         self.shared.progress.lock().latencies.latency(self.shared.runtime.now())
     }
 
-    /// Syncs everything marked on the calling thread, the callback included. It waits for a sync that runs already.
+    /// Syncs all recorded writes and runs the callback, on the calling thread. First waits for a running sync.
     pub fn flush(&self) -> Result<u64, DiskError> {
         let synced = self.shared.sync_written(&mut self.shared.syncer.lock())?;
         if self.shared.has_request() {
@@ -154,8 +155,8 @@ impl GroupFlush {
         Ok(synced)
     }
 
-    /// Notes that the log was cut to `position` (after `flush`, by its only writer): bytes that are written there next need a new
-    /// sync.
+    /// Records that the log was truncated to `position`, so that new bytes there are synced again. Only the writer may
+    /// call this, after `flush`.
     pub fn rewind(&self, position: u64) {
         let _syncer = self.shared.syncer.lock();
         let mut progress = self.shared.progress.lock();
@@ -165,7 +166,7 @@ impl GroupFlush {
         progress.latencies.cancel_request();
     }
 
-    /// Notes that the log goes on at `position`, after it was replaced as a whole (by its only writer).
+    /// Records that the whole log was replaced and continues at `position`. Only the writer may call this.
     pub fn restart_at(&self, position: u64) {
         let _syncer = self.shared.syncer.lock();
         let mut progress = self.shared.progress.lock();
@@ -194,7 +195,7 @@ impl FlushState {
         progress.requested > progress.synced && !progress.is_failed
     }
 
-    /// Syncs everything marked and calls the callback. Returns the position up to which the log is durable.
+    /// Syncs all recorded writes and calls the callback. Returns the durable position.
     fn sync_written(&self, syncer: &mut Syncer) -> Result<u64, DiskError> {
         let (from, to) = {
             let mut progress = self.progress.lock();
@@ -209,10 +210,12 @@ impl FlushState {
             progress.latencies.record_start(bytes, || self.runtime.now());
             (progress.synced, progress.written)
         };
+        // Sync without the `progress` lock, so that writers can request the next sync meanwhile.
         let result = (syncer.sync)(from, to);
         let is_failed = result.is_err();
         {
             let mut progress = self.progress.lock();
+            // A failure is permanent: the kernel may have marked the pages clean, so a retry could falsely succeed.
             progress.is_failed = is_failed;
             progress.synced = if is_failed { from } else { to };
             progress.latencies.record_end(self.runtime.now());
@@ -223,11 +226,11 @@ impl FlushState {
     }
 }
 
-/// Syncs requested positions at once, and positions that are only marked once in an interval.
+/// Syncs at once on a request, and otherwise once per interval.
 struct FlushWork {
     shared: Arc<FlushState>,
     interval: Option<Duration>,
-    /// When the interval is over.
+    /// When the next periodic sync is due.
     due: Option<Instant>,
 }
 

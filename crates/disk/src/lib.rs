@@ -1,4 +1,4 @@
-//! All access to files: segments of a log, group flush, and small files that are replaced whole.
+//! All file access: log segments, group commit, and small files that are replaced atomically.
 //!
 //! Nothing here is asynchronous: `store` and `raft-log` call it from their own workers (see `runtime`).
 

@@ -18,12 +18,12 @@ unsafe extern "C" {
 
 /// Maps the first `len` bytes of `file`. The map stays valid after the file is unlinked.
 pub(crate) fn map(file: &File, len: usize) -> io::Result<Mmap> {
-    // Its bytes could change while a reader holds them. `Segments` hands out ranges that were written before, and writes such a
-    // range again in one case only: behind `Segments::truncate`, which a log's owner calls for a tail that was never shown to a
-    // client. Slices of that tail exist in one place, the queue of bytes for another replica, from where the kernel copies them
-    // to a socket; the replica's checksum refuses bytes that were mixed. A repair (`Segments::repair`) replaces the file by a
-    // copy. Without room for one, it changes the bytes that the disk has changed before, and that fail a reader's checksum. A
-    // file is made shorter only while it has no map.
+    // SAFETY: the map is sound as long as its bytes do not change while a reader holds them. `Segments` hands out only
+    // written ranges, and overwrites them in two cases. After `Segments::truncate`, the tail was never exposed to a
+    // client: its only slices are queued for another replica, the kernel copies them to a socket, and the replica's
+    // checksum rejects mixed bytes. `Segments::repair` normally replaces the file with a copy; on a full disk it
+    // overwrites only bytes that are already corrupt and fail a reader's checksum. A file is truncated only while it
+    // has no map.
     unsafe { MmapOptions::new().len(len).map(file) }
 }
 
@@ -34,10 +34,8 @@ pub(crate) fn unmap_pages(map: &Mmap, range: Range<usize>) {
     let _ = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, range.len()) };
 }
 
-/// Has the kernel read these bytes of a map into memory, and returns whether it did. If the disk cannot read them, this returns
-/// false, while touching the bytes would raise a signal. Linux supports this from 5.14 on; elsewhere the result is always false.
-///
-/// The bytes begin at the beginning of a page.
+/// Faults in these page-aligned bytes of a map, and returns whether that succeeded. An unreadable page gives false
+/// here, whereas touching it would raise `SIGBUS`. Needs Linux 5.14; elsewhere the result is always false.
 pub(crate) fn populate(bytes: &[u8]) -> bool {
     let Some(advice) = platform::POPULATE else { return false };
     let start = bytes.as_ptr().cast_mut().cast();
@@ -45,12 +43,11 @@ pub(crate) fn populate(bytes: &[u8]) -> bool {
     unsafe { rustix::mm::madvise(start, bytes.len(), advice) }.is_ok()
 }
 
-/// The size of a page of memory.
 pub(crate) fn page_bytes() -> usize {
     getpagesize() as usize
 }
 
-/// Whether all these bytes of a map are in the page cache; true if the kernel does not tell. They begin at the beginning of a page.
+/// Whether these page-aligned bytes of a map are all in the page cache; true if `mincore` fails.
 pub(crate) fn is_cached(bytes: &[u8]) -> bool {
     const PAGES: usize = 256;
     let (mut pages, page_bytes) = ([0_u8; PAGES], page_bytes());
@@ -61,8 +58,7 @@ pub(crate) fn is_cached(bytes: &[u8]) -> bool {
     })
 }
 
-/// Has the processor fetch these bytes from memory in the background. They lie in so many cache lines that it would otherwise
-/// wait for each of them.
+/// Prefetches these bytes into the CPU cache, so that the reader does not stall on each cache line.
 pub fn prefetch(bytes: &[u8]) {
     const CACHE_LINE: usize = 64;
     #[cfg(target_arch = "x86_64")]

@@ -1,26 +1,29 @@
-//! When a log refuses a send that waits for its disks (docs/design/retention.md#overload): the one rule of a master and a Raft group, without I/O.
+//! Load shedding: when a log rejects a send that is waiting for the disk (docs/design/retention.md#overload). A master
+//! and a Raft group share this rule.
 
 use std::time::Duration;
 
-/// How long a send may wait to be written. A log looks often enough to refuse it after about 2.5 s; clients give up after 3 s.
+/// How long a send may wait to be written. With the polling delay it is rejected after about 2.5 s; clients time out
+/// after 3 s.
 pub const SEND_WAIT_MAX: Duration = Duration::from_millis(2_440);
 
-/// The sends that wait for a place in the pipeline of a log.
+/// The sends that wait for a slot in a log's write pipeline.
 #[derive(Debug, Clone, Copy)]
 pub struct SendBacklog {
-    /// How long the oldest one has waited.
+    /// How long the oldest send has waited.
     pub waited: Duration,
-    /// How many batches they fill.
+    /// How many batches the sends fill.
     pub batches: usize,
-    /// How many batches the log takes in one round.
+    /// How many batches the pipeline accepts per commit round.
     pub pipeline_slots: usize,
-    /// How long a round has lately taken. The slowest one does not count, so that one stall refuses nothing.
+    /// The recent duration of a commit round. The slowest round is ignored, so that a single stall rejects nothing.
     pub commit_time: Duration,
 }
 
 impl SendBacklog {
-    /// Whether to refuse the oldest send. While more sends wait than one round takes, younger ones make better use of the disks: its
-    /// producer may give up before the commit, or the disks cannot take all of them in time.
+    /// Whether to reject the oldest send. If the backlog exceeds one round, the send is rejected early when its
+    /// producer may time out before the commit, or when the backlog cannot be committed in time. Younger sends then
+    /// make better use of the disks.
     pub fn should_reject_oldest(&self, wait_max: Duration) -> bool {
         if self.batches <= self.pipeline_slots {
             return self.waited >= wait_max;

@@ -1,6 +1,7 @@
-//! A disk on which a path keeps leading to one directory, even if a volume is mounted over it or the directory is moved.
+//! A `Disk` wrapper that binds a path to one directory, even if the directory is moved or a volume is mounted over it.
 //!
-//! A lock belongs to a directory, not to its path. A broker that followed the path would write into a store that it has not locked.
+//! A lock belongs to a directory, not to its path. A broker that followed the path would write into a store that it has
+//! not locked.
 
 use std::borrow::Cow;
 use std::fs::{self, File};
@@ -12,8 +13,8 @@ use std::sync::Arc;
 use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode};
 use crate::platform;
 
-/// Returns a disk on which `path`, and every path below it, stays with the directory that is there now. Returns `None` if
-/// [`Disk::open_directory`] does.
+/// Returns a disk on which `path`, and every path below it, always resolves to the directory that is there now. `None`
+/// if [`Disk::open_directory`] returns `None`.
 pub fn pin_directory(disk: &Arc<dyn Disk>, path: &Path) -> Option<Arc<dyn Disk>> {
     let directory = disk.open_directory(path)?;
     let alias = platform::directory_alias(&directory)
@@ -46,7 +47,7 @@ impl PinnedDisk {
         }
     }
 
-    /// A file system that fails to respond proves nothing.
+    /// Whether `path` no longer leads to the pinned directory. Errors other than `NotFound` prove nothing.
     fn is_displaced(&self) -> bool {
         match is_same_directory(&self.path, &self.directory) {
             Ok(is_same) => !is_same,

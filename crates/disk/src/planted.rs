@@ -1,39 +1,42 @@
-//! Bugs that the fault tests must catch, for builds with the cargo feature `planted-bugs` and for no others.
+//! Deliberate bugs that the fault tests must catch, compiled only with the cargo feature `planted-bugs`.
 //!
-//! Fault tests that never find anything prove nothing. So jepsen builds the servers once more with these bugs in them, and the
-//! tests must find each one. They live in the lowest crate that has any, so that all crates above can use them. Always true:
-//! without the feature `planted` is a constant, no bug is compiled, and not even the name of the variable is in the binary.
+//! Fault tests that never find anything prove nothing, so jepsen also builds the servers with these bugs and must find
+//! each one. They are in this low-level crate so that all crates above can use them.
+//!
+//! Invariant: without the feature, `planted` is constant false, and neither a bug nor the name of the environment
+//! variable is in the binary.
 
-/// A bug. A process has only one of them: the one that `TRIREME_PLANT` names.
+/// A planted bug. A process has at most one, chosen by `TRIREME_PLANT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// An entry is reported as durable without a sync.
     EntryUnsynced,
     /// A vote is reported as saved without a sync.
     VoteUnsynced,
-    /// A directory is not synced after a name in it was made or changed.
+    /// A directory is not synced after a file is created or renamed in it.
     DirectoryUnsynced,
     /// A leader acknowledges entries that it has appended itself, without waiting for a majority.
     AckBeforeQuorum,
-    /// A new leader takes entries of earlier terms in its log for committed before an entry of its own term is.
+    /// A new leader treats entries of earlier terms as committed before it commits an entry of its own term.
     OldTermCommit,
-    /// A leader answers tails and offsets without checking that it still leads.
+    /// A leader serves queue ends and offsets without confirming its leadership.
     UncheckedRead,
-    /// A follower keeps its conflicting tail and answers that it has the leader's.
+    /// A follower keeps its conflicting tail, but reports that its log matches the leader's.
     TruncateForgotten,
-    /// Consumer offsets are kept by the leader alone.
+    /// Consumer offsets are not replicated.
     OffsetsUnreplicated,
-    /// A request that a lost leader left unanswered is sent to the next one, without checking whether the first one did it.
+    /// A request that a lost leader left unacknowledged is resent to the next leader, without checking whether it took
+    /// effect.
     AppendTwice,
-    /// A new leader gives queue offsets out again that the old one gave to entries which are not applied yet.
+    /// A new leader reuses queue offsets that the old leader assigned to unapplied entries.
     QueueOffsetReused,
     /// Only the leader that ended a transaction knows its outcome, and no later leader does.
     TransactionsUnfollowed,
     /// Two requests that commit the same transaction at the same time both put its message into the log.
     CommitTwice,
-    /// A leader does not write down which messages it delivered at their time.
+    /// A leader does not record which timer messages it has delivered.
     TimerUnnoted,
-    /// A follower does not keep the messages that wait for their time.
+    /// A follower does not track pending timer messages.
     TimersUnread,
     /// For the next leader, popped messages count as acknowledged.
     PoppedIsDone,
@@ -41,43 +44,43 @@ pub enum Bug {
     PopsOutliveTopics,
     /// A message that one consumer has popped is not hidden from the others.
     PopsShareMessages,
-    /// After a failed sync the next start takes the messages in the page cache for durable.
+    /// After a failed sync, the next start treats messages in the page cache as durable.
     CacheTrusted,
-    /// A replica cuts its log at damage below the durable mark.
+    /// A replica truncates its log at corruption below the durable watermark.
     DamageCutsLog,
     /// A read returns a record whose lengths fit, whatever the checksums say.
     ReadUnverified,
     /// A message that is found by its position is copied without a check.
     CopyUnverified,
-    /// Queues are built again from entries that are not checked.
+    /// Queues are rebuilt from unverified entries.
     RebuildUnverified,
     /// The tags code and the position in a consume queue's file are not compared with the record.
     UnitsTrusted,
     /// A replica does not start when the disk cannot read a part of its log.
     UnreadableEnds,
-    /// A replica that starts does not know which members it can ask for damaged entries.
+    /// A starting replica does not know from which members to fetch corrupt entries.
     RepairUnguided,
-    /// A replica cuts its log at a bad entry behind the durable mark, whatever follows it.
+    /// A replica truncates its log at a bad entry after the durable watermark, whatever follows it.
     DamageTakenForTornEnd,
     /// A replica that waits for its repair serves no other member.
     RepairServesNobody,
-    /// A damaged replica deletes what a single member has deleted on its own.
+    /// A corrupt replica deletes what just one other member has deleted.
     OnePeerExpires,
     /// A leader sends the raw bytes of a snapshot unchecked.
     SnapshotCopiesDamage,
-    /// Each start begins the scrub at the start of the log.
+    /// Each restart begins the scrub again at the start of the log.
     ScrubStartsOver,
-    /// A take-over takes the part of the log that it has not read for sound.
+    /// A take-over assumes that the unread part of the log is intact.
     TakeOverTrustsLog,
     /// A proposal waits while another node leads, and enters the log in a later term.
     ProposalOutlivesTerm,
-    /// A state file has no name for a moment while it is replaced, and a start takes a missing one for empty.
+    /// A state file is briefly missing while it is replaced, and a start treats a missing file as empty.
     StateFileGap,
-    /// An empty log makes room for entries of its second segment, and begins there.
+    /// An empty log reserves space for entries of its second segment, and starts there.
     EmptyLogBeginsLate,
-    /// A full disk ends the process.
+    /// A full disk terminates the process.
     FullDiskEnds,
-    /// A replica that has copied a store is refused when the leader missed its answer.
+    /// A replica that has copied a store is refused if the leader missed its response.
     CopyRefused,
     /// A classic store counts as a replica's as soon as it has the directory of Raft's files.
     DirectoryMeansGroup,
@@ -85,25 +88,25 @@ pub enum Bug {
     ClassicTablesUnsaved,
     /// A replica that was killed while a snapshot replaced its log starts with the tables of the old one.
     TablesOutliveLog,
-    /// A new leader does not look for messages that the lost one may not have answered.
+    /// A new leader does not look for messages that the old leader may not have acknowledged.
     UnansweredForgotten,
-    /// A follower that has lost its leader begins an election without asking whether the others have lost it too.
+    /// A follower that has lost its leader starts an election without a pre-vote.
     ElectionUnasked,
-    /// The log learns that a consumer has a message, and not that the consumer acknowledged it.
+    /// The log records a delivery, but not the consumer's ack.
     AcksUnlogged,
-    /// Only the leader knows that a consumer had a message hidden for longer.
+    /// An extended invisible time is not replicated.
     HidingUnlogged,
-    /// An ordered group goes on behind a message that it got twice and did not acknowledge.
+    /// An ordered group continues past a redelivered message that it has not acknowledged.
     OrderGoesOn,
     /// An ordered group gets its messages before the log has their delivery.
     OrderUnlogged,
-    /// A send that was answered is taken for the first attempt of a later send with its unique key.
+    /// An acknowledged send is mistaken for the first attempt of a later send with the same unique key.
     RetryGuessed,
-    /// A send with other properties is taken for a retry.
+    /// A send with different properties is mistaken for a retry.
     RetryIgnoresProperties,
     /// A send is merged with a first copy that can no longer be delivered.
     RetryOutlivesFirstCopy,
-    /// A replica takes a consume queue whose files are missing for an empty one.
+    /// A replica treats a consume queue with missing files as empty.
     QueueFilesTrusted,
     /// A snapshot has the queue ends of a later index than its own.
     SnapshotAhead,
@@ -115,29 +118,30 @@ pub enum Bug {
     PowerCutReusesOffsets,
     /// Retention deletes messages that wait for a delay, a redelivery or the end of their transaction.
     WaitingDeleted,
-    /// A commit that names the old position of a half message that has moved ends nothing.
+    /// A commit that names the old position of a moved half message has no effect.
     MovedHalfUnknown,
-    /// A replica keeps timers and their progress from a part of the log that a power cut took.
+    /// A replica keeps timers and their progress from a part of the log that a power cut lost.
     TimersOutliveLog,
     /// A consumer offset in a deleted topic counts for the next topic of that name.
     OffsetOutlivesTopic,
-    /// A restart undoes the reset of a group that pops.
+    /// A restart undoes the offset reset of a POP group.
     ResetForgotten,
     /// A leader without a majority continues to serve pops and acknowledgements.
     DeposedLeaderServes,
-    /// A leader that a follower refused once no longer counts that follower's answers.
+    /// A leader stops counting the responses of a follower that has refused it once.
     LeaseUnrenewed,
     /// A replica that alone is short of space deletes unexpired segments.
     ReplicaDeletesAlone,
-    /// A replica that lacks the first segments of its group's log takes them for expired.
+    /// A replica that is missing the first segments of its group's log treats them as expired.
     IncompleteServes,
-    /// A replica goes by its own clock, whatever those of its group show.
+    /// A replica trusts its own clock, even if its group's clocks disagree.
     OwnClockTrusted,
-    /// Once retention has deleted a segment, a torn write is taken for damage, as in a reused file without zeros.
+    /// Once retention has deleted a segment, a torn write is mistaken for corruption, as in a reused file without
+    /// zeros.
     TornWriteAwaitsAll,
     /// A popped message that waits for its retry stays in the oldest segment, however full the disk is.
     PoppedNeverMoves,
-    /// A voter that does not answer counts as needing an early deletion.
+    /// An unresponsive voter counts as needing an early deletion.
     SilentVoterIsFull,
     /// A replica keeps no space for what retention has to write on a full disk.
     NoDiskReserve,
@@ -155,7 +159,7 @@ pub enum Bug {
     LiteTwoHolders,
     /// A client of an exclusive group keeps a lite topic that another client has subscribed to.
     LiteEvictionIgnored,
-    /// An acknowledgement in a lite topic also finishes the open messages before it.
+    /// An ack in a lite topic also completes the unacked messages before it.
     LiteAckSkips,
     /// An expiry deletes a light queue although a message arrived after the leader decided it.
     LightExpiryBlind,
@@ -167,7 +171,7 @@ pub enum Bug {
     IndexOneBlockOff,
     /// A broker starts although its commit log or its root directory is missing.
     HalfStoreStarts,
-    /// The offsets in RocketMQ's records count as places, also in a queue whose offsets it assigned twice.
+    /// The stored offsets in RocketMQ's records count as logical offsets, even where RocketMQ assigned offsets twice.
     ShiftsIgnored,
     /// `defaultMessageRequestMode=POP` has no effect.
     DefaultModeIgnored,
@@ -177,7 +181,7 @@ pub enum Bug {
     FilterEndsWithConnection,
 }
 
-/// Whether this process has that bug: never.
+/// Whether this process has the bug: never, in this build.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
 pub const fn planted(_: Bug) -> bool {

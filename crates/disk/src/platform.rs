@@ -1,6 +1,6 @@
-//! The calls to the file system that only Linux has.
+//! Linux-only file system calls, and their portable fallbacks.
 //!
-//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+//! `--cfg portable` selects the fallbacks on Linux too. Linux always compiles both, so that both are linted.
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -24,13 +24,14 @@ mod linux {
 
     /// Reading this clock costs no more than a read of memory.
     pub(crate) const COARSE_CLOCK: ClockId = ClockId::MonotonicCoarse;
-    /// The advice that reads the pages of a map, and fails if the disk does (since Linux 5.14).
+    /// The `madvise` flag that faults pages in, and reports read errors (since Linux 5.14).
     pub(crate) const POPULATE: Option<mm::Advice> = Some(mm::Advice::LinuxPopulateRead);
     /// The errors with which devices and file systems report bytes that they have lost.
     pub(crate) const DATA_LOSS_ERRNOS: [Errno; 6] =
         [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN, Errno::REMOTEIO, Errno::ILSEQ];
 
-    /// Linux cuts an advice to read at the device's read-ahead or its largest request. This is the default of the first.
+    /// Linux caps `WILLNEED` at the device's read-ahead size or its largest request. This is the default read-ahead
+    /// size.
     const ADVICE_CHUNK_BYTES: u64 = 128 << 10;
     /// `STATX_MNT_ID_UNIQUE`, since Linux 6.8.
     const MOUNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
@@ -45,7 +46,7 @@ mod linux {
         descriptors.exists().then(|| descriptors.join(directory.as_raw_fd().to_string()))
     }
 
-    /// A number that no other mount has had since the boot; 0 if the kernel has none.
+    /// An id that no other mount has had since the boot; 0 if the kernel has no such ids.
     pub(crate) fn mount_id(path: &Path) -> Option<u64> {
         let mounted = rustix::fs::statx(rustix::fs::CWD, path, AtFlags::empty(), MOUNT_ID_UNIQUE).ok()?;
         let is_unique = mounted.stx_mask & MOUNT_ID_UNIQUE.bits() != 0;
@@ -83,7 +84,7 @@ mod linux {
         }
     }
 
-    /// `fallocate`, which a signal can interrupt when there is much to reserve.
+    /// `fallocate`, retried if a signal interrupts it.
     fn fallocate(file: &File, flags: FallocateFlags, position: u64, len: u64) -> Result<(), Errno> {
         loop {
             match rustix::fs::fallocate(file, flags, position, len) {
@@ -108,7 +109,7 @@ mod portable {
     use rustix::time::ClockId;
 
     pub(crate) const COARSE_CLOCK: ClockId = ClockId::Monotonic;
-    /// Readers get copies.
+    /// Unsupported, so readers get copies.
     pub(crate) const POPULATE: Option<mm::Advice> = None;
     pub(crate) const DATA_LOSS_ERRNOS: [Errno; 4] = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::ILSEQ];
 
@@ -128,7 +129,7 @@ mod portable {
         path.exists().then_some(0)
     }
 
-    /// `sync` may return before the bytes are written. On macOS only the last call here empties the drive's cache.
+    /// Syncs file by file, because `sync` may return early. On macOS only the final call flushes the drive's cache.
     pub(crate) fn sync_all(path: &Path) -> io::Result<()> {
         sync_tree(path)?;
         File::open(path)?.sync_all()
@@ -138,12 +139,12 @@ mod portable {
 
     pub(crate) fn evict(_: &File, _: Range<u64>) {}
 
-    /// Files stay sparse.
+    /// Unsupported, so files stay sparse.
     pub(crate) fn reserve(_: &File, _: u64) -> Result<(), Errno> {
         Err(Errno::OPNOTSUPP)
     }
 
-    /// Writes only over other bytes than zeros: the range is often the empty rest of a segment.
+    /// Skips chunks that are already zero: the range is often the empty rest of a segment.
     pub(crate) fn zero(file: &File, mut position: u64, len: u64) -> Result<(), Errno> {
         const STEP_BYTES: usize = 64 << 10;
         let (zeros, mut buffer, end) = (vec![0; STEP_BYTES], vec![0; STEP_BYTES], position + len);

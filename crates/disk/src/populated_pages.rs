@@ -1,9 +1,10 @@
-//! Which parts of a map the kernel has read into memory a moment ago.
+//! Tracks which parts of a memory map were recently populated (faulted in by `madvise`).
 //!
-//! A thread that touches a page of a map gets a signal when the disk cannot read that page, and the process ends. So the kernel
-//! has to read each part before a thread touches it. A mapped page stays in memory unless it was not used for long and memory is
-//! short, and consumers read the same parts of a log again and again. So a part counts as populated for a moment, and is then
-//! populated again. Always true: a part that could not be read does not count.
+//! Touching a page that the disk cannot read raises `SIGBUS`, so each part is populated before it is touched. Consumers
+//! read the same parts again and again, and a recently used page is rarely evicted. So a part counts as populated for a
+//! short time, and must then be populated again.
+//!
+//! Invariant: a part that could not be read never counts as populated.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,20 +16,20 @@ use crate::{mmap, platform};
 /// The unit in which a map is populated, a multiple of every page size.
 const PART_BYTES: usize = 64 * 1024;
 
-/// A part is populated from its beginning up to a multiple of this, where the file's data ends in it.
+/// The granularity with which a partly populated part is tracked, where the file's data ends inside it.
 const STEP_BYTES: usize = 4 * 1024;
 const STEPS: u64 = (PART_BYTES / STEP_BYTES) as u64;
 
-/// How many parts of a file are remembered: consumers that read the same messages are some megabytes apart.
+/// How many parts of a file are tracked: consumers that read the same messages are some megabytes apart.
 const PARTS: usize = 1024;
 
-/// A part counts as populated for one tick, and for the rest of the tick in which it was populated.
+/// A part counts as populated for the rest of the current tick and all of the next.
 const TICK_MS: u64 = 50;
 
 /// The populated parts of one map.
 #[derive(Debug)]
 pub(crate) struct PopulatedPages {
-    /// What is known of each part, see [`encode_entry`]. Several parts share one place.
+    /// A direct-mapped cache of entries from [`encode_entry`]: several parts share a slot.
     parts: [AtomicU64; PARTS],
 }
 
@@ -50,8 +51,8 @@ impl PopulatedPages {
         range.start / PART_BYTES * PART_BYTES..end.min(map.len())
     }
 
-    /// Makes `range` of the map safe to touch; false when that is not possible. Beyond `range`, nothing behind `data_end` is read:
-    /// it is not in memory, and the thread would wait for the disk.
+    /// Makes `range` safe to touch; false if that is impossible. Beyond `range`, nothing after `data_end` is read:
+    /// those pages are not cached, so the thread would wait for the disk.
     pub(crate) fn populate(&self, map: &[u8], range: &Range<usize>, data_end: usize) -> bool {
         let tick = current_tick();
         let mut missing = self.missing(range, tick);
@@ -68,7 +69,7 @@ impl PopulatedPages {
         true
     }
 
-    /// The parts of `range` that are not populated as far as it reaches.
+    /// The parts of `range` that still need to be populated.
     fn missing(&self, range: &Range<usize>, tick: u32) -> impl Iterator<Item = usize> {
         let end = range.end;
         let (first, last) = (range.start / PART_BYTES, (end - 1) / PART_BYTES);
@@ -88,12 +89,11 @@ fn steps_in(part: usize, end: usize) -> u64 {
     (end - part * PART_BYTES).min(PART_BYTES).div_ceil(STEP_BYTES) as u64
 }
 
-/// The record of a part: its number from 1 on, the low 24 bits of the tick in which it was populated, and how many steps.
+/// Packs a part's index + 1, the low 24 bits of the tick in which it was populated, and its populated steps.
 fn encode_entry(part: usize, steps: u64, tick: u32) -> u64 {
     (part as u64 + 1) << 32 | u64::from(tick << 8) | steps
 }
 
-/// The number of the present tick.
 fn current_tick() -> u32 {
     let now = clock_gettime(platform::COARSE_CLOCK);
     ((now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000) / TICK_MS) as u32
@@ -111,7 +111,7 @@ mod tests {
         let populated = PopulatedPages::default();
         let start = PART_BYTES + 10;
         assert!(!populated.is_populated(&(start..start + 1)));
-        // An older kernel copies the bytes each time.
+        // On an older kernel nothing is populated, and readers get copies.
         if populated.populate(&map, &(start..start + 1), start) {
             assert!(populated.is_populated(&(PART_BYTES..PART_BYTES + STEP_BYTES)));
             assert!(!populated.is_populated(&(start..PART_BYTES + STEP_BYTES + 1)));

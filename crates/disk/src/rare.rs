@@ -1,7 +1,9 @@
-//! Counts how often this process takes branches that only faults lead to. The simulator reports those that no run reached.
+//! Coverage counters for branches that only faults lead to. The simulator reports the branches that no run reached.
 //!
-//! To count another branch, add a line to the list and call `reached` in the branch. The counters live in the lowest crate that has
-//! such branches. Always true: no send and no pull passes a counter.
+//! To count another branch, add it to the list and call `record_branch` there. The counters are in this low-level crate
+//! so that all crates above can use them.
+//!
+//! Invariant: no counter is on the send or pull path.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,7 +1,7 @@
-//! The machine's own file system.
+//! The `Disk` implementation for the real file system.
 //!
-//! Always true: nothing is written through a map, and a file is never made shorter than its mapped part. Bytes of a map are
-//! handed out only after the kernel has read them: bytes that the disk cannot read are an error.
+//! Invariant: nothing is written through a map, and a mapped part is never truncated. Mapped bytes are returned only
+//! after the kernel has faulted them in, so that an unreadable page is an error and not a signal.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, IoSlice};
@@ -23,7 +23,7 @@ use crate::planted::{Bug, planted};
 use crate::platform;
 use crate::populated_pages::PopulatedPages;
 
-/// The bits of a mode that are the group's.
+/// The permission bits for the group.
 const GROUP_MASK: u32 = 0o070;
 
 /// The most slices that one `pwritev` takes on Linux (`UIO_MAXIOV`).
@@ -61,7 +61,7 @@ impl Disk for RealDisk {
         let mut entries = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // A link whose target is missing is listed as it is: it must not pass for a file that was deleted.
+            // A dangling link is listed as itself, so that it is not mistaken for a deleted file.
             let followed = entry
                 .metadata()
                 .map(|own| if own.is_symlink() { fs::metadata(entry.path()).unwrap_or(own) } else { own });
@@ -173,7 +173,7 @@ impl Disk for RealDisk {
         Some(boot.rotate_left(1) ^ u128::from(platform::mount_id(path)?))
     }
 
-    /// The time of creation where the file system records it: a copy often gets the inode of the removed original.
+    /// Prefers the creation time to the inode, because a copy often reuses the inode of the removed original.
     fn file_identity(&self, path: &Path) -> Option<u128> {
         let file = fs::metadata(path).ok()?;
         let created = file.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
@@ -222,7 +222,7 @@ struct RealFile {
 }
 
 impl RealFile {
-    /// Where the data ends, as far as this process has written it. A file that it only reads counts as full.
+    /// The end of what this process has written; `usize::MAX` for a file that it has only read.
     fn data_end(&self) -> usize {
         match self.written_end.load(Relaxed) {
             0 => usize::MAX,
@@ -230,7 +230,7 @@ impl RealFile {
         }
     }
 
-    /// Bytes of the map; `None` if a part of it has to be populated that `may_populate` refuses.
+    /// Reads through the map. `None` if pages need to be populated and `may_populate` refuses.
     fn read_mapped(
         &self,
         position: u64,
@@ -248,7 +248,8 @@ impl RealFile {
         let view = self.map.view(&self.file, &(start..end))?;
         let data_end = self.data_end();
         let around = PopulatedPages::populate_range(&view.bytes, &(start..end), data_end);
-        // The last page reaches beyond the end of a file that another program has cut. A later page cannot be populated then.
+        // If another program truncated the file, its last page still populates, beyond the end. A later page does not,
+        // which detects the truncation.
         let has_later_page = around.end > end.next_multiple_of(mmap::page_bytes());
         if !may_populate(&view.bytes[around]) {
             return Ok(None);
@@ -256,7 +257,7 @@ impl RealFile {
         if (has_later_page || self.len()? >= end as u64) && view.populate(&(start..end), data_end) {
             return Ok(Some(view.bytes.slice(start..end)));
         }
-        // A copy returns the disk's error. Where maps cannot be populated it is the only way to read.
+        // Fall back to a copy, which returns the disk's error, and works where maps cannot be populated.
         let mut copy = vec![0; len];
         if self.read_at(position, &mut copy)? < len {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -337,7 +338,7 @@ impl DiskFile for RealFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         match platform::reserve(&self.file, len) {
-            // A file system that cannot reserve room still gives the file its size.
+            // Without preallocation, at least set the size.
             Err(Errno::OPNOTSUPP) if self.len()? < len => self.set_len(len),
             Err(Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
@@ -349,7 +350,7 @@ impl DiskFile for RealFile {
             return Ok(());
         }
         match platform::zero(&self.file, position, len) {
-            // A full disk may need room to record that a range is empty, while writing zeros needs none.
+            // Zeroing a range can need free space for metadata, whereas writing zeros needs none.
             Err(Errno::OPNOTSUPP | Errno::NOSPC | Errno::DQUOT) => write_zeros(&self.file, position, len),
             other => Ok(other?),
         }
@@ -365,7 +366,7 @@ impl DiskFile for RealFile {
 
     fn release(&self, bytes: u64) -> io::Result<ReleaseResult> {
         let metadata = self.file.metadata()?;
-        // The other name may be that of a backup.
+        // Another hard link may belong to a backup.
         if metadata.nlink() > 0 {
             return Ok(ReleaseResult::All);
         }

@@ -1,4 +1,4 @@
-//! Tests of `real`.
+//! Tests of `real_disk`.
 
 use super::*;
 use crate::{DiskError, Segments, replace_file};

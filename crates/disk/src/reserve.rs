@@ -12,7 +12,7 @@ use crate::planted::{Bug, planted};
 /// The name of the file. It has no content, and may be deleted at any time.
 const FILE: &str = "reserve";
 
-/// The reserve in one directory. Its functions only log failures: the work that follows reports a disk that is still full.
+/// The reserve file of one directory. Failures are only logged: the next write reports a disk that is still full.
 #[derive(Debug)]
 pub struct DiskReserve {
     disk: Arc<dyn Disk>,
@@ -28,7 +28,7 @@ impl DiskReserve {
         Self { disk, directory: directory.to_path_buf(), bytes_min, allocated: Mutex::new(0) }
     }
 
-    /// Frees the reserve if the disk has less space than that. Returns whether it did.
+    /// Deletes the reserve if the free space is less than the reserve's size. Returns whether it did.
     pub fn release_if_disk_full(&self) -> bool {
         let (mut allocated, path) = (self.allocated.lock(), self.directory.join(FILE));
         let (Ok(file), Ok(space)) = (self.disk.metadata(&path), self.disk.space(&self.directory)) else {
@@ -47,7 +47,7 @@ impl DiskReserve {
         removed.is_ok()
     }
 
-    /// Lets the reserve grow to its least size and `more_bytes`, as far as the disk has space.
+    /// Grows the reserve to `bytes_min + more_bytes`, as far as the free space allows.
     pub fn refill(&self, more_bytes: u64) {
         let (mut allocated, wanted) = (self.allocated.lock(), self.bytes_min + more_bytes);
         if *allocated >= wanted || planted(Bug::NoDiskReserve) {

@@ -1,7 +1,9 @@
-//! Small files that are always replaced whole: a reader after a crash finds the old content or the new, never a mixture.
+//! Small files that are replaced atomically: after a crash a reader finds the old content or the new, never a mixture.
 //!
-//! As in RocketMQ's `config/`, the previous content stays beside the file as `.bak`. Always true: a content that was read stays on
-//! the disk until a newer one is there, and one that cannot be parsed replaces no other.
+//! As in RocketMQ's `config/`, the previous content is retained as `.bak`.
+//!
+//! Invariant: content that was read stays on the disk until newer content is there, and unparsable content never
+//! replaces the backup.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +12,9 @@ use crate::error::DiskError;
 use crate::planted::{Bug, planted};
 use crate::real_disk::parent_of;
 
-/// Text and numbers have a byte other than zero among this many first bytes.
+/// A valid file has a non-zero byte among this many first bytes.
 const HEAD_BYTES: usize = 4096;
-/// A larger content is written and synced in parts: while a disk takes hundreds of megabytes at once, writes to other files wait.
+/// Larger content is written and synced in parts, because one huge sync stalls writes to other files.
 const PART_BYTES: usize = 4 << 20;
 
 /// The name of the backup from before the last replacement: `topics.json.bak`.
@@ -28,18 +30,18 @@ pub fn check_link(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Creates a directory, or takes over one that another process has left. That process may have been killed after it gave a file its
-/// name, and before it synced the name: what is read from now on must still be there after a power cut.
+/// Creates a directory if it is missing, and syncs it. An earlier process may have been killed between a rename and its
+/// sync, and whatever we read must survive a power cut.
 pub fn create_and_sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     disk.create_dir_all(path).map_err(|error| DiskError::io("create", path, error))?;
     disk.sync_dir(path).map_err(|error| DiskError::io("sync", path, error))
 }
 
-/// Replaces the file at `path`, durably; the old file becomes its `.bak`. The new file has the old one's mode and owner from the
-/// beginning, because it may hold passwords.
+/// Durably replaces the file at `path`; the old file becomes its `.bak`. The new file has the old mode and owner from
+/// the start, because it may hold passwords.
 ///
-/// At every step the file has the old content or the new one, and the old one is there under one of the two names. On a disk
-/// without room for the new content the `.bak` is removed first.
+/// At every step the file has the old content or the new, and the old content exists under one of the two names. On a
+/// full disk the `.bak` is removed first.
 pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
     let (temporary, bak) = (with_suffix(path, ".tmp"), bak_path(path));
     let needs_backup = has_content(disk, path);
@@ -54,18 +56,18 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), 
     }
     if needs_backup {
         remove_if_exists(disk, &bak)?;
-        // Where a file cannot have two names it has none for a moment.
+        // Without hard links, fall back to a rename, which leaves `path` briefly missing.
         let linked = if planted(Bug::StateFileGap) { disk.rename(path, &bak) } else { disk.link(path, &bak) };
         let backed_up = linked.or_else(|_| disk.rename(path, &bak));
         backed_up.map_err(|error| DiskError::io("rename", path, error))?;
     }
     disk.rename(&temporary, path).map_err(|error| DiskError::io("rename", &temporary, error))?;
-    // Without this sync a crash can bring the old name back, although the new content was reported as kept.
+    // Without this sync a crash can undo the rename, although the new content was reported as durable.
     let directory = parent_of(path);
     disk.sync_dir(&directory).map_err(|error| DiskError::io("sync", &directory, error))
 }
 
-/// Writes a file that did not exist, with the mode and owner of another one; everything but its name is durable when it returns.
+/// Writes a new file with the mode and owner of `template`. Syncs the file, but not its directory.
 fn write_new(disk: &dyn Disk, path: &Path, template: Option<&Path>, content: &[u8]) -> Result<(), DiskError> {
     remove_if_exists(disk, path)?;
     let open_mode = if template.is_some() { OpenMode::CreatePrivate } else { OpenMode::CreateNew };
@@ -114,11 +116,10 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskEr
     read().map(Some).map_err(|error| DiskError::io("read", path, error))
 }
 
-/// Reads the file if `parse` accepts it, else its `.bak`; `None` when neither exists.
+/// Reads the file if `parse` accepts it, or else its `.bak`; `None` if neither exists.
 ///
-/// A file that is replaced by its `.bak` is renamed to `.damaged`: otherwise the next replacement would make it the `.bak`, and the
-/// only good copy would be gone. A file that exists and cannot be parsed, without a `.bak` that can, is an error: its content must
-/// not be forgotten silently.
+/// If the `.bak` is used, the corrupt file is renamed to `.damaged`; otherwise the next replacement would overwrite the
+/// only good copy with it. If a copy exists but none parses, that is an error, so that no content is lost silently.
 pub fn read_or_bak<T>(
     disk: &dyn Disk,
     path: &Path,

@@ -1,66 +1,63 @@
-//! Whether the syncs of a log take far longer than they usually do: rules without I/O.
+//! Tracks the sync latency of a log, and detects syncs that are far slower than the baseline.
 
 use std::time::{Duration, Instant};
 
-/// A sync is slow when it takes so many times as long as usual.
+/// A sync is slow if it takes this multiple of the baseline.
 const SLOW_FACTOR: u32 = 100;
-/// No shorter sync is slow: a thread may wait as long for a core.
+/// A shorter sync is never slow: a thread may wait this long for a core.
 const SLOW_MIN: Duration = Duration::from_millis(50);
 /// A longer sync is slow on every disk.
 const SLOW_MAX: Duration = Duration::from_millis(500);
-/// A disk is quick if its syncs usually take no longer.
+/// A disk is fast if its baseline is at most this.
 const FAST_MAX: Duration = Duration::from_millis(2);
-/// Each sync has the time to write its bytes at this rate, on top of that.
+/// Each sync is allowed extra time to write its bytes at this rate.
 const BYTES_PER_MICROSECOND: u64 = 50;
-/// Slow syncs say nothing about a disk that had nothing to do for so long since.
+/// A slow streak ends when the disk has been idle for this long.
 const SLOW_STREAK_TTL: Duration = Duration::from_secs(1);
-/// Syncs that have been slow for so long are the usual ones from then on.
+/// After a slow streak of this length, the slow latency becomes the baseline.
 const BASELINE_RESET_DELAY: Duration = Duration::from_secs(600);
 
-/// How the syncs of a log go at one moment.
+/// A snapshot of a log's sync latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncLatency {
     /// How long the present sync has taken so far; zero if there is none.
     pub current: Duration,
-    /// How long the latest syncs took together, as far back as each took a hundred times as long as usual. One that hangs counts while it
-    /// runs.
+    /// The total duration of the latest consecutive slow syncs (about 100 times the baseline). A hanging sync counts
+    /// while it runs.
     pub slow_streak: Duration,
     /// How long the last sync took.
     pub last: Duration,
 }
 
-/// The times of one log's syncs.
 #[derive(Debug, Default)]
 pub(crate) struct SyncLatencyTracker {
-    /// Follows fast syncs at once and slower ones little by little.
+    /// The usual latency: a moving average that falls quickly and rises slowly.
     baseline: Option<Duration>,
     last: Duration,
-    /// Since when the next sync is waited for.
+    /// When the next sync was first requested.
     requested_at: Option<Instant>,
     /// The bytes of the sync that runs.
     bytes: u64,
-    /// How long the slow syncs since the last other one took together, and when they ended.
+    /// The total duration of the current slow streak, and when its last sync ended.
     slow: Option<(Duration, Instant)>,
 }
 
 impl SyncLatencyTracker {
-    /// Notes that a caller waits for a sync. The clock is read for the first one only.
+    /// Records that a caller waits for a sync. Only the first request reads the clock.
     pub(crate) fn record_request(&mut self, now: impl FnOnce() -> Instant) {
         self.requested_at.get_or_insert_with(now);
     }
 
-    /// Notes that no caller waits any more, although no sync has run.
+    /// Records that no caller waits any more, although no sync has run.
     pub(crate) fn cancel_request(&mut self) {
         self.requested_at = None;
     }
 
-    /// Notes that a sync of so many bytes begins.
     pub(crate) fn record_start(&mut self, bytes: u64, now: impl FnOnce() -> Instant) {
         self.record_request(now);
         self.bytes = bytes;
     }
 
-    /// Notes that the sync has ended.
     pub(crate) fn record_end(&mut self, now: Instant) {
         let Some(since) = self.requested_at.take() else { return };
         let took = now.saturating_duration_since(since);
@@ -88,7 +85,7 @@ impl SyncLatencyTracker {
         SyncLatency { current, slow_streak: self.slow_streak_before(since) + slow, last: self.last }
     }
 
-    /// Whether the last sync was not slow, and the usual one is quick.
+    /// Whether the last sync was not slow, and the baseline is at most `FAST_MAX`.
     pub(crate) fn is_fast(&self) -> bool {
         self.slow.is_none() && self.baseline.is_some_and(|baseline| baseline <= FAST_MAX)
     }
@@ -121,7 +118,7 @@ mod tests {
             fixture
         }
 
-        /// Returns for how many milliseconds the log is slow afterwards.
+        /// Returns the slow streak afterwards, in milliseconds.
         fn run_syncs(&mut self, count: u32, ms: u64, bytes: u64) -> u128 {
             for _ in 0..count {
                 self.tracker.record_start(bytes, || self.now);

@@ -1,4 +1,4 @@
-//! What a subscription costs once, and what a message costs each time.
+//! The cost of parsing a filter, and of matching a message.
 #![allow(missing_docs)]
 
 use std::hint::black_box;

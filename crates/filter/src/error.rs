@@ -1,4 +1,4 @@
-//! Why an expression is refused, and why one cannot be evaluated for a message.
+//! Syntax and evaluation errors.
 
 use thiserror::Error;
 
@@ -10,7 +10,7 @@ pub enum SyntaxError {
     /// The text is longer than an expression may be.
     #[error("the expression has {bytes} bytes, at most {TEXT_BYTES_MAX} are allowed")]
     TooLong {
-        /// Its length.
+        /// The length of the text.
         bytes: usize,
     },
     /// Parentheses, signs, `NOT` or comparisons of comparisons are nested too deeply.
@@ -19,43 +19,43 @@ pub enum SyntaxError {
         /// Where the limit was exceeded.
         at: usize,
     },
-    /// No word, number, text or operator begins with this character.
+    /// No token starts with this character.
     #[error("unexpected character {found:?} at byte {at}")]
     Character {
-        /// Where it stands.
+        /// The position.
         at: usize,
         /// The character.
         found: char,
     },
-    /// A text or a comment begins and does not end.
+    /// An unterminated string or comment.
     #[error("unterminated {what} at byte {at}")]
     Unterminated {
-        /// Where it begins.
+        /// The position of its start.
         at: usize,
         /// "the text" or "the comment".
         what: &'static str,
     },
-    /// Something else must stand here.
+    /// An unexpected token.
     #[error("expected {expected} at byte {at}")]
     Expected {
-        /// Where it is missing.
+        /// The position.
         at: usize,
-        /// What is missing.
+        /// What was expected.
         expected: &'static str,
     },
     /// An integer above 2⁶³−1, or a decimal that is zero, too small or too large for 64 bits.
     #[error("the number at byte {at} is out of range")]
     NumberOutOfRange {
-        /// Where it stands.
+        /// The position.
         at: usize,
     },
-    /// `AND`, `OR`, `NOT` and the whole expression want something that is true or false.
+    /// The operands of `AND`, `OR` and `NOT`, and the whole expression, must be boolean.
     #[error("a condition is needed, not a value, before byte {at}")]
     NotACondition {
         /// Where the value ends.
         at: usize,
     },
-    /// These two cannot be compared in this way: `a > 'x'`, `a = NULL`, `TRUE = 1`.
+    /// The operands cannot be compared in this way: `a > 'x'`, `a = NULL`, `TRUE = 1`.
     #[error("values that cannot be compared, before byte {at}")]
     NotComparable {
         /// Where the comparison ends.
@@ -67,7 +67,7 @@ pub enum SyntaxError {
         /// Where the comparison ends.
         at: usize,
     },
-    /// `IN` wants a property on its left side.
+    /// The left operand of `IN` is not a property.
     #[error("IN needs a property on its left side, before byte {at}")]
     NotAProperty {
         /// Where the comparison ends.
@@ -78,7 +78,7 @@ pub enum SyntaxError {
 /// The expression cannot be evaluated for one message, which then does not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum EvaluationError {
-    /// A property is compared with a number, or by order, and its value is no number of that kind.
+    /// A property in a numeric comparison does not parse as the required number type.
     #[error("a property's value is not a number of the kind that it is compared with")]
     NotANumber,
     /// `TRUE = property`: RocketMQ fails here, while `property = TRUE` works.

@@ -10,25 +10,23 @@ use crate::{EvaluationError, SyntaxError, parser};
 /// An expression that names more properties needs an allocation for each message.
 const INLINE_VALUES: usize = 8;
 
-/// A parsed SQL92 filter. Parse it once a subscription; matching allocates nothing as long as it names at most eight
-/// properties.
+/// A parsed SQL92 filter. Parse it once per subscription; matching does not allocate for up to eight properties.
 #[derive(Debug)]
 pub struct Expression {
-    /// The expression's parts; each refers only to parts before it.
+    /// The syntax tree. Each node refers only to earlier nodes.
     pub(crate) nodes: Vec<Node>,
-    /// The part that is the whole.
     pub(crate) root: NodeId,
-    /// The properties that it names, in [`search_order`], each with its place among the values of a message.
+    /// The referenced properties in [`search_order`], each with its slot in a message's values.
     pub(crate) names: Vec<(Box<str>, usize)>,
 }
 
-/// A place in [`Expression::nodes`].
+/// An index into [`Expression::nodes`].
 pub(crate) type NodeId = usize;
 
-/// A part of an expression. RocketMQ has a class for each.
+/// A node of the syntax tree. RocketMQ has a class for each variant.
 #[derive(Debug)]
 pub(crate) enum Node {
-    /// A property; the number is its place among the values of a message.
+    /// A property, by its slot in a message's values.
     Property(usize),
     Text(Box<str>),
     Number(Number),
@@ -38,7 +36,7 @@ pub(crate) enum Node {
     Not(NodeId),
     And(Vec<NodeId>),
     Or(Vec<NodeId>),
-    /// A property in the place of a condition.
+    /// A property used as a condition.
     IsTrue(NodeId),
     /// `=`, and `IS NULL` as a comparison with NULL.
     Equal(NodeId, NodeId),
@@ -86,7 +84,7 @@ impl CompareOp {
     }
 }
 
-/// Where a text is searched in another.
+/// CONTAINS, STARTSWITH or ENDSWITH.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SearchMode {
     Anywhere,
@@ -94,16 +92,16 @@ pub(crate) enum SearchMode {
     End,
 }
 
-/// The order of texts that are searched: most differ in length, and two numbers are compared faster than two texts.
+/// The sort order for binary searches: by length first, which usually differs and is cheaper to compare.
 pub(crate) fn search_order(left: &str, right: &str) -> Ordering {
     left.len().cmp(&right.len()).then_with(|| left.cmp(right))
 }
 
-/// The values of one message's properties, in the places that the expression gave them.
+/// One message's property values, indexed by slot.
 type Properties<'a> = [Option<&'a str>];
 
 impl Expression {
-    /// Parses a filter. The cost is proportional to the text's length, whatever it holds.
+    /// Parses a filter, in time proportional to its length.
     ///
     /// # Errors
     /// [`SyntaxError`] for every text that RocketMQ refuses, and for those beyond this crate's limits.
@@ -122,7 +120,7 @@ impl Expression {
         self.evaluate(properties).map(|result| result == Some(true))
     }
 
-    /// The same with the difference between FALSE and NULL, which is `None`.
+    /// Like [`Expression::matches`], but distinguishes FALSE from NULL, which is `None`.
     ///
     /// # Errors
     /// As [`Expression::matches`].
@@ -140,14 +138,14 @@ impl Expression {
         self.condition(self.root, &values)
     }
 
-    /// The properties that it names, each once. [`Expression::matches_values`] takes their values in this order.
+    /// The distinct properties in the expression. [`Expression::matches_values`] takes their values in this order.
     pub fn names(&self) -> Vec<&str> {
         let mut names: Vec<_> = self.names.iter().map(|(name, slot)| (*slot, &**name)).collect();
         names.sort_unstable();
         names.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// Whether a message matches whose properties of these [`Expression::names`] have these values.
+    /// Whether a message matches, given its values for [`Expression::names`].
     ///
     /// # Errors
     /// As [`Expression::matches`].
@@ -158,14 +156,14 @@ impl Expression {
         Ok(self.condition(self.root, values)? == Some(true))
     }
 
-    /// The value of a part that is true, false or NULL.
+    /// Evaluates a boolean node; NULL is `None`.
     fn condition(&self, id: NodeId, properties: &Properties<'_>) -> Result<Option<bool>, EvaluationError> {
         let truth = match &self.nodes[id] {
             Node::Constant(truth) => *truth,
             Node::Not(inner) => self.condition(*inner, properties)?.map(|truth| !truth),
             Node::And(parts) => self.short_circuit(parts, false, properties)?,
             Node::Or(parts) => self.short_circuit(parts, true, properties)?,
-            // A property is a text, and no text is true.
+            // A property is a string, and a string is never true.
             Node::IsTrue(inner) => self.value(*inner, properties)?.map(|_| false),
             Node::Equal(left, right) => {
                 match (self.value(*left, properties)?, self.value(*right, properties)?) {
@@ -256,7 +254,7 @@ impl Expression {
         Ok(Some(order.accepts(left.order(right)?)))
     }
 
-    /// The value of any part; NULL is `None`.
+    /// Evaluates any node; NULL is `None`.
     fn value<'a>(
         &'a self,
         id: NodeId,

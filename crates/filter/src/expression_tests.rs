@@ -1,11 +1,11 @@
-//! What matches and what does not, and that no text costs more than its length.
+//! Tests of matching, and that parsing takes linear time.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::{DEPTH_MAX, TEXT_BYTES_MAX};
 
-/// The answer for one message, as a word: TRUE, FALSE, NULL, error, syntax.
+/// The result for one message, as a word: TRUE, FALSE, NULL, error, syntax.
 fn evaluate(text: &str, properties: &[(&str, &str)]) -> &'static str {
     let Ok(expression) = Expression::parse(text) else { return "syntax" };
     let last =

@@ -1,4 +1,4 @@
-//! Texts read as numbers by the rules of Java's `Integer.valueOf`, `Long.valueOf` and `Double.valueOf`.
+//! Parses numbers by the rules of Java's `Integer.valueOf`, `Long.valueOf` and `Double.valueOf`.
 
 /// The zeros of all decimal digits in Unicode's basic plane: Java's integers may be written with any of them.
 /// Source: `Character.digit(c, 10) == 0` of JDK 17.
@@ -19,7 +19,7 @@ pub(crate) fn parse_i64(text: &str) -> Option<i64> {
     if digits.is_empty() {
         return None;
     }
-    // Counted downwards, because the smallest number has no positive counterpart.
+    // Accumulate a negative value, because `i64::MIN` has no positive counterpart.
     let negative = digits
         .chars()
         .try_fold(0_i64, |value, digit| value.checked_mul(10)?.checked_sub(i64::from(digit_value(digit)?)))?;

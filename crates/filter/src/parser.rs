@@ -1,4 +1,4 @@
-//! From text to [`Expression`]: the grammar of RocketMQ's `SelectorParser.jj`, one function per rule.
+//! A recursive descent parser for the grammar of RocketMQ's `SelectorParser.jj`, one function per rule.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,16 @@ use crate::token::{Lexer, Token};
 use crate::value::Number;
 use crate::{SyntaxError, java_number};
 
-/// The longest text that is parsed. RocketMQ has no limit; every message of a pull pays for each part of an expression.
+/// The maximum length of a filter, which bounds the cost of matching each message. RocketMQ has no limit.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// How deep parentheses, signs, `NOT` and comparisons of comparisons may be nested. Long chains of `AND` and `OR` do not
 /// count. RocketMQ accepts what its stack can hold.
 pub const DEPTH_MAX: usize = 200;
 
-/// How tall the tree of an expression may be: a level of parentheses can hold several operators above each other.
+/// The maximum height of the syntax tree: one level of parentheses can hold several stacked operators.
 const HEIGHT_MAX: usize = 2 * DEPTH_MAX;
 
-/// Parses a whole text.
 pub(crate) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(SyntaxError::TooLong { bytes: text.len() });
@@ -34,7 +33,7 @@ pub(crate) fn parse(text: &str) -> Result<Expression, SyntaxError> {
         slots: BTreeMap::new(),
     };
     let whole = parser.or()?;
-    // What follows is ignored, as RocketMQ's parser does; only its first word was looked at.
+    // Trailing text is ignored, as in RocketMQ; only its first token was lexed.
     let root = parser.condition(whole)?;
     let mut names: Vec<(Box<str>, usize)> =
         parser.slots.into_iter().map(|(name, slot)| (name.into(), slot)).collect();
@@ -46,14 +45,14 @@ struct Parser<'a> {
     lexer: Lexer<'a>,
     /// Where `token` begins.
     at: usize,
-    /// The next token, not yet taken.
+    /// The lookahead token.
     token: Token<'a>,
-    /// How many rules that call themselves are under way.
+    /// The current recursion depth.
     nesting: usize,
     nodes: Vec<Node>,
-    /// How many levels each node has below it, itself included; evaluation recurses as deep.
+    /// The height of each node, which is how deep its evaluation recurses.
     heights: Vec<usize>,
-    /// Each named property's place among the values of a message.
+    /// Each property's slot in a message's values.
     slots: BTreeMap<&'a str, usize>,
 }
 
@@ -137,7 +136,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The comparisons that have a name, and with it a negated form.
+    /// The keyword comparisons, which also have a `NOT` form.
     fn named_comparison(&mut self, left: NodeId, is_negated: bool) -> Result<NodeId, SyntaxError> {
         let mode = match self.token {
             Token::Between => return self.between(left, is_negated),
@@ -281,7 +280,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `=` takes everything but NULL; TRUE and FALSE on the left want no text or number on the right.
+    /// `=` rejects a NULL literal, and TRUE or FALSE on the left of a string or number.
     fn check_equality(&self, left: NodeId, right: NodeId) -> Result<(), SyntaxError> {
         match (&self.nodes[left], &self.nodes[right]) {
             (Node::Constant(None), _)
@@ -293,7 +292,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Order exists among numbers and properties.
+    /// Only numbers and properties can be ordered.
     fn check_ordered(&self, id: NodeId) -> Result<(), SyntaxError> {
         match self.nodes[id] {
             Node::Property(_) | Node::Number(_) | Node::Negated(_) => Ok(()),
@@ -309,7 +308,7 @@ impl<'a> Parser<'a> {
         self.add(node, self.heights[left].max(self.heights[right]))
     }
 
-    /// Keeps a node whose tallest child has this height.
+    /// Adds a node whose tallest child has this height.
     fn add(&mut self, node: Node, child_height: usize) -> Result<NodeId, SyntaxError> {
         if child_height >= HEIGHT_MAX {
             return Err(SyntaxError::TooDeep { at: self.at });
@@ -324,7 +323,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Takes the token if it is the next one.
+    /// Consumes the token if it is next.
     fn eat(&mut self, token: Token<'static>) -> Result<bool, SyntaxError> {
         let is_next = self.token == token;
         if is_next {

@@ -1,8 +1,8 @@
-//! The words of an expression, cut as RocketMQ's generated lexer cuts them: always the longest that fits.
+//! The lexer. Like RocketMQ's generated one, it always takes the longest match.
 
 use crate::SyntaxError;
 
-/// One word. Numbers and texts are still as written.
+/// A token. Literals are not parsed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Token<'a> {
     End,
@@ -51,12 +51,13 @@ const KEYWORDS: [(&str, Token<'static>); 12] = [
     ("ENDSWITH", Token::EndsWith),
 ];
 
-/// Cuts a text into tokens, one at a time: what the parser does not look at need not be a word.
+/// Yields tokens lazily, so text that the parser never reaches need not be valid.
 #[derive(Debug)]
 pub(crate) struct Lexer<'a> {
     text: &'a str,
     at: usize,
-    /// Where the last line ends. A `--` behind it begins no comment, because comments need their line's end.
+    /// The position of the last line break. A `--` after it starts no comment, because a comment must end with a line
+    /// break.
     last_line_end: Option<usize>,
 }
 
@@ -114,8 +115,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// A text ends at the first quote that is not doubled. If there is none, it ends at the last doubled one: the
-    /// longest word that fits, as everywhere.
+    /// A string ends at the first quote that is not doubled, or else at the last doubled one (the longest match).
     fn quoted(&self) -> Result<(usize, Token<'a>), SyntaxError> {
         let rest = &self.text[self.at..];
         let bytes = rest.as_bytes();

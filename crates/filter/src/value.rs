@@ -1,11 +1,11 @@
-//! The value of a part of an expression for one message, and the comparison of two such values.
+//! Runtime values of an expression, and their comparison.
 
 use std::cmp::Ordering;
 
 use crate::EvaluationError;
 use crate::java_number::{parse_f64, parse_i32, parse_i64};
 
-/// A number of an expression; its kind decides how a property's text is read when the two are compared.
+/// A numeric literal. Its type decides how a property is parsed when the two are compared.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Number {
     /// Java's Integer: every integer that fits.
@@ -48,7 +48,7 @@ impl Number {
         }
     }
 
-    /// Reads a text as a number of this one's kind.
+    /// Parses `text` as a number of the same type.
     fn parse_same_kind(self, text: &str) -> Result<Self, EvaluationError> {
         match self {
             Self::Int(_) => parse_i32(text).map(Self::Int),
@@ -68,7 +68,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// Compares for `=`. Only whether the answer is [`Ordering::Equal`] has a meaning.
+    /// Compares for `=`. Only whether the result is [`Ordering::Equal`] has a meaning.
     pub(crate) fn compare(self, other: Self) -> Result<Ordering, EvaluationError> {
         Ok(match (self, other) {
             (Self::Text(left), Self::Text(right)) => left.cmp(right),

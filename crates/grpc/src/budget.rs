@@ -1,10 +1,10 @@
-//! The memory budget of all connections: requests, what they decode to, headers, unread responses and buffers.
+//! The memory budget shared by all connections: requests, their decoded form, headers, unread responses and buffers.
 //!
-//! Always true: what a connection may hold depends on what is still free, so no connection takes it all, and a connection that holds
+//! Invariant: a connection's limit depends on what is still free. So no connection takes everything, and one that holds
 //! little is served while others are refused (docs/adr/0043-grpc-admission.md).
 //!
-//! Each connection counts its own bytes, and adds them to those of all connections in steps. A count that every thread changes twice
-//! for each request would wander between the caches of the cores.
+//! Each connection counts its own bytes and updates the shared total in steps, to avoid cache-line contention on every
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
@@ -16,16 +16,16 @@ use crate::error::GrpcError;
 /// The steps that make up the budget. Each connection may hold up to one step that is not counted: 32 KiB by default.
 const STEPS: usize = 16_384;
 
-/// What memory is needed for. It decides how much the connection may hold afterwards.
+/// The purpose of an allocation, which determines how much its connection may hold in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryClass {
     /// A small request, or a response that exists already: up to eight times what is free.
     Urgent,
     /// A large request, or messages for a consumer: up to what is free.
     Bulk,
-    /// What has no deadline, such as a stream: up to what is free beyond a quarter of the budget.
+    /// Memory without a deadline, such as a stream: up to what is free beyond a quarter of the budget.
     LongLived,
-    /// A stream that needs no user: up to what is free beyond three quarters of the budget.
+    /// An unauthenticated stream: up to what is free beyond three quarters of the budget.
     Anonymous,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct MemoryAccount {
     used: AtomicUsize,
     step: usize,
     max: usize,
-    /// The whole steps of all connections. Two threads may report their changes in the wrong order, so it may be negative for a moment.
+    /// The total of all connections, in whole steps. Briefly negative if two threads report out of order.
     total_steps: Arc<AtomicIsize>,
 }
 
@@ -62,7 +62,7 @@ impl MemoryAccount {
         usize::try_from(self.total_steps.load(Ordering::Relaxed)).unwrap_or(0) * self.step
     }
 
-    /// Whether the connection has to give up the calls that wait for their client: it holds more than is free, or little is free.
+    /// Whether the connection must drop calls stalled by their client: it holds more than is free, or little is free.
     pub(crate) fn must_shed(&self) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         used >= self.step && self.free() < used.max(self.max / 8)
@@ -116,7 +116,7 @@ impl MemoryReservation {
         Self { account: Arc::clone(account), bytes: 0 }
     }
 
-    /// An empty share of the same connection.
+    /// An empty reservation on the same connection.
     pub fn new_empty(&self) -> Self {
         Self::new(&self.account)
     }
@@ -136,7 +136,7 @@ impl MemoryReservation {
         Ok(())
     }
 
-    /// Charges exactly so many bytes, whatever is free: for memory that is in use already.
+    /// Sets the charge to `bytes`, even over budget: for memory that is already allocated.
     pub fn resize(&mut self, bytes: usize) {
         if bytes > self.bytes {
             self.account.charge(bytes - self.bytes);
@@ -146,7 +146,7 @@ impl MemoryReservation {
         self.bytes = bytes;
     }
 
-    /// The same bytes, charged until the last slice of them is dropped.
+    /// Wraps `bytes` so that they stay charged until their last slice is dropped.
     pub fn attach_to(mut self, bytes: Bytes) -> Bytes {
         self.resize(bytes.len());
         Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
@@ -177,7 +177,7 @@ mod tests {
     const STEP: usize = 100;
     const MAX: usize = STEP * STEPS;
 
-    /// A new connection that takes all that it gets.
+    /// A new connection that reserves as much as it can.
     fn greedy(budget: &MemoryAccount, class: MemoryClass) -> MemoryReservation {
         let mut reservation = MemoryReservation::new(&budget.new_sibling());
         while reservation.try_grow(STEP, class).is_ok() {}

@@ -1,4 +1,4 @@
-//! One call: who makes it, and what its headers say.
+//! The context of one call: its method and headers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -43,7 +43,7 @@ const RETAINED_HEADERS: [&str; 7] = [
 pub(crate) struct RetainedHeader(u8);
 
 impl RetainedHeader {
-    /// The name of the method, which is kept like a header.
+    /// The method name, which is stored like a header.
     pub(crate) const METHOD: Self = Self(RETAINED_HEADERS.len() as u8);
 
     pub(crate) fn from_field(name: &[u8], value: &[u8]) -> Option<Self> {
@@ -55,9 +55,9 @@ impl RetainedHeader {
 /// The headers of a call that the server uses.
 #[derive(Debug, Clone, Default)]
 pub struct CallContext {
-    /// Their values, one after the other.
+    /// The header values, concatenated.
     values: Vec<u8>,
-    /// Where each of [`RETAINED_HEADERS`] is in them, and the method.
+    /// The range in `values` of each of [`RETAINED_HEADERS`], then of the method.
     ranges: [(u16, u16); RETAINED_HEADERS.len() + 1],
     pub(crate) encoding: Encoding,
     /// The account of its connection.
@@ -67,7 +67,6 @@ pub struct CallContext {
 }
 
 impl CallContext {
-    /// Keeps a header.
     pub(crate) fn add(&mut self, RetainedHeader(index): RetainedHeader, value: &[u8]) {
         let start = self.values.len();
         // Values are shorter than 64 KiB, because all headers together are.
@@ -91,19 +90,19 @@ impl CallContext {
         self.values.capacity()
     }
 
-    /// An empty share of the connection's budget, for what the service keeps because of this call.
+    /// An empty reservation on the call's connection, for memory that the service retains.
     pub fn new_reservation(&self) -> MemoryReservation {
         self.account.as_ref().map(MemoryReservation::new).unwrap_or_default()
     }
 
-    /// For ReceiveMessage: whether its response has arrived. The connection finds that out only if this is kept beyond the response's
-    /// end. `None` [behind nginx](Self::is_from_nginx).
+    /// For ReceiveMessage: tells whether the peer has read the response. Tracked only if the receipt is held past the
+    /// response's end. `None` [behind nginx](Self::is_from_nginx).
     pub fn read_receipt(&self) -> Option<ReadReceipt> {
         self.read_receipt.clone()
     }
 
-    /// Whether nginx has passed the call on. It answers a PING in place of the client during a call, and closes the connection for one
-    /// between calls.
+    /// Whether the call came through nginx, which acknowledges a PING itself during a call, and closes the connection
+    /// on a PING between calls.
     pub fn is_from_nginx(&self) -> bool {
         self.is_from_nginx
     }
@@ -150,13 +149,13 @@ impl CallContext {
         parse_timeout(self.header(5)?)
     }
 
-    /// The name that a proxy gives the client's connection to it.
+    /// A proxy's id for the client's connection to that proxy.
     pub fn client_connection(&self) -> Option<&str> {
         self.header(6)
     }
 }
 
-/// Whether one of the bytes is such a one. A search that does not stop at the first looks at many bytes with one instruction.
+/// Whether any byte matches. Does not short-circuit, so that it vectorizes.
 pub(crate) fn has_any(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
     bytes.iter().fold(false, |found, byte| found | predicate(*byte))
 }

@@ -34,7 +34,7 @@ pub struct Client {
     authority: Arc<str>,
 }
 
-/// The pieces of an answer.
+/// The messages of a streaming response.
 pub struct ResponseStream<A> {
     body: Incoming,
     messages: MessageDecoder,
@@ -43,7 +43,7 @@ pub struct ResponseStream<A> {
 }
 
 impl<A: Message + Default> ResponseStream<A> {
-    /// The next piece; `None` at the end.
+    /// The next message; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<A>, GrpcError> {
         loop {
             if let Some(message) = self.messages.next()? {
@@ -72,7 +72,7 @@ impl<A: Message + Default> ResponseStream<A> {
         }
     }
 
-    /// All pieces that are left.
+    /// All remaining messages.
     pub async fn collect_all(mut self) -> Result<Vec<A>, GrpcError> {
         let mut all = Vec::new();
         while let Some(message) = self.next().await? {
@@ -90,7 +90,7 @@ impl Client {
         Self::with_connection(tokio::io::join(reader, writer), address, client_id).await
     }
 
-    /// The same over a connection that is open, such as one that a test breaks.
+    /// Like [`Self::connect`], over an open connection, such as one that a test breaks.
     pub async fn with_connection(
         connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         address: &str,
@@ -110,7 +110,7 @@ impl Client {
         Ok(client.with_header("x-mq-client-id", client_id))
     }
 
-    /// The same connection with one more header. A name or value that is none leaves it as it is.
+    /// Adds a header to every call. An invalid name or value is ignored.
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         let (name, value) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value));
         if let (Ok(name), Ok(value)) = (name, value) {
@@ -119,7 +119,7 @@ impl Client {
         self
     }
 
-    /// Makes a call whose answer is one message.
+    /// Makes a unary call.
     pub async fn call<A: Message + Default>(
         &self,
         method: &str,
@@ -129,7 +129,7 @@ impl Client {
         responses.next().await?.ok_or(GrpcError::Truncated { bytes: 0 })
     }
 
-    /// Makes a call whose answer has several pieces.
+    /// Makes a server-streaming call.
     pub async fn server_streaming<A: Message + Default>(
         &self,
         method: &str,
@@ -139,7 +139,7 @@ impl Client {
         self.open(method, stream::iter([request])).await
     }
 
-    /// Makes a call in which the client says several things as well.
+    /// Makes a bidirectional streaming call.
     pub async fn bidi_streaming<Q: Message, A: Message + Default>(
         &self,
         method: &str,

@@ -1,6 +1,6 @@
-//! Compressed requests. Responses are never compressed.
+//! Decompresses requests. Responses are never compressed.
 //!
-//! Always true: a message is charged to the budget as it expands, and never expands beyond the limit for messages. Source: gRPC,
+//! Invariant: a message is charged to the budget as it expands, and never expands beyond the size limit. Source: gRPC,
 //! "Compression".
 
 use std::io::Read;
@@ -13,13 +13,12 @@ use crate::error::GrpcError;
 
 /// The value of `grpc-accept-encoding`.
 pub(crate) const ACCEPTED_ENCODINGS: &str = "identity,gzip";
-/// The capacity that a message begins with.
 const INITIAL_CAPACITY: usize = 4 << 10;
 
-/// What `grpc-encoding` says of the messages that are marked as compressed.
+/// The `grpc-encoding` of a call's compressed messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Encoding {
-    /// There are none.
+    /// No compression.
     #[default]
     Identity,
     Gzip,
@@ -36,7 +35,7 @@ impl Encoding {
     }
 }
 
-/// Expands a message of gzip to at most `max` bytes.
+/// Decompresses a gzip message to at most `max` bytes.
 pub(crate) fn gunzip(
     message: &[u8],
     max: usize,

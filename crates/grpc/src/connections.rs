@@ -1,8 +1,7 @@
-//! Connections of HTTP/2, whichever port accepted them.
+//! Serves HTTP/2 connections, whichever port accepted them.
 //!
-//! Always true: the calls of each connection have a limit, and all connections share one memory budget. A client that vanished is
-//! noticed, because it does not answer pings. After [`ConnectionHandler::stop`] clients are asked to go, and the calls that were begun
-//! are answered.
+//! Invariant: each connection has a limit of concurrent calls, and all share one memory budget. Pings detect dead
+//! clients. After [`ConnectionHandler::stop`], clients get a GOAWAY, and calls in flight complete.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -30,14 +29,14 @@ impl Default for RequestLimits {
     }
 }
 
-/// Serves connections. Clones share their limits and their end.
+/// Serves connections. Clones share the limits and the shutdown state.
 #[derive(Debug, Clone)]
 pub struct ConnectionHandler {
     pub(crate) endpoint: Arc<dyn Endpoint>,
     message_bytes_max: usize,
     budget: Arc<MemoryAccount>,
     health: HealthService,
-    /// True once all clients are asked to go.
+    /// True after [`Self::stop`].
     stopping: watch::Sender<bool>,
 }
 
@@ -70,7 +69,7 @@ impl ConnectionHandler {
             message_bytes_max: self.message_bytes_max,
             account: self.budget.new_sibling(),
         };
-        // In the future itself it would need room twice: as an argument, and where it is polled.
+        // Unboxed, the future would store the connection twice: as an argument, and where it is polled.
         let end = serve(Box::new(Connection::new(stream, env)), service, stop).await;
         tracing::debug!(%peer, %end, "connection ended");
     }
@@ -80,9 +79,9 @@ impl ConnectionHandler {
         self.budget.total_used()
     }
 
-    /// Comes when the clients are asked to go.
+    /// Returns once [`Self::stop`] is called.
     pub(crate) async fn wait_for_stop(&self) {
-        // This holds a sender.
+        // Cannot fail: `self` holds a sender.
         let _ = self.stopping.subscribe().wait_for(|stop| *stop).await;
     }
 
@@ -91,7 +90,7 @@ impl ConnectionHandler {
         self.health.drain();
     }
 
-    /// Asks all clients to go.
+    /// Starts a graceful shutdown of all connections.
     pub fn stop(&self) {
         self.health.stop();
         self.stopping.send_replace(true);

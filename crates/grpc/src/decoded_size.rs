@@ -1,21 +1,21 @@
-//! How much memory a request takes when it is decoded and served, found before it is decoded.
+//! Estimates the memory that a request needs to be decoded and served, before decoding it.
 //!
-//! Two bytes on the wire are an empty entry of a repeated field, and hundreds of bytes in memory. The tables here name the way to
-//! each repeated field of each request. Every other field is copied at most once.
+//! An empty entry of a repeated field takes two bytes on the wire and hundreds in memory. The tables here give the path
+//! to each repeated field of each request. Every other field is copied at most once.
 //!
-//! Always true: a request is refused here if a message on such a way is longer than its parent. prost would notice that only after
-//! it has decoded the message.
+//! Invariant: a request is rejected if a nested message on such a path is longer than its parent. prost would notice
+//! only after decoding it.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::error::GrpcError;
 use crate::messages::{AckMessageEntry, Address, Duration, Message, Resource, SubscriptionEntry};
 
-/// What a send or an acknowledgement may take beside the bodies of its messages: some 10,000 messages, or 25,000 handles.
+/// The limit for a send or an ack, excluding bodies: some 10,000 messages, or 25,000 handles.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-/// The same for a request for a route, whose response repeats the request for each queue: some 100 addresses.
+/// The limit for a route query, whose response repeats the request for each queue: some 100 addresses.
 const ROUTE_BYTES_MAX: usize = 16 << 10;
-/// The same for any other request.
+/// The limit for any other request.
 const OTHER_BYTES_MAX: usize = 8 << 20;
 /// What the broker needs to serve one entry of a batch: a request of its own, and an entry in the response.
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
@@ -25,7 +25,7 @@ type FieldLayout = &'static [(u32, FieldKind)];
 
 #[derive(Debug, Clone, Copy)]
 enum FieldKind {
-    /// A message or a text that takes so many bytes each time that it occurs.
+    /// A message or string that takes this many bytes per occurrence.
     Nested(usize, FieldLayout),
     /// A repeated enum: each byte may be one entry.
     RepeatedEnum,
@@ -43,7 +43,7 @@ const fn repeated<T>(more: usize, fields: FieldLayout) -> FieldKind {
 }
 
 const STRINGS: FieldKind = repeated::<String>(0, &[]);
-/// A hash table is never full.
+/// Allows for a hash table's empty buckets.
 const MAP: FieldKind = repeated::<(String, String)>(size_of::<(String, String)>(), &[]);
 const ENDPOINTS: FieldKind = single(&[(2, repeated::<Address>(0, &[]))]);
 const QUEUE: FieldKind = single(&[(4, single(&[(3, ENDPOINTS)])), (5, FieldKind::RepeatedEnum)]);
@@ -61,7 +61,7 @@ const ACKNOWLEDGE: FieldLayout = &[(3, repeated::<AckMessageEntry>(ENTRY_OVERHEA
 const COMMAND: FieldLayout =
     &[(2, SETTINGS), (5, single(&[(1, single(MESSAGE))])), (7, single(&[(2, single(MESSAGE))]))];
 
-/// The bytes that a request of this method takes beside its own.
+/// The memory that a request needs in addition to its encoded bytes.
 pub(crate) fn estimate(method: &str, request: &[u8]) -> Result<usize, GrpcError> {
     let (fields, max): (FieldLayout, _) = match method {
         "SendMessage" => (SEND, BATCH_BYTES_MAX),

@@ -1,4 +1,4 @@
-//! What can go wrong at the port and on the wire.
+//! Errors of the gRPC transport, and their status codes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,22 +23,22 @@ pub enum GrpcError {
         /// The limit.
         max: usize,
     },
-    /// A message is short, and expands too much.
+    /// A message would need too much memory when decompressed or decoded.
     #[error("the request takes more than {max} bytes when it is decoded; send fewer or smaller entries")]
     DecodesTooLarge {
         /// The limit.
         max: usize,
     },
-    /// A message is compressed in a way that this end does not know.
+    /// A message uses an unsupported compression.
     #[error("unsupported grpc-encoding; use gzip or none")]
     EncodingUnknown,
-    /// A message ends before its length, or there is none.
+    /// A message is incomplete or missing.
     #[error("a message ends after {bytes} bytes")]
     Truncated {
-        /// The bytes that came.
+        /// The bytes received.
         bytes: usize,
     },
-    /// A message does not have the form of its type.
+    /// A message cannot be decoded.
     #[error("a malformed message: {0}")]
     Malformed(Arc<str>),
     /// The connection broke.
@@ -47,7 +47,7 @@ pub enum GrpcError {
     /// The connection may hold no more of the memory budget.
     #[error("this connection has used its part of the server's memory budget; try again later")]
     OverBudget,
-    /// The time that the client named for its call is over.
+    /// The call's `grpc-timeout` has expired.
     #[error("the call's grpc-timeout has passed")]
     DeadlineExceeded,
     /// The client does not finish its request.
@@ -65,15 +65,15 @@ pub enum GrpcError {
     /// The server ended a call with an error of gRPC.
     #[error("gRPC status {status}: {message}")]
     Refused {
-        /// gRPC's number.
+        /// The gRPC status code.
         status: i32,
         /// The text.
         message: Arc<str>,
     },
 }
 
-/// How a call ends in gRPC itself. Most errors of RocketMQ travel in the answer instead, because clients take any of these but
-/// `Ok` for a broken transport. Source: gRPC, "Status codes and their use".
+/// A gRPC-level status. Most RocketMQ errors travel in the response message instead, because clients treat any of these
+/// but `Ok` as a transport failure. Source: gRPC, "Status codes and their use".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i32)]
 pub enum GrpcStatus {

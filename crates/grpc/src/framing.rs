@@ -1,7 +1,7 @@
-//! Messages in the bodies of HTTP/2: one byte that says whether the message is compressed, its length, the message.
+//! gRPC message framing: a compression flag, a four-byte length, and the message.
 //!
-//! Always true: a message that came in one piece is not copied, and none longer than the limit is ever held. Source: gRPC,
-//! "gRPC over HTTP2".
+//! Invariant: a message that arrives in one chunk is not copied, and none over the size limit is ever buffered. Source:
+//! gRPC, "gRPC over HTTP2".
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,7 +13,7 @@ use crate::error::GrpcError;
 
 /// The byte for the compression, and four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// A request that takes more memory is a large one.
+/// Larger requests are charged as [`MemoryClass::Bulk`].
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Encodes a message with its prefix.
@@ -28,37 +28,37 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
 pub(crate) fn put(message: &impl Message, length: usize, out: &mut BytesMut) {
     let start = out.len();
     out.resize(start + PREFIX_BYTES + length, 0);
-    // A slice takes a byte with one instruction, and a buffer that can grow with a call.
+    // Writing a byte to a slice is one instruction; to a growable buffer, a function call.
     let mut target = &mut out[start + 1..];
     // A message of 4 GiB would not be in memory.
     target.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // It has room for the message.
+    // Cannot fail: the slice fits the message.
     message.encode(&mut target).unwrap_or_default();
 }
 
-/// What came of a body and was not taken yet.
+/// The received bytes of a body that are not consumed yet.
 #[derive(Debug)]
 enum BodyBuffer {
-    /// As it was read.
+    /// One chunk, not copied.
     Single(Bytes),
     /// Put together from several reads.
     Joined(BytesMut),
 }
 
-/// The messages of one body.
+/// Splits one body into messages.
 #[derive(Debug)]
 pub(crate) struct MessageDecoder {
     buffer: BodyBuffer,
     message_bytes_max: usize,
     encoding: Encoding,
-    /// The call itself, the buffer, and the messages that were taken.
+    /// Covers the call itself, the buffer, and the messages already taken.
     reservation: MemoryReservation,
     call_bytes: usize,
     buffer_bytes: usize,
 }
 
 impl MessageDecoder {
-    /// `share` has what the call takes without a message.
+    /// `reservation` covers the call's overhead, without any message.
     pub(crate) fn new(message_bytes_max: usize, encoding: Encoding, reservation: MemoryReservation) -> Self {
         let (buffer, call_bytes) = (BodyBuffer::Single(Bytes::new()), reservation.bytes());
         Self { buffer, message_bytes_max, encoding, reservation, call_bytes, buffer_bytes: 0 }
@@ -113,7 +113,7 @@ impl MessageDecoder {
         self.charge(decoded_size::estimate(method, message)?)
     }
 
-    /// The length of the next message, if that is there. A message that is too long is refused before its bytes come.
+    /// The next message's length, once its prefix has arrived. Rejects an oversized message before its bytes arrive.
     fn length(&self) -> Result<Option<usize>, GrpcError> {
         let Some([flag, length @ ..]) = self.bytes().first_chunk::<PREFIX_BYTES>().copied() else {
             return Ok(None);
@@ -134,7 +134,7 @@ impl MessageDecoder {
         Ok(Some(length))
     }
 
-    /// The message of a body that has only one. It is there when the body has ended.
+    /// The only message of a unary request, once the body has ended.
     pub(crate) fn single_message(&mut self, has_ended: bool) -> Result<Option<Bytes>, GrpcError> {
         if self.length()?.is_some_and(|length| self.bytes().len() > PREFIX_BYTES + length) {
             return Err(GrpcError::Malformed(
@@ -165,13 +165,13 @@ impl MessageDecoder {
         Ok(Some(message))
     }
 
-    /// The bytes that came and were not taken, and whether they are less than a message.
+    /// The number of buffered bytes, and whether they are less than a whole message.
     pub(crate) fn buffered(&self) -> (usize, bool) {
         let bytes = self.bytes().len();
         (bytes, self.length().is_ok_and(|length| length.is_none_or(|length| bytes < PREFIX_BYTES + length)))
     }
 
-    /// Copies what came of a message that goes on later. It would keep the whole buffer that it was read into.
+    /// Copies a partial message, which would otherwise pin the whole read buffer.
     pub(crate) fn detach_buffer(&mut self) {
         if let BodyBuffer::Single(first) = &self.buffer
             && !first.is_empty()
@@ -188,7 +188,7 @@ impl MessageDecoder {
         }
     }
 
-    /// Ends the count of the messages that were taken: the caller is done with them. After the last whole one it frees their buffer.
+    /// Releases the charge for the messages taken. Also frees their buffer if no whole message remains.
     pub(crate) fn release_taken(&mut self) {
         if let (bytes, true) = self.buffered() {
             self.buffer = BodyBuffer::Joined(BytesMut::from(self.bytes()));

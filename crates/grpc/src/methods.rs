@@ -59,7 +59,7 @@ impl Method {
             b"QueryRoute" => |service, call, raw| unary(raw, |request| service.query_route(call, request)),
             b"Heartbeat" => |service, call, raw| unary(raw, |request| service.heartbeat(call, request)),
             b"SendMessage" => |service, call, raw| {
-                // A list begins with room for four, and almost every send has one message.
+                // A `Vec` first grows to four, but almost every send has one message.
                 let empty = SendMessageRequest { messages: Vec::with_capacity(1) };
                 unary_into(empty, raw, |request| service.send_message(call, request))
             },

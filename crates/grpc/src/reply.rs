@@ -1,4 +1,4 @@
-//! What becomes of a call: a future of one message, or a stream of several.
+//! The kinds of reply to a call: unary, streaming, or an error.
 
 use std::task::{Context, Poll, ready};
 
@@ -12,7 +12,7 @@ use crate::messages::{Code, Status, TelemetryCommand};
 use crate::request_stream::StreamFailure;
 use crate::service::{MessageStream, ResponseFuture};
 
-/// The answer to a call, as it is made. Dropped before its end, it belongs to a call that the client gave up.
+/// A response being produced. Dropping it early cancels the call.
 pub(crate) trait Reply: Send {
     /// Writes the next message, or the end, or both. Ready when something was written.
     fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()>;
@@ -23,7 +23,7 @@ pub(crate) type BoxReply = Box<dyn Reply>;
 /// One message.
 pub(crate) struct UnaryReply<A> {
     pub(crate) future: ResponseFuture<A>,
-    /// The memory of the request until it is answered.
+    /// Covers the request until the response is written.
     pub(crate) _reservation: MemoryReservation,
 }
 
@@ -39,15 +39,15 @@ impl<A: Message> Reply for UnaryReply<A> {
 /// Several messages.
 pub(crate) struct StreamingReply<A> {
     pub(crate) messages: MessageStream<A>,
-    /// The memory of the request until the last one.
+    /// Covers the request until the last message is written.
     pub(crate) reservation: MemoryReservation,
-    /// Whether the first piece was asked for.
+    /// Whether the stream has been polled.
     pub(crate) has_started: bool,
 }
 
 impl<A: Message> Reply for StreamingReply<A> {
     fn poll_write(&mut self, cx: &mut Context<'_>, writer: &mut ResponseWriter<'_>) -> Poll<()> {
-        // Checked now and not when the request came: the calls that came with it may have filled the budget with their responses.
+        // Check at the first poll, not on arrival: calls from the same read may have filled the budget since.
         if !std::mem::replace(&mut self.has_started, true)
             && let Err(error) = self.reservation.try_grow(0, MemoryClass::LongLived)
         {
@@ -62,7 +62,7 @@ impl<A: Message> Reply for StreamingReply<A> {
     }
 }
 
-/// What the server says on a telemetry stream.
+/// The server's side of a telemetry stream.
 pub(crate) struct TelemetryReply {
     pub(crate) messages: MessageStream<Result<TelemetryCommand, String>>,
     /// Why a command of the client could not be read.
@@ -87,7 +87,7 @@ impl Reply for TelemetryReply {
     }
 }
 
-/// The next piece. A client that has to wait for it gets the headers before.
+/// Polls the next message, and sends the response headers if it is pending.
 pub(crate) fn poll_next_message<A>(
     messages: &mut MessageStream<A>,
     cx: &mut Context<'_>,
@@ -100,14 +100,14 @@ pub(crate) fn poll_next_message<A>(
     message
 }
 
-/// An answer that has only a status: all answers of this protocol have it as their first field.
+/// A response with only a status, which is the first field of every response type.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct StatusOnly {
     #[prost(message, optional, tag = "1")]
     status: Option<Status>,
 }
 
-/// What a client gets whose call was not admitted.
+/// The reply to a call that was not admitted.
 pub(crate) struct StatusReply(pub(crate) Status);
 
 impl Reply for StatusReply {
@@ -118,7 +118,7 @@ impl Reply for StatusReply {
     }
 }
 
-/// What a client gets whose request could not be read.
+/// The reply to a call that failed with a [`GrpcError`].
 pub(crate) struct ErrorReply(pub(crate) GrpcError);
 
 impl Reply for ErrorReply {
@@ -136,7 +136,6 @@ impl Reply for ErrorReply {
     }
 }
 
-/// What a client gets that calls a method which does not exist.
 pub(crate) struct UnknownMethodReply(pub(crate) Box<str>);
 
 impl Reply for UnknownMethodReply {

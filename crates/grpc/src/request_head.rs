@@ -1,7 +1,7 @@
-//! The headers of one request, checked.
+//! Parses and validates the headers of one request.
 //!
-//! Always true: the name of the host may be anything, because the server does not use it. Clients that use gRPC's C core make one
-//! name of all addresses that they know: `10.0.0.1:8081,10.0.0.2:8081`.
+//! `:authority` may be anything, because the server does not use it. Clients on gRPC's C core join all their addresses
+//! in it: `10.0.0.1:8081,10.0.0.2:8081`.
 
 use crate::call::{CallContext, RetainedHeader, has_any};
 use crate::compression::Encoding;
@@ -17,7 +17,6 @@ const SCHEME: u8 = 2;
 const PATH: u8 = 4;
 const AUTHORITY: u8 = 8;
 
-/// What the headers of a request say.
 #[derive(Debug, Default)]
 pub(crate) struct RequestHead {
     pub(crate) call: CallContext,
@@ -33,7 +32,7 @@ pub(crate) struct RequestHead {
     pseudo: u8,
 }
 
-/// What one field is.
+/// The classification of a header field, cached in the HPACK table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum HeaderField {
     Method {
@@ -47,7 +46,7 @@ pub(crate) enum HeaderField {
     },
     ContentLength,
     Encoding(Encoding),
-    /// One of those that a [`CallContext`] keeps.
+    /// A header that a [`CallContext`] retains.
     Retained(RetainedHeader),
     Unused,
     Malformed,
@@ -78,8 +77,8 @@ impl HeaderField {
 }
 
 impl RequestHead {
-    /// Adds a field, and notes in `known` what it is, unless that is known. Fields beyond the limit are not looked at: one byte of a client
-    /// can stand for a long field of its table.
+    /// Adds a field, and caches its classification in `cached`. Fields beyond the size limit are ignored: with HPACK,
+    /// one byte can expand to a long field.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8], cached: &mut Option<HeaderField>) {
         self.bytes += name.len() + value.len() + FIELD_OVERHEAD_BYTES;
         if self.is_too_large() {

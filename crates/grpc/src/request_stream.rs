@@ -1,6 +1,6 @@
-//! What a client says on a stream, such as that of telemetry, on the way from the connection to the service.
+//! A channel for a streaming request, such as telemetry, from the connection to the service.
 //!
-//! Always true: the client may send more only when the service has taken most of what came before.
+//! Invariant: the client's window reopens only when the service has consumed most of the earlier bytes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct RequestSender(Arc<Mutex<Inner>>);
 #[derive(Debug)]
 pub(crate) struct RequestReceiver(Arc<Mutex<Inner>>);
 
-/// Tells the reply why the service's end has ended.
+/// Tells the reply why the request stream failed.
 #[derive(Debug)]
 pub(crate) struct StreamFailure(Arc<Mutex<Inner>>);
 
@@ -35,7 +35,7 @@ struct Inner {
     messages: MessageDecoder,
     /// Whether the service may still use a command that it took.
     has_taken: bool,
-    /// Whether the client has sent all.
+    /// Whether the client has ended its side.
     has_ended: bool,
     /// Why no more commands can be read, and whether the service knows that.
     failure: Option<(GrpcError, bool)>,
@@ -63,7 +63,7 @@ impl RequestSender {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Copies what the service has not taken yet.
+    /// Copies unconsumed bytes out of the read buffer.
     pub(crate) fn detach_buffer(&self) {
         self.0.lock().messages.detach_buffer();
     }

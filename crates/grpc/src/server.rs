@@ -1,7 +1,7 @@
-//! A port that speaks gRPC, and the connections that came through it.
+//! The gRPC listener and its connections.
 //!
-//! One task accepts and owns the connections' tasks. `stop` ends them in order: no new connection, clients learn that the
-//! connection ends, the calls that were begun are answered, then the connections close.
+//! One task accepts connections and owns their tasks. `stop` closes the listener, sends GOAWAY, waits for the calls in
+//! flight, and then closes the connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ pub struct ServerConfig {
     pub connections_max: usize,
     /// The peers whose PROXY header names the client.
     pub trusted_proxies: TrustedProxies,
-    /// How long `stop` waits for calls to be answered.
+    /// How long `stop` waits for calls in flight.
     pub drain_max: Duration,
 }
 
 impl ServerConfig {
-    /// Listens there, with the default limits.
+    /// A configuration with the default limits.
     pub fn new(listen: SocketAddr) -> Self {
         Self {
             listen,
@@ -75,7 +75,7 @@ impl Server {
         Ok(Self { local_addr, connections, drain_max, stopping, accepting })
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -85,8 +85,7 @@ impl Server {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// Stops: accepts no more connections and calls, waits until those that were begun are answered, closes. Calls that are not
-    /// answered in time lose their answer.
+    /// Stops accepting, waits up to `drain_max` for calls in flight, and closes the connections.
     pub async fn stop(mut self) {
         self.stopping.send_replace(true);
         // The task closes the remaining connections by itself when the time is up. Twice that time allows for an overloaded

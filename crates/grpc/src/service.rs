@@ -1,6 +1,6 @@
 //! The calls of `MessagingService`, as a trait.
 //!
-//! Always true: an outcome travels in the answer's own status. Clients take an error of gRPC itself for a broken transport.
+//! Results travel in the response's own status field, because clients treat a gRPC-level error as a transport failure.
 
 use std::fmt::{Debug, Display};
 use std::net::SocketAddr;
@@ -24,20 +24,20 @@ use crate::messages::{
     UpdateOffsetResponse,
 };
 
-/// The answer to a call that has one.
+/// The response to a unary call.
 pub type ResponseFuture<T> = BoxFuture<'static, T>;
 
-/// The pieces of an answer. The next one is taken when the client has room for it.
+/// A streaming response, polled only when flow control allows another message.
 pub type MessageStream<T> = BoxStream<'static, T>;
 
-/// What a client says on its telemetry stream. It ends when the client ends its half.
+/// The client's side of a telemetry stream.
 pub type CommandStream = BoxStream<'static, Result<TelemetryCommand, GrpcError>>;
 
 /// Whether a call is served. Its request is not decoded before that is known.
 pub enum Admission {
-    /// The outcome.
+    /// Decided immediately.
     Now(Result<(), Status>),
-    /// The outcome follows. Meanwhile the client can send no more of the request than its first window.
+    /// Decided later. Meanwhile the client can send only its initial window of the request.
     Later(ResponseFuture<Result<(), Status>>),
 }
 
@@ -51,16 +51,16 @@ pub trait Endpoint: Send + Sync + Debug + 'static {
         Box::pin(std::future::ready(()))
     }
 
-    /// A connection is closed before its first call, because of what its client sent or for a limit.
+    /// Called when a connection is rejected before its first call, for invalid data or a limit.
     fn refused(&self, _peer: SocketAddr, _reason: &dyn Display) {}
 }
 
-/// Serves the calls of one connection. An answer that is dropped before its end belongs to a call that the client gave up.
+/// Serves the calls of one connection. A response is dropped early if its call is cancelled.
 #[expect(missing_docs, reason = "the names are the protocol's")]
 pub trait MessagingService: Send + Sync + 'static {
     /// Decides about a call from its headers. No other method is called for one that is refused.
     fn admit(&self, call: &CallContext) -> Admission;
-    /// Called when the calls that came with one read have begun.
+    /// Called after the calls from one socket read have started.
     fn on_calls_started(&self) {}
     /// Called when a call is refused because its request cannot be read.
     fn on_unreadable(&self, _error: &GrpcError) {}
@@ -132,7 +132,7 @@ pub trait MessagingService: Send + Sync + 'static {
         call: CallContext,
         request: EndTransactionRequest,
     ) -> ResponseFuture<EndTransactionResponse>;
-    /// The stream stays open as long as the answer yields pieces. An `Err` ends it with "invalid argument".
+    /// The stream stays open until the response stream ends. An `Err` ends it with INVALID_ARGUMENT.
     fn telemetry(
         self: Arc<Self>,
         call: CallContext,

@@ -1,8 +1,8 @@
 //! Accepts connections up to a limit.
 //!
-//! Always true: beyond the limit and the spare places a connection is closed as soon as it is accepted, so that the peer notices at
-//! once instead of waiting in the backlog. An error of `accept`, such as too many open files, ends nothing. All ports of a process
-//! together leave it descriptors for its files.
+//! Invariant: a connection that gets neither a regular nor a spare permit is closed at once, so that the peer does not
+//! wait in the backlog. An `accept` error, such as too many open files, is retried. Connections never use up the
+//! descriptors that the process needs for files.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,21 +16,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::network::Listener;
 use crate::stream::Stream;
 
-/// The pause after an error of `accept`: trying again at once would only burn processor time.
+/// Prevents a busy loop when `accept` keeps failing.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The last descriptors, up to a quarter of all, are reserved: a store that cannot open a file has failed.
+/// The most descriptors reserved for files, capped at a quarter of the limit. Failing to open a file is fatal for the
+/// store.
 const FD_RESERVE_MAX: u64 = 1_024;
-/// Each port may use this fraction of the reserve, so that the clients of one lock no replica or operator out of another.
+/// Each port may use this fraction of the reserve, so that clients on one port cannot lock replicas or operators out of
+/// another.
 const FD_RESERVE_DIVISOR: u64 = 8;
 
-/// A port, and a limited number of places for its connections.
+/// A listener with a limited number of connection permits.
 #[derive(Debug)]
 pub struct Acceptor {
     listener: Listener,
     permits: PermitPool,
     spare_permits: PermitPool,
-    /// Connections since the last one that found an ordinary place.
+    /// Connections since the last one that got a regular permit.
     refused_in_a_row: u64,
 }
 
@@ -40,16 +42,16 @@ struct PermitPool {
     capacity: usize,
 }
 
-/// A connection and its place.
+/// A connection and its permit.
 #[derive(Debug)]
 pub struct AcceptedConnection {
     /// The connection.
     pub stream: Stream,
-    /// Free again when this is dropped: keep it as long as the connection is open.
+    /// Released on drop, so keep it while the connection is open.
     pub permit: ConnectionPermit,
 }
 
-/// One of the connections that an acceptor allows.
+/// Counts one connection against an acceptor's limit.
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
@@ -57,7 +59,7 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Why the connection has no ordinary place, if this is a spare one.
+    /// For a spare permit, why no regular one was available.
     pub fn overflow_reason(&self) -> Option<&'static str> {
         self.overflow_reason
     }
@@ -74,22 +76,22 @@ impl Acceptor {
         }
     }
 
-    /// Accepts so many connections beyond the limit. The caller decides which of them may stay.
+    /// Accepts `count` connections beyond the limit. The caller decides which of them to keep.
     pub fn with_spare_permits(self, count: usize) -> Self {
         Self { spare_permits: PermitPool::new(count), ..self }
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// The next connection that has a place. Can be dropped while it waits, and called again.
+    /// Returns the next connection that gets a permit. Cancel safe.
     pub async fn accept(&mut self) -> AcceptedConnection {
         self.accept_with(|_, _| {}).await
     }
 
-    /// The same, and tells `refused` the peer and the reason of each connection that has no place.
+    /// Like [`Self::accept`], but calls `on_refused` with the peer and the reason for each refused connection.
     pub async fn accept_with(&mut self, on_refused: impl Fn(SocketAddr, &str)) -> AcceptedConnection {
         loop {
             let stream = match self.listener.accept().await {
@@ -132,7 +134,7 @@ impl PermitPool {
         Self { semaphore: Arc::new(Semaphore::new(capacity)), capacity }
     }
 
-    /// The error says why there is none for this connection.
+    /// On failure, returns why no permit is available.
     fn try_acquire(&self, stream: &Stream) -> Result<OwnedSemaphorePermit, &'static str> {
         if self.uses_fd_reserve(stream) {
             return Err("the process is near its limit of open files (ulimit -n)");
@@ -164,8 +166,8 @@ fn fd_reserve(limit: u64) -> u64 {
     FD_RESERVE_MAX.min(limit / 4)
 }
 
-/// Whether a port with so many connections must give this descriptor back. The kernel hands out the lowest free number, so all
-/// below it are in use.
+/// Whether a port that has `connections` open must close this descriptor to protect the reserve. The kernel assigns the
+/// lowest free number, so all lower ones are in use.
 fn is_reserved(descriptor: u64, limit: u64, connections: u64) -> bool {
     let reserve = fd_reserve(limit);
     descriptor >= limit - reserve && connections >= reserve / FD_RESERVE_DIVISOR
@@ -207,7 +209,7 @@ mod tests {
         third.await;
     }
 
-    /// The clock stands still unless a task waits for it.
+    /// The paused clock advances only if a task sleeps.
     #[tokio::test(start_paused = true)]
     async fn connections_that_are_reset_at_once_delay_no_other() {
         let listener = Network::Tcp.bind("127.0.0.1:0".parse().unwrap()).unwrap();

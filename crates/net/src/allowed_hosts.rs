@@ -1,6 +1,6 @@
-//! The machines that a port serves: all, or only its own (docs/adr/0102).
+//! Restricts a port to clients on the local machine (docs/adr/0102).
 //!
-//! Always true: the machine's addresses are looked up for each connection, so one that appears after the start counts.
+//! Invariant: the local addresses are looked up for each connection, so an address added after startup counts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,14 +28,15 @@ pub struct ConnectionAddrs {
     pub peer: SocketAddr,
     /// The socket's peer: a trusted proxy that has named the client, or else the client.
     pub socket_peer: SocketAddr,
-    /// The client in the PROXY header, or else the socket's peer. The header may be forged, so this can refuse and never admit.
+    /// The client in the PROXY header, or else the socket's peer. The header may be forged, so use this only to deny
+    /// access.
     pub claimed_peer: SocketAddr,
     /// This side's address.
     pub local: SocketAddr,
 }
 
 impl ConnectionAddrs {
-    /// Whether the client has connected from the loopback address or from this side's, and no PROXY header says otherwise.
+    /// Whether the client has connected from loopback or from the `local` address, and no PROXY header says otherwise.
     pub fn is_local(&self) -> bool {
         let own = self.local.ip().to_canonical();
         let hosts = [self.peer, self.claimed_peer].map(|address| address.ip().to_canonical());
@@ -49,13 +50,13 @@ impl ConnectionAddrs {
 pub struct RemoteHostRefused(pub IpAddr);
 
 impl AllowedHosts {
-    /// Admits a connection, or refuses it and logs that less and less often. Call it once for each connection.
+    /// Admits or refuses a connection, logging refusals with exponential backoff. Call it once per connection.
     ///
-    /// A proxy and the client that it names must both be on this machine, whether or not the proxy is trusted. The loopback address
-    /// in the header of another machine means that machine.
+    /// A proxy, trusted or not, and the client that it names must both be local: a loopback address in a remote proxy's
+    /// header refers to that proxy's machine.
     pub fn admit(&self, addrs: ConnectionAddrs) -> Result<(), RemoteHostRefused> {
         let Self::LocalOnly(network) = self else { return Ok(()) };
-        // A link-local address has lost its scope here, so only the comparison with this side's address finds it.
+        // A link-local address has lost its scope here, so only the comparison with `addrs.local` recognizes it.
         let is_own = |ip: &IpAddr| ip.is_loopback() || *ip == addrs.local.ip() || network.has_ip(*ip);
         let hosts = [addrs.claimed_peer, addrs.socket_peer].map(|address| address.ip().to_canonical());
         let Some(refusal) = hosts.into_iter().find(|ip| !is_own(ip)).map(RemoteHostRefused) else {

@@ -1,14 +1,15 @@
-//! Where a server runs. That decides which of its addresses work elsewhere, and how its operator changes a setting.
+//! Detects whether a server runs on a host, in a container or in Kubernetes. That decides which addresses are
+//! reachable, and how to change a setting.
 
 use std::path::Path;
 
-/// The variable that stands for `openToAll`, where neither the configuration file nor `--set` has that key.
+/// The environment variable for `openToAll`. The configuration file and `--set` override it.
 pub const OPEN_TO_ALL_VARIABLE: &str = "TRIREME_OPEN_TO_ALL";
 
 /// The environment of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostEnvironment {
-    /// A machine of its own.
+    /// Not containerized.
     Machine,
     /// A container, whose address cannot be reached from outside.
     Container,
@@ -42,7 +43,7 @@ impl HostEnvironment {
     }
 }
 
-/// How the operator of this process, which is closed, lets other machines in. Every message about a closed server ends with it.
+/// How to let remote clients into this local-only server. Appended to every message about that restriction.
 pub fn open_to_all_advice() -> String {
     let is_overridden =
         std::env::var(OPEN_TO_ALL_VARIABLE).is_ok_and(|value| value.trim().eq_ignore_ascii_case("true"));

@@ -1,8 +1,7 @@
-//! Connections: over TCP, or over a network in memory that a test can cut.
+//! Byte-stream connections over TCP, or over an in-memory network that tests can partition.
 //!
-//! Servers listen through an [`Acceptor`], which has a limit; clients connect through a [`Network`]. This crate does not
-//! interpret the bytes. A connection has two halves: one task reads, and any thread may write as much as the transport takes
-//! at once.
+//! Servers listen through an [`Acceptor`], which limits connections; clients connect through a [`Network`]. A
+//! connection splits into two halves: one task reads, and any thread may write without blocking.
 
 mod acceptor;
 mod allowed_hosts;

@@ -1,8 +1,8 @@
-//! A network in memory: hosts by address, links with a delay, which a test can cut and restore.
+//! An in-memory network for simulation, with link delays, partitions and host crashes.
 //!
-//! Always true: bytes of one connection arrive in order and none is lost while it is open. Bytes sent into a cut link arrive
-//! when the link is restored, as with TCP. A host that crashes breaks all its connections at once. Delays follow from the
-//! seed, so that a run can be repeated.
+//! Invariant: an open connection delivers its bytes in order and without loss. Bytes sent over a cut link arrive when
+//! it is repaired, as with TCP. A crash resets all connections of the host. Delays derive from the seed, so runs are
+//! reproducible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,18 +27,18 @@ const BACKLOG: usize = 1024;
 /// The first port that is assigned when port 0 is requested.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
-/// The network. Clones are the same one.
+/// A handle to an in-memory network. Clones share it.
 #[derive(Clone)]
 pub struct MemoryNetwork {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// How long bytes travel between two hosts.
+/// The range of one-way latency between two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkDelay {
-    /// At least.
+    /// The minimum.
     pub delay_min: Duration,
-    /// At most.
+    /// The maximum.
     pub delay_max: Duration,
 }
 
@@ -52,16 +52,16 @@ struct Inner {
     rng_state: u64,
     next_port: u16,
     default_delay: LinkDelay,
-    /// Links with a delay of their own, by sender and receiver.
+    /// Overrides of the default delay, by sender and receiver.
     link_delays: BTreeMap<(IpAddr, IpAddr), LinkDelay>,
     listeners: BTreeMap<SocketAddr, mpsc::Sender<MemoryStream>>,
-    /// What is cut, by sender and receiver.
+    /// The cut links, as (sender, receiver).
     cuts: BTreeSet<(IpAddr, IpAddr)>,
-    /// Where a firewall refuses connections, by caller and called host.
+    /// The (client, server) pairs that a firewall rejects.
     refused: BTreeSet<(IpAddr, IpAddr)>,
-    /// Hosts without power: they say nothing, not even that a connection is gone.
+    /// Hosts that send nothing, not even a reset.
     powered_off: BTreeSet<IpAddr>,
-    /// Ports whose connections carry nothing.
+    /// Ports whose connections deliver no bytes.
     hanging: BTreeSet<SocketAddr>,
     pipes: Vec<Weak<Pipe>>,
     dns: MemoryDns,
@@ -92,12 +92,12 @@ impl MemoryNetwork {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Gives all links another delay, but those that have one of their own.
+    /// Sets the default delay of all links.
     pub fn set_link_delay(&self, link: LinkDelay) {
         self.inner.lock().default_delay = link;
     }
 
-    /// Gives what travels from one host to another a delay of its own, or none.
+    /// Sets or clears the delay override for one direction of a link.
     pub fn set_link_delay_between(&self, from: IpAddr, to: IpAddr, link: Option<LinkDelay>) {
         let links = &mut self.inner.lock().link_delays;
         match link {
@@ -112,7 +112,7 @@ impl MemoryNetwork {
         self.cut_one_way(other, one);
     }
 
-    /// Has nothing arrive that one host sends to the other. What goes the other way arrives; new connections need both.
+    /// Blocks traffic from `from` to `to` only. New connections need both directions.
     pub fn cut_one_way(&self, from: IpAddr, to: IpAddr) {
         self.inner.lock().cuts.insert((from, to));
     }
@@ -140,7 +140,7 @@ impl MemoryNetwork {
         pipes.iter().filter(is_repaired).for_each(|pipe| pipe.wake_reader());
     }
 
-    /// Has nothing arrive over the connections to this port, or lets it arrive. New connections are still made.
+    /// Stalls or resumes delivery on the connections to `port`. New connections are still accepted.
     pub fn set_hanging(&self, port: SocketAddr, hangs: bool) {
         let mut inner = self.inner.lock();
         if hangs {
@@ -152,7 +152,7 @@ impl MemoryNetwork {
         }
     }
 
-    /// Cuts a host's power: its ports close, and its connections break.
+    /// Crashes a host: closes its ports and resets its connections.
     pub fn crash(&self, host: IpAddr) {
         let pipes = self.close_ports(host);
         pipes.iter().filter(|pipe| pipe.from == host || pipe.to == host).for_each(|pipe| pipe.reset());
@@ -166,7 +166,7 @@ impl MemoryNetwork {
         inner.pipes()
     }
 
-    /// The programs of a host have ended by themselves: its ports close, and what it has sent arrives before the end of each connection.
+    /// Simulates a clean exit of a host's processes: its ports close, and peers read what it has sent before EOF.
     pub fn shut_down_host(&self, host: IpAddr) {
         for pipe in self.close_ports(host) {
             if pipe.to == host {
@@ -177,14 +177,14 @@ impl MemoryNetwork {
         }
     }
 
-    /// A host loses power. Others learn it only by its silence, and what they send there is lost.
+    /// Cuts a host's power. Peers get no reset, and what they send is lost.
     pub fn power_off(&self, host: IpAddr) {
         let mut inner = self.inner.lock();
         inner.listeners.retain(|address, _| address.ip() != host);
         inner.powered_off.insert(host);
     }
 
-    /// The host has power again: peers that still have a connection to it learn that it broke.
+    /// Restores a host's power, which resets the connections that peers still have to it.
     pub fn power_on(&self, host: IpAddr) {
         if self.inner.lock().powered_off.remove(&host) {
             self.crash(host);
@@ -247,12 +247,12 @@ impl MemoryNetwork {
         inner.is_cut(pipe.link()) || inner.hanging.contains(&pipe.port)
     }
 
-    /// Gives a host name these addresses. Without any the name is unknown.
+    /// Sets the addresses of a host name. With none, the name does not exist.
     pub fn set_dns_record(&self, name: &str, addresses: &[IpAddr]) {
         self.dns().set_record(name, addresses);
     }
 
-    /// Gives the lookups of a host a fault, or none.
+    /// Injects or clears a fault in a host's DNS lookups.
     pub fn set_dns_fault(&self, host: IpAddr, fault: Option<DnsFault>) {
         self.dns().set_fault(host, fault);
     }

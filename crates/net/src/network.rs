@@ -1,4 +1,4 @@
-//! Resolves where connections go: the machine's own network, or one in memory.
+//! Binds ports and opens connections, over TCP or the in-memory network, with optional TLS.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -23,7 +23,7 @@ pub enum Network {
     /// TCP.
     #[default]
     Tcp,
-    /// A host of a network in memory.
+    /// A host of an in-memory network.
     Memory {
         /// The network.
         network: MemoryNetwork,
@@ -32,16 +32,16 @@ pub enum Network {
     },
     /// TLS over one of the others.
     Tls {
-        /// The network below.
+        /// The underlying network.
         under: Arc<Network>,
-        /// For all connections but those of `members`.
+        /// The settings for connections other than those among members.
         tls: Tls,
         /// For connections among the members of a cluster.
         members: Tls,
     },
 }
 
-/// A bound port, and the connections that come to it.
+/// A bound port.
 #[derive(Debug)]
 pub enum Listener {
     /// A TCP port.
@@ -53,23 +53,23 @@ pub enum Listener {
     },
     /// A port of a host in memory.
     Memory(MemoryListener),
-    /// One of those two, whose connections may begin with a PROXY header.
+    /// A listener whose connections may start with a PROXY header.
     Proxied {
-        /// The listener below.
+        /// The wrapped listener.
         under: Box<Listener>,
         /// The port's rules.
         rules: Arc<ProxyRules>,
     },
-    /// One of the others, with TLS.
+    /// A listener with TLS.
     Tls {
-        /// The listener below.
+        /// The wrapped listener.
         under: Box<Listener>,
-        /// The port's rules.
+        /// The TLS settings.
         tls: ServerTls,
     },
-    /// One of the others, which closes the connections from outside its audience.
+    /// A listener that closes connections from hosts that are not allowed.
     Restricted {
-        /// The listener below.
+        /// The wrapped listener.
         under: Box<Listener>,
         /// The machines that it serves.
         allowed_hosts: AllowedHosts,
@@ -108,7 +108,7 @@ impl Network {
         }
     }
 
-    /// The network below TLS, for a caller that connects in two steps: there, and then with [`Self::start_tls`].
+    /// The network below TLS, for callers that connect first and call [`Self::start_tls`] later.
     pub fn without_tls(&self) -> &Self {
         match self {
             Self::Tls { under, .. } => under,
@@ -124,13 +124,13 @@ impl Network {
         }
     }
 
-    /// Connects to `host:port` and closes the connection, without TLS. A running system accepts a connection even when the process
-    /// behind the port is busy or paused, and refuses it when there is no such process.
+    /// Connects without TLS and closes again, to test whether a process listens. The kernel accepts even if that
+    /// process is busy or paused.
     pub async fn probe(&self, address: &str) -> io::Result<()> {
         self.without_tls().connect(address).await.map(drop)
     }
 
-    /// The same network with TLS: `members` for connections through [`Self::among_members`], `tls` for all others.
+    /// Returns this network with TLS: `members` for connections through [`Self::among_members`], `tls` for all others.
     pub fn with_tls(&self, tls: Tls, members: Tls) -> Self {
         let under = match self {
             Self::Tls { under, .. } => Arc::clone(under),
@@ -139,7 +139,7 @@ impl Network {
         Self::Tls { under, tls, members }
     }
 
-    /// The same network, for ports and connections that only members of the same cluster share.
+    /// Returns this network with the TLS settings for connections among cluster members.
     pub fn among_members(&self) -> Self {
         match self {
             Self::Tls { under, members, .. } => {
@@ -151,7 +151,7 @@ impl Network {
 }
 
 impl Network {
-    /// The host names as this host sees them.
+    /// This host's DNS resolver.
     pub fn resolver(&self) -> Resolver<'_> {
         match self {
             Self::Tcp => Resolver::System,
@@ -180,7 +180,7 @@ impl Network {
         }
     }
 
-    /// The address by which `far` sees this host; `None` if there is no route to it.
+    /// The address by which `remote` sees this host; `None` if there is no route to it.
     pub fn ip_towards(&self, remote: IpAddr) -> Option<IpAddr> {
         match self {
             Self::Tcp => {
@@ -210,7 +210,7 @@ fn is_local(ip: IpAddr) -> bool {
     }
 }
 
-/// The address from which this machine would reach `far`.
+/// The source address that this machine would use to reach `remote`.
 fn source_ip(any: IpAddr, remote: IpAddr) -> Option<IpAddr> {
     // Connecting a datagram socket sends nothing, but chooses the interface.
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -230,10 +230,10 @@ impl Listener {
         }
     }
 
-    /// The same port, which agrees on `protocol` with clients that ask for it during their TLS handshake. Source: RFC 7301.
+    /// Offers `protocol` through ALPN. Source: RFC 7301.
     ///
-    /// Such a port tells protocols apart by their first bytes. So it gets plain [health checks](crate::is_http1) even if it enforces
-    /// TLS, and must serve nothing else on those connections.
+    /// Such a port detects protocols by their first bytes. It accepts plaintext [health checks](crate::is_http1) even
+    /// if it enforces TLS, and must serve nothing else on those connections.
     pub fn with_alpn(self, protocol: &'static str) -> Self {
         match self {
             Self::Tls { under, tls } => Self::Tls { under, tls: tls.with_alpn(protocol) },
@@ -241,14 +241,14 @@ impl Listener {
         }
     }
 
-    /// The same port, whose connections may begin with a header of the PROXY protocol. The client that it names becomes the
-    /// connection's peer if the header comes from one of `trusted`.
+    /// Accepts an optional PROXY header. If the header comes from one of `trusted`, the client that it names becomes
+    /// the connection's peer.
     pub fn behind_proxies(self, trusted: TrustedProxies) -> Self {
         self.with_proxy_rules(ProxyRules::new(trusted, AllowedHosts::Any))
     }
 
-    /// The same port, which closes the connections from outside `audience`, also those whose PROXY header names such a client. For a
-    /// port without trusted proxies, whose protocol has no way to say why.
+    /// Closes connections whose peer, or whose client in a PROXY header, is outside `allowed_hosts`. For ports without
+    /// trusted proxies, whose protocol cannot report the reason.
     pub fn restricted_to(self, allowed_hosts: AllowedHosts) -> Self {
         if matches!(allowed_hosts, AllowedHosts::Any) {
             return self;
@@ -311,7 +311,7 @@ impl Listener {
     }
 }
 
-/// Whether an error of `accept` concerns the next connection. Source: `accept(2)`, which lists them.
+/// Whether an `accept` error concerns only the incoming connection. Source: `accept(2)`, which lists them.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{
         ConnectionAborted, ConnectionReset, HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut,
@@ -323,7 +323,7 @@ fn is_connection_error(error: &io::Error) -> bool {
 fn listen(address: SocketAddr) -> io::Result<Listener> {
     let is_wildcard = address.ip().is_unspecified();
     let wildcard_v6 = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
-    // A machine without IPv6 refuses the first.
+    // Prefer a dual-stack socket, and fall back on a machine without IPv6.
     let bound = if is_wildcard { bind_socket(wildcard_v6) } else { bind_socket(address) };
     let socket = bound.or_else(|error| if is_wildcard { bind_socket(address) } else { Err(error) })?;
     let address = SocketAddr::new(address.ip(), socket.local_addr()?.port());

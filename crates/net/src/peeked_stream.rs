@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use crate::allowed_hosts::ConnectionAddrs;
 use crate::stream::{ReadHalf, Stream, WriteHalf};
 
-/// How a client of HTTP/2 begins. Source: RFC 9113, 3.4.
+/// The HTTP/2 connection preface. Source: RFC 9113, 3.4.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A connection, and the bytes that its reader gets first.
+/// A connection that replays the peeked bytes to its reader.
 #[derive(Debug)]
 pub struct PeekedStream {
     prefix: BytesMut,
@@ -35,7 +35,7 @@ impl PeekedStream {
         Ok(Self::new(prefix, reader, writer, peer.addrs(local)))
     }
 
-    /// Puts a connection together again.
+    /// Reassembles a connection from its halves and the bytes already read.
     pub fn new(prefix: BytesMut, reader: ReadHalf, writer: WriteHalf, addrs: ConnectionAddrs) -> Self {
         Self { prefix, reader, writer, addrs }
     }

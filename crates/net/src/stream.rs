@@ -22,24 +22,23 @@ pub enum Stream {
     Tcp {
         /// The socket.
         socket: TcpStream,
-        /// The peer's address, read once: a socket whose peer has gone does not return it any more.
+        /// The peer's address, cached because a disconnected socket does not report it.
         peer: SocketAddr,
         /// This side's address.
         local: SocketAddr,
     },
     /// In memory.
     Memory(MemoryStream),
-    /// One of those two, which may begin with a PROXY header.
+    /// A stream that may start with a PROXY header.
     Proxied(Box<ProxiedStream>),
-    /// TLS over one of the others, or a connection that may still turn out to be plain.
+    /// A TLS stream, or one that may still turn out to be plaintext.
     Tls(Box<TlsStream>),
 }
 
 impl Stream {
-    /// `peer` is the address that the system returned when the connection was made: a socket that was reset since does not know it
-    /// any more.
+    /// `peer` must come from `accept` or `connect`: a socket that has been reset does not report it.
     pub(crate) fn tcp(socket: TcpStream, peer: SocketAddr) -> io::Result<Self> {
-        // A listener of both families shows a peer of IPv4 under an address of IPv6.
+        // A dual-stack listener reports IPv4 peers as IPv4-mapped IPv6 addresses.
         let plain = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let (peer, local) = (plain(peer), plain(socket.local_addr()?));
         socket.set_nodelay(true)?;
@@ -51,7 +50,7 @@ impl Stream {
         self.shared_peer().address()
     }
 
-    /// The other end, which follows a PROXY header when the reading half has read it.
+    /// A handle to the peer's address, updated once the read half has read a PROXY header.
     pub fn shared_peer(&self) -> PeerAddress {
         match self {
             Self::Tcp { peer, .. } => PeerAddress::direct(*peer),
@@ -71,7 +70,7 @@ impl Stream {
         }
     }
 
-    /// The socket, if it is one of this machine.
+    /// The OS socket; `None` in memory.
     pub(crate) fn socket(&self) -> Option<SockRef<'_>> {
         match self {
             Self::Tcp { socket, .. } => Some(SockRef::from(socket)),
@@ -81,7 +80,7 @@ impl Stream {
         }
     }
 
-    /// Ends the connection when the peer's machine acknowledges no bytes for this long: the peer has vanished.
+    /// Sets `TCP_USER_TIMEOUT`: closes the connection when sent bytes stay unacknowledged for `stall_max`.
     pub fn set_user_timeout(&self, stall_max: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(socket) = self.socket() {
@@ -91,22 +90,23 @@ impl Stream {
         Ok(())
     }
 
-    /// When the peer sends nothing for `silence_max`, the kernel probes it, and again after each `interval`. After this many probes
-    /// without an answer the connection ends. For a side that only reads, and so never sees a write fail.
+    /// Enables TCP keepalive: probes after `idle_time`, then every `interval`, and closes after `probes` failures. For
+    /// a side that only reads, and so never sees a write fail.
     pub fn set_keepalive(&self, idle_time: Duration, interval: Duration, probes: u32) -> io::Result<()> {
         let Some(socket) = self.socket() else { return Ok(()) };
         let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval);
         socket.set_tcp_keepalive(&keepalive.with_retries(probes))
     }
 
-    /// If this process is killed, the peer gets a reset instead of an orderly close. RocketMQ's Java client 4.9 fails its open requests
-    /// only then, and otherwise waits for their timeouts. The stream must be split: dropping its [`WriteHalf`] undoes this.
+    /// Makes the kernel reset the connection if this process is killed. RocketMQ's Java client 4.9 fails its pending
+    /// requests on a reset, but otherwise waits for their timeouts. The stream must be split: dropping its
+    /// [`WriteHalf`] undoes this.
     pub fn reset_if_killed(&self) {
-        // It fails when the peer has gone, and then it is not needed.
+        // This fails only if the peer has disconnected, which is harmless.
         self.socket().into_iter().for_each(|socket| _ = socket.set_linger(Some(Duration::ZERO)));
     }
 
-    /// The halves. The connection is closed when both are gone.
+    /// Splits the connection, which closes when both halves are dropped.
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         match self {
             Self::Tcp { socket, .. } => {
@@ -129,18 +129,18 @@ impl Stream {
 /// The incoming half.
 #[derive(Debug)]
 pub enum ReadHalf {
-    /// Of a socket.
+    /// TCP.
     Tcp(OwnedReadHalf),
     /// In memory.
     Memory(MemoryReader),
-    /// Behind a PROXY header, if there is one.
+    /// Strips a PROXY header, if there is one.
     Proxied(Box<ProxiedReader>),
     /// TLS.
     Tls(TlsReader),
 }
 
 impl ReadHalf {
-    /// The socket, if it is one of this machine.
+    /// The OS socket, for plaintext TCP.
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(reader) => Some(reader.as_ref()),
@@ -165,11 +165,11 @@ impl AsyncRead for ReadHalf {
     }
 }
 
-/// The outgoing half. `try_write` may be called from any thread; one task at a time may wait for room. After `WouldBlock` the caller
-/// offers the same bytes first the next time: TLS may have encrypted them already.
+/// The outgoing half. Any thread may call `try_write`; only one task at a time may wait for writability. After
+/// `WouldBlock`, retry with the same bytes first: TLS may have encrypted them already.
 #[derive(Debug)]
 pub enum WriteHalf {
-    /// Of a socket.
+    /// TCP.
     Tcp(OwnedWriteHalf),
     /// In memory.
     Memory(MemoryWriter),
@@ -178,7 +178,7 @@ pub enum WriteHalf {
 }
 
 impl WriteHalf {
-    /// Writes what the transport takes at once; `WouldBlock` when that is nothing.
+    /// Writes without blocking; `WouldBlock` if the transport accepts nothing.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(writer) => writer.try_write(bytes),
@@ -187,7 +187,7 @@ impl WriteHalf {
         }
     }
 
-    /// The same for bytes in several places.
+    /// The vectored form of [`Self::try_write`].
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Self::Tcp(writer) => writer.try_write_vectored(slices),
@@ -196,7 +196,7 @@ impl WriteHalf {
         }
     }
 
-    /// Ready when the transport takes bytes again, or is broken.
+    /// Ready when the transport is writable or broken.
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(writer) => writer.as_ref().poll_write_ready(cx),
@@ -205,10 +205,10 @@ impl WriteHalf {
         }
     }
 
-    /// Tells the peer that nothing more comes, even while other handles of this half exist.
+    /// Shuts down the write side, even while other handles to it exist.
     pub(crate) fn finish(&self) {
         match self {
-            // It fails when the peer has gone, and then it is not needed.
+            // This fails only if the peer has disconnected, which is harmless.
             Self::Tcp(writer) => _ = SockRef::from(writer.as_ref()).shutdown(Shutdown::Write),
             Self::Memory(writer) => writer.close(),
             Self::Tls(writer) => writer.finish(),
@@ -218,14 +218,15 @@ impl WriteHalf {
     /// Ends the connection at once with a TCP reset, and discards the bytes that the kernel has not sent yet.
     pub fn reset(&self) {
         match self {
-            // Dropping the half would send a FIN first. This fails outside Linux, where the connection then closes in order.
+            // Dropping the half would send a FIN first. This fails outside Linux, where the connection then closes
+            // gracefully.
             Self::Tcp(writer) => _ = rustix::net::connect_unspec(writer.as_ref()),
             Self::Memory(writer) => writer.close(),
             Self::Tls(writer) => writer.reset(),
         }
     }
 
-    /// Waits until the transport takes bytes again, or is broken.
+    /// Waits until the transport is writable or broken.
     pub async fn writable(&self) -> io::Result<()> {
         std::future::poll_fn(|cx| self.poll_write_ready(cx)).await
     }
@@ -245,7 +246,7 @@ impl WriteHalf {
     }
 }
 
-/// A running process closes in order: a reset would discard the bytes that the kernel has not sent yet.
+/// Restores a graceful close: a reset would discard the bytes that the kernel has not sent yet.
 impl Drop for WriteHalf {
     fn drop(&mut self) {
         if let Self::Tcp(writer) = self {

@@ -1,7 +1,6 @@
-//! The memory of connections to a port that accepts plain ones and TLS: peers that stop in the middle of a handshake, and clients
-//! that never wanted TLS.
+//! Bounds the memory per connection on a permissive TLS port, for stalled handshakes and for plaintext clients.
 //!
-//! One test, because it counts the memory of the whole process.
+//! There is only one test, because it measures the whole process.
 
 use net::{ClientCertificates, Identity, Listener, Network, ServerTls, Stream, Tls, TlsMode};
 use peak_alloc::PeakAlloc;
@@ -12,7 +11,7 @@ static MEMORY: PeakAlloc = PeakAlloc;
 
 /// docs/compatibility.md promises this.
 const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
-/// By how much it may exceed a plain connection to a port without TLS.
+/// The allowed extra memory of a plaintext connection, compared with a port without TLS.
 const PLAIN_OVERHEAD_BYTES_MAX: usize = 1 << 10;
 
 fn listen(tls: Option<ServerTls>) -> Listener {
@@ -26,7 +25,7 @@ async fn pair(listener: &Listener) -> (Stream, Stream) {
     (dialed.unwrap(), accepted.unwrap())
 }
 
-/// The longest greeting that TLS allows, without its end: records of 16 KiB that carry one message.
+/// A ClientHello of maximum length, in 16 KiB records, without its last bytes.
 fn truncated_client_hello() -> Vec<u8> {
     let message: Vec<u8> = [1, 0, 0xff, 0xff].into_iter().chain(std::iter::repeat_n(7, 0xff00)).collect();
     message
@@ -35,7 +34,7 @@ fn truncated_client_hello() -> Vec<u8> {
         .collect()
 }
 
-/// The memory that a plain connection holds which has sent one byte.
+/// The memory held by a plaintext connection after its first byte.
 async fn plain_connection_memory(listener: &Listener) -> usize {
     let before = MEMORY.current_usage();
     let (dialed, accepted) = pair(listener).await;

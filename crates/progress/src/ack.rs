@@ -1,26 +1,27 @@
-//! What a consumer answers for a message that it got. Every kind of group takes the same answers.
+//! How a consumer responds to a delivery, for every kind of group.
 
 use crate::LeaseOwner;
 
-/// The answer for one delivery of a message.
+/// A consumer's response to one delivery of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckAction {
     /// The consumer has processed it.
     Done,
-    /// The consumer wants it again after this many milliseconds, unless it acknowledges it before.
+    /// Redeliver the message after this many milliseconds, unless it is acknowledged first.
     RetryAfter(i64),
-    /// The same, and this delivery does not count as an attempt.
+    /// Like `RetryAfter`, but this delivery does not count as an attempt.
     Suspend(i64),
-    /// It did not reach the consumer, or that has shut down. It is visible at once, and this delivery does not count as an attempt.
+    /// The message did not reach the consumer, or the consumer has shut down. It is visible at once, and this delivery
+    /// does not count as an attempt.
     Return,
-    /// It is visible at once, and this delivery counts. Release 0.8.0 logs this for a push consumer that has shut down.
+    /// Like `Return`, but this delivery counts. Release 0.8.0 logs this for a push consumer that has shut down.
     Release,
-    /// This consumer still holds it, and no other one gets it for at least so many milliseconds.
+    /// The owner still holds the message, which stays invisible for at least this many milliseconds.
     Renew(i64, LeaseOwner),
 }
 
 impl AckAction {
-    /// When the message is visible after this answer, and who holds it; `None` if it is done.
+    /// When the message becomes visible after this action, and who holds it; `None` if it is done.
     pub fn next_visibility(self, now_ms: i64) -> Option<(i64, LeaseOwner)> {
         let (ms, held_by) = match self {
             Self::Done => return None,
@@ -34,12 +35,12 @@ impl AckAction {
     }
 }
 
-/// The effect of an answer.
+/// The effect of an [`AckAction`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckResult {
-    /// It counts. A repeated answer counts as well.
+    /// The ack took effect, or repeats one that did.
     Accepted,
-    /// The receipt has expired, or the message was delivered again since: only an answer to the next delivery counts.
+    /// The receipt has expired, or the message was redelivered: only an ack of the newer delivery counts.
     Expired,
     /// This group never got such a message: topic or group were deleted since, or the group's offset was reset.
     UnknownDelivery,

@@ -1,8 +1,11 @@
-//! Receives that repeat an attempt id, in every kind of group (docs/design/consumers.md#ordered-groups-and-lite-groups).
+//! Replays the result of a retried receive, identified by its attempt id
+//! (docs/design/consumers.md#ordered-groups-and-lite-groups).
 //!
-//! A client repeats a receive whose response it did not get, and the first copy may arrive after the second. The leader cannot tell
-//! which copy has the live connection. Always true: every copy gets the same messages under the same handles, so none takes anything
-//! from another.
+//! A client retries a receive whose response it did not get, and the original request may arrive after the retry. The
+//! leader cannot tell which of them has the live connection.
+//!
+//! Invariant: all requests with one attempt id get the same messages with the same receipt handles, so none invalidates
+//! another's.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,13 +15,13 @@ use crate::{Delivery, LeaseOwner};
 
 /// Returned messages become visible after this time, so that the next pop gets all of them and not only the first.
 pub const RETURN_DELAY_MS: i64 = 20;
-/// How long the delivery of an attempt is remembered. Java's client keeps an id until it gets messages, and gets none for so long if
-/// those of a lost response have gone to another consumer.
+/// How long an attempt's result is cached. Java's client reuses an id until it gets messages, so it gets none for this
+/// long if the messages of a lost response went to another consumer.
 const ATTEMPT_TTL: Duration = Duration::from_secs(55);
-/// The most that are remembered.
+/// The capacity of the cache.
 const ATTEMPTS_MAX: usize = 1 << 16;
 
-/// A hash of an attempt id, and of what it belongs to.
+/// A hash of an attempt id with its group, topic and consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct AttemptKey(u64);
 
@@ -29,12 +32,12 @@ impl AttemptKey {
     }
 }
 
-/// What an attempt got.
+/// The messages that an attempt received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AttemptResult {
     /// The time of the delivery.
     pub popped_ms: i64,
-    /// Queue and offset of each message. An ordered delivery names its attempt itself, and has none here.
+    /// Queue and offset of each message. Empty for an ordered delivery, which stores its attempt id itself.
     pub offsets: Vec<(u32, u64)>,
 }
 
@@ -42,14 +45,14 @@ pub struct AttemptResult {
 #[derive(Debug, Default)]
 pub struct AttemptCache {
     results: HashMap<AttemptKey, AttemptResult>,
-    /// The same, the oldest first.
+    /// The keys of `results`, oldest first.
     order: VecDeque<(Instant, AttemptKey)>,
     /// The deliveries that went into more than one response: their time, and a hash of their group.
     repeated: BTreeSet<(i64, u64)>,
 }
 
 impl AttemptCache {
-    /// Notes what an attempt got.
+    /// Records an attempt's result.
     pub fn add(&mut self, key: AttemptKey, result: AttemptResult, now: Instant) {
         if self.results.insert(key, result).is_none() {
             self.order.push_back((now, key));
@@ -57,12 +60,12 @@ impl AttemptCache {
         self.expire(now);
     }
 
-    /// What an attempt got, unless that is forgotten.
+    /// An attempt's result, unless it was evicted.
     pub fn get(&self, key: AttemptKey) -> Option<&AttemptResult> {
         self.results.get(&key)
     }
 
-    /// Notes that a group's delivery of this time goes into another response.
+    /// Records that a group's delivery at `popped_ms` is replayed in another response.
     pub fn add_repeated(&mut self, group: &str, popped_ms: i64) {
         if self.repeated.len() >= ATTEMPTS_MAX {
             self.repeated.pop_first();
@@ -70,12 +73,13 @@ impl AttemptCache {
         self.repeated.insert((popped_ms, hash(group)));
     }
 
-    /// Whether it did. One response that is not written then does not show that the consumer lacks the messages.
+    /// Whether a delivery was replayed. If so, one unwritten response does not prove that the consumer is missing the
+    /// messages.
     pub fn is_repeated(&self, group: &str, popped_ms: i64) -> bool {
         self.repeated.contains(&(popped_ms, hash(group)))
     }
 
-    /// Forgets old attempts.
+    /// Evicts old attempts.
     pub fn expire(&mut self, now: Instant) {
         while let Some(&(at, key)) = self.order.front()
             && (self.order.len() > ATTEMPTS_MAX || now.saturating_duration_since(at) > ATTEMPT_TTL)
@@ -92,7 +96,7 @@ pub(crate) fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Decides what a receive with an attempt id gets. `T` names a message.
+/// Decides what a receive with an attempt id gets. `T` identifies a message.
 #[derive(Debug)]
 pub struct ReplayCheck<T> {
     owner: LeaseOwner,
@@ -102,24 +106,24 @@ pub struct ReplayCheck<T> {
     is_due: bool,
 }
 
-/// The decision.
+/// The result of a [`ReplayCheck`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReplayDecision<T> {
-    /// These messages once more. They have one delivery time, and there is at least one.
+    /// Replay these messages. There is at least one, and all have the same delivery time.
     Replay(Vec<(T, Delivery)>),
-    /// Nothing: the consumer has had its response, or the messages have gone to another one.
+    /// Return nothing: the consumer got its response, or the messages went to another consumer.
     Finished,
-    /// What any other receive would get.
+    /// Treat the request as a new receive.
     NewReceive,
 }
 
 impl<T> ReplayCheck<T> {
-    /// For a receive of this consumer.
+    /// Starts the check of a receive by `owner`.
     pub fn new(owner: LeaseOwner, now_ms: i64) -> Self {
         Self { owner, now_ms, to_replay: Vec::new(), is_due: false }
     }
 
-    /// Adds open messages that the attempt got. None is repeated without those before it.
+    /// Adds the attempt's unacked messages, up to the first that cannot be replayed.
     pub fn add(&mut self, open: impl IntoIterator<Item = (T, Delivery)>) {
         for (message, last) in open {
             let is_due = last.visible_ms <= self.now_ms.saturating_add(RETURN_DELAY_MS);

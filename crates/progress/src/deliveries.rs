@@ -1,10 +1,10 @@
-//! The messages of one queue that an ordinary group has popped and not acknowledged: pure, time is an argument.
+//! Tracks the popped but unacknowledged messages of one queue, for an ordinary (unordered) group.
 //!
-//! Always true: every message before `next` is done, or in `open`. So nothing is lost when everything from `first_unacked` on is
-//! delivered again, and `open` avoids exactly that.
+//! Invariant: every message before `next` is done or in `unacked`. So redelivering everything from `first_unacked`
+//! loses nothing, and `unacked` avoids the duplicates that this would cause.
 //!
-//! A pop first claims messages, reads them without a lock on this table, and then delivers or returns them. Claimed messages
-//! go to no other pop.
+//! A pop first claims messages, reads them without a lock on this table, and then delivers or releases them. Claimed
+//! messages go to no other pop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,24 +13,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::{AckAction, AckResult, LeaseOwner};
 
-/// A group gets no new message of a queue while this many are open, held by a consumer or waiting for their next attempt.
+/// A group gets no new message from a queue while this many are unacked, whether held by a consumer or waiting for a
+/// retry.
 pub const UNACKED_MAX: usize = 1_000_000;
-/// The most acknowledged messages that this broker has not delivered yet.
+/// The limit on acknowledged messages that this leader has not reached yet.
 const ACKED_AHEAD_MAX: usize = 100_000;
 
-/// One message that was delivered and is not done.
+/// The last delivery of an unacked message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     /// The time of the delivery, in milliseconds since 1970; together with the offset it identifies the delivery.
     pub popped_ms: i64,
-    /// From when on another consumer may get it.
+    /// When the message becomes visible to other consumers.
     pub visible_ms: i64,
     /// The number of deliveries.
     pub count: u32,
-    /// Whether its consumer has set the time of the next delivery: the message then waits, and no consumer holds it.
+    /// Whether the consumer has scheduled the next delivery, so that no consumer holds the message.
     #[serde(default)]
     pub is_back: bool,
-    /// The push consumer that holds it.
+    /// The push consumer that holds the message.
     #[serde(default)]
     pub held_by: LeaseOwner,
 }
@@ -53,12 +54,12 @@ pub struct PopClaim {
     pub is_busy: bool,
 }
 
-/// The effect of an answer to a delivery, as far as this table knows it without reading the message.
+/// The effect of an ack, as far as it is known without reading the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckLookup {
-    /// This effect.
+    /// The effect is known.
     Resolved(AckResult),
-    /// An earlier leader may have delivered the message: the answer counts if the message is older than its delivery.
+    /// An earlier leader may have delivered the message: accept the ack if the message was stored before its pop time.
     AcceptIfOlder,
 }
 
@@ -68,9 +69,9 @@ pub struct Deliveries {
     /// The first message that was never delivered.
     next: u64,
     unacked: BTreeMap<u64, Delivery>,
-    /// Open messages that are still invisible, by the time when each is visible again.
+    /// Unacked messages that are still invisible, ordered by when they become visible.
     invisible: BTreeSet<(i64, u64)>,
-    /// Open messages whose invisible time is over. Messages that a pop has claimed are in neither set.
+    /// Unacked messages whose invisible time is over. A claimed message is in neither this set nor `invisible`.
     due: BTreeSet<(i64, u64)>,
     /// Messages from `next` on that are done: an earlier leader had delivered them.
     acked_ahead: BTreeSet<u64>,
@@ -80,7 +81,7 @@ pub struct Deliveries {
     is_reading: bool,
     /// Whether the next pop with an odd count takes one more redelivered message than new ones.
     redelivery_first: bool,
-    /// Answers to deliveries up to this time no longer count: the group was created, or reset, then.
+    /// Acks of deliveries up to this time are ignored: the group was created or reset then.
     since_ms: i64,
     /// The log has the deliveries before this offset, except for the changes in `unlogged`.
     logged_to: u64,
@@ -94,7 +95,7 @@ impl Deliveries {
         Self { next, since_ms, ..Self::default() }
     }
 
-    /// The state after an earlier leader's deliveries, as the log has it.
+    /// Restores the state that an earlier leader wrote to the log.
     pub fn from_persisted(
         next: u64,
         since_ms: i64,
@@ -133,7 +134,7 @@ impl Deliveries {
         self.next
     }
 
-    /// Answers to deliveries up to this time no longer count.
+    /// Acks of deliveries up to this time are ignored.
     pub fn since_ms(&self) -> i64 {
         self.since_ms
     }
@@ -143,17 +144,17 @@ impl Deliveries {
         self.unacked.first_key_value().map_or(self.next, |(first, _)| self.next.min(*first))
     }
 
-    /// The open messages from this offset on.
+    /// The unacked messages from this offset on.
     pub fn unacked_from(&self, offset: u64) -> impl Iterator<Item = (u64, Delivery)> + '_ {
         self.unacked.range(offset..).map(|(offset, delivery)| (*offset, *delivery))
     }
 
-    /// The number of open messages.
+    /// The number of unacked messages.
     pub fn unacked_count(&self) -> usize {
         self.unacked.len()
     }
 
-    /// Whether no message is open, and no pop reads any.
+    /// Whether no message is unacked or acked ahead, and no pop is reading.
     pub fn is_idle(&self) -> bool {
         self.unacked.is_empty() && self.acked_ahead.is_empty() && !self.is_reading
     }
@@ -163,7 +164,7 @@ impl Deliveries {
         self.invisible.first().map(|(visible_ms, _)| *visible_ms)
     }
 
-    /// The number of messages that a pop can get now, of a queue with this end.
+    /// How many messages a pop can get now, if the queue ends at `end`.
     pub fn available(&mut self, now_ms: i64, end: u64) -> u64 {
         self.expire_invisible(now_ms);
         let new = if !self.is_full() { end.saturating_sub(self.next) } else { 0 };
@@ -173,7 +174,7 @@ impl Deliveries {
     /// The messages whose invisible time is over, and which no pop has claimed.
     pub fn due(&mut self, now_ms: i64) -> impl ExactSizeIterator<Item = (u64, Delivery)> + '_ {
         self.expire_invisible(now_ms);
-        // Each message in `due` is open.
+        // Each message in `due` is in `unacked`.
         self.due.iter().map(|(_, offset)| (*offset, self.unacked[offset]))
     }
 
@@ -182,7 +183,7 @@ impl Deliveries {
         offset < self.acked_ahead_end
     }
 
-    /// Whether so many messages are open that consumers get no new one.
+    /// Whether so many messages are unacked that consumers get no new ones.
     pub fn is_full(&self) -> bool {
         self.unacked.len() >= UNACKED_MAX
     }
@@ -197,14 +198,15 @@ impl Deliveries {
         }
     }
 
-    /// Claims up to this many messages for a pop. If there are both, half of them are redelivered and half are new, so that
-    /// neither kind starves the other.
+    /// Claims up to `count_max` messages for a pop. If both are available, half are redeliveries and half are new, so
+    /// that neither starves.
     pub fn claim(&mut self, now_ms: i64, end: u64, count_max: usize) -> PopClaim {
         self.expire_invisible(now_ms);
         let has_new = self.next < end && !self.is_full();
         let mut redeliveries_max = count_max;
         if has_new && !self.is_reading {
             redeliveries_max = (count_max + usize::from(self.redelivery_first)) / 2;
+            // Alternate who gets the odd slot, so that pops of a single message serve both kinds.
             self.redelivery_first = !self.redelivery_first;
         }
         let mut claim = PopClaim { is_busy: has_new && self.is_reading, ..PopClaim::default() };
@@ -214,10 +216,11 @@ impl Deliveries {
             claim.redeliveries.extend(self.unacked.get(&offset).map(|delivery| (offset, *delivery)));
         }
         if planted(Bug::PopsShareMessages) && claim.redeliveries.is_empty() {
-            // The consumer that holds the first open message has to share it.
+            // Also hand out the first unacked message, which another consumer holds.
             claim.redeliveries.extend(self.unacked_from(0).next());
         }
         if has_new && !self.is_reading && claim.redeliveries.len() < count_max {
+            // Only one pop at a time reads from `next`; otherwise two would read the same messages.
             self.is_reading = true;
             claim.new_from = Some(self.next);
         }
@@ -254,7 +257,7 @@ impl Deliveries {
         is_new
     }
 
-    /// Returns a message that was claimed for redelivery.
+    /// Releases a message that was claimed for redelivery.
     pub fn release_claim(&mut self, offset: u64, last: Delivery) {
         if self.unacked.get(&offset) == Some(&last) {
             self.due.insert((last.visible_ms, offset));
@@ -267,7 +270,7 @@ impl Deliveries {
         self.advance(next);
     }
 
-    /// Passes over the new messages before this offset. Open ones stay open.
+    /// Skips the new messages before this offset. Unacked messages stay unacked.
     pub fn advance(&mut self, next: u64) {
         if next > self.next {
             self.next = next;
@@ -285,7 +288,7 @@ impl Deliveries {
         self.advance(offset);
     }
 
-    /// The effect of an answer to the delivery of this message at this time.
+    /// The effect of an ack of the delivery at `popped_ms`.
     fn look_up_ack(&self, offset: u64, popped_ms: i64) -> AckLookup {
         match self.unacked.get(&offset) {
             // A delivery later than the last known one was made by an earlier leader.
@@ -299,7 +302,7 @@ impl Deliveries {
         }
     }
 
-    /// Takes an answer to the delivery of this message at this time.
+    /// Applies a consumer's action to the delivery at `popped_ms`.
     pub fn apply_ack(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) -> AckLookup {
         match (action, action.next_visibility(now_ms)) {
             (_, None) => self.acknowledge(offset, popped_ms),
@@ -314,7 +317,8 @@ impl Deliveries {
         }
     }
 
-    /// The same after [`AckLookup::AcceptIfOlder`], if the message is older. Such a delivery gets no holder, so it is not renewed again.
+    /// Applies an action after [`AckLookup::AcceptIfOlder`], once the message is known to be older. The delivery gets
+    /// no owner, so it is not renewed again.
     pub fn apply_ack_ahead(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) {
         let Some((visible_ms, held_by)) = action.next_visibility(now_ms) else {
             return self.acknowledge_ahead(offset);
@@ -329,7 +333,7 @@ impl Deliveries {
     pub fn acknowledge(&mut self, offset: u64, popped_ms: i64) -> AckLookup {
         let lookup = self.look_up_ack(offset, popped_ms);
         if lookup == AckLookup::Resolved(AckResult::Accepted) && self.take(offset).is_some() {
-            // An earlier leader may have hidden it, and it must not count as a new message.
+            // If an earlier leader delivered it, it may lie beyond `next`, and must not count as new.
             self.acknowledge_ahead(offset);
         }
         lookup
@@ -357,14 +361,14 @@ impl Deliveries {
         lookup
     }
 
-    /// Notes who holds a message that was just delivered.
+    /// Records who holds a message that was just delivered.
     pub fn set_owner(&mut self, offset: u64, held_by: LeaseOwner) {
         if let Some(last) = self.unacked.get_mut(&offset) {
             last.held_by = held_by;
         }
     }
 
-    /// Hides the message of this delivery for longer, if this client still holds it.
+    /// Extends the invisible time of a delivery, if this client still holds it.
     fn renew(&mut self, offset: u64, popped_ms: i64, visible_ms: i64, held_by: LeaseOwner) -> AckLookup {
         match self.unacked.get(&offset).copied() {
             Some(last) if (last.popped_ms, last.held_by) == (popped_ms, held_by) => {
@@ -381,7 +385,7 @@ impl Deliveries {
         }
     }
 
-    /// Makes a message that is done available again, with all its attempts; false if it is not done.
+    /// Makes a done message available again, with its attempt count reset; false if it is not done.
     pub fn reopen(&mut self, offset: u64, now_ms: i64) -> bool {
         let is_done = offset < self.next && !self.unacked.contains_key(&offset);
         if is_done {
@@ -394,7 +398,8 @@ impl Deliveries {
         is_done
     }
 
-    /// Offsets before `from` whose deliveries may differ from the log. `is_replicated` returns whether the log has a delivery.
+    /// Offsets before `from` whose deliveries may differ from the log. `is_logged` returns whether the log has a
+    /// delivery.
     pub fn unlogged(&mut self, from: u64, is_logged: impl Fn(u64, Option<Delivery>) -> bool) -> Vec<u64> {
         let (start, unacked) = (self.first_unacked(), &self.unacked);
         self.unlogged.retain(|offset| {
@@ -408,7 +413,7 @@ impl Deliveries {
         self.unlogged.iter().copied().collect()
     }
 
-    /// Notes that the log has everything before this offset.
+    /// Records that the log has everything before this offset.
     pub fn record_logged(&mut self, to: u64) {
         self.logged_to = to;
     }

@@ -1,4 +1,4 @@
-//! The promises of one queue's table, against a model of every message.
+//! Tests of `Deliveries`, also against a per-message model.
 
 use std::collections::BTreeMap;
 
@@ -124,7 +124,7 @@ enum Step {
     Acknowledge(usize),
     ChangeInvisible(usize, i64),
     Wait(i64),
-    /// Writes the changes to the log; some are lost on their way.
+    /// Writes the changes to the log; some are lost in flight.
     Log(u8),
     ChangeLeader,
 }
@@ -155,11 +155,11 @@ struct Model {
     name: GroupQueue,
     in_flight: BTreeMap<u64, InFlight>,
     done: BTreeSet<u64>,
-    /// Messages that were popped or done since the log got changes: a new leader may repeat these, and no others.
+    /// Messages that were popped or acked since the last log write: a new leader may redeliver only these.
     recent: BTreeMap<u64, i64>,
     may_repeat: BTreeSet<u64>,
     logged_ms: i64,
-    /// Messages that were done before the leader reached them, when the log got changes.
+    /// The messages that were acked ahead at the last log write.
     ahead: BTreeSet<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! One queue of a FIFO group: its last [`OrderedDelivery`], which the log gets whole.
+//! The pop state of one queue of a FIFO group: its last `OrderedDelivery`, which is logged as a whole.
 
 use disk::{Bug, planted};
 use serde::{Deserialize, Serialize};
@@ -15,16 +15,17 @@ pub struct FifoQueue {
     pub last: OrderedDelivery<Option<String>>,
 }
 
-/// The same in the log. A former ordinary group may have many open messages, and each delivery logs them all.
+/// A [`FifoQueue`] in the log. It is compact, because a former ordinary group may have many unacked messages, and each
+/// delivery logs them all.
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredQueue {
     start: u64,
     attempt: Option<String>,
     popped_ms: i64,
-    /// As many as one delivery can have.
+    /// The first messages, up to the size of one delivery.
     messages: Vec<OrderedMessage>,
-    /// The others: a message, and the steps to the next offsets that have the same state. Earlier releases ignore this, and read
-    /// these messages as new ones.
+    /// The remaining messages, as runs: a message, and the offset deltas to others with the same state. Earlier
+    /// releases ignore this field, and treat these messages as new.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     more: Vec<(OrderedMessage, Vec<u64>)>,
 }
@@ -85,7 +86,7 @@ impl FifoQueue {
         self.last.deliveries().map(|(message, delivery)| (message.offset, delivery))
     }
 
-    /// Truncates the state to the end of the queue: the log has lost its end.
+    /// Truncates the state to the end of the queue, after the log has lost its tail.
     pub(crate) fn truncate(&mut self, end: u64) {
         self.last.messages.retain(|message| message.offset < end);
         self.start = self.start.min(end);
@@ -110,7 +111,7 @@ impl FifoQueue {
         attempt.is_some() && attempt == self.last.attempt.as_deref()
     }
 
-    /// Begins the next delivery. Open messages behind it stay open, so that no pop's filter skips them.
+    /// Starts the next delivery. Later unacked messages stay unacked, so that no pop's filter skips them.
     pub fn deliver(
         &mut self,
         attempt: Option<&str>,

@@ -7,13 +7,13 @@
 pub struct QueuePosition {
     /// The offset of the queue's first message.
     pub min: i64,
-    /// The offset after its last one.
+    /// The offset after the queue's last message.
     pub max: i64,
-    /// The group's offset, if the broker keeps one.
+    /// The group's committed offset, if any.
     pub committed: Option<i64>,
     /// The offset after the last message that a member has pulled or popped.
     pub fetched: Option<i64>,
-    /// How many messages between these two are acknowledged.
+    /// How many messages between `committed` and `fetched` are acknowledged.
     pub acknowledged: i64,
 }
 
@@ -26,12 +26,13 @@ pub struct ConsumerLag {
     pub next: i64,
     /// The messages that are not finished.
     pub messages: i64,
-    /// Those of them that are delivered.
+    /// The unfinished messages that were already delivered.
     pub in_flight: i64,
 }
 
 impl QueuePosition {
-    /// The lag. `begins_at_min` says whether a group that has not begun would start at the first message, or else at the end.
+    /// Computes the lag. `starts_at_min` says whether a group without an offset would start at the first message rather
+    /// than the end.
     pub fn lag(&self, starts_at_min: impl FnOnce() -> bool) -> ConsumerLag {
         let (min, max) = (self.min.min(self.max), self.max);
         let initial_offset = || if min == max || starts_at_min() { min } else { max };

@@ -2,27 +2,28 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A hash of a client's id; 0 if the client did not name itself. All releases must compute the same one, because it is in the log.
+/// A hash of a client id; 0 if the client sent none. It is stored in the log, so all releases must compute the same
+/// hash.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseOwner(u64);
 
 impl LeaseOwner {
-    /// No client holds the message, and its last delivery does not count as an attempt. Earlier releases take this for a client,
-    /// and count the attempt.
+    /// No client holds the message, and its last delivery does not count as an attempt. Earlier releases treat this as
+    /// a client, and count the attempt.
     pub const SUSPENDED: Self = Self(u64::MAX);
 
-    /// FNV-1a with 64 bits.
+    /// Hashes a client id with 64-bit FNV-1a.
     pub fn from_client_id(client_id: Option<&str>) -> Self {
         let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         client_id.map_or(Self(0), |id| Self(id.bytes().fold(0xcbf2_9ce4_8422_2325, add).max(1)))
     }
 
-    /// Whether the client did not name itself.
+    /// Whether the client sent no id.
     pub fn is_unnamed(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether this stands for a client.
+    /// Whether this is a real client: neither unnamed nor `SUSPENDED`.
     pub fn is_client(self) -> bool {
         !self.is_unnamed() && self != Self::SUSPENDED
     }

@@ -1,10 +1,10 @@
-//! The deliveries that heartbeats renew, for every kind of group.
+//! Leases: the deliveries that a push consumer's heartbeats renew.
 //!
-//! Always true: it has only deliveries that an endpoint has confirmed. Any other one ends with its invisible time, and
-//! so does one whose lease has run out: its consumer was away for so long that it may have lost the response.
+//! Invariant: only a delivery that an endpoint has confirmed has a lease. Any other delivery ends with its invisible
+//! time. So does one whose lease has expired: its consumer was away so long that it may have lost the response.
 //!
-//! A response that a proxy has read may still be lost. Its lease is tied to the client's connection to that proxy, `via`, and
-//! heartbeats on another connection do not renew it.
+//! A response that a proxy has read may still be lost. So its lease is tied to the client's `connection` to that proxy,
+//! and heartbeats on another connection do not renew it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -58,14 +58,15 @@ impl<T> Leases<T> {
         }));
     }
 
-    /// Takes a consumer's deliveries that have this `via`, for their renewal. The caller adds those again that it still holds.
+    /// Removes and returns a consumer's leases on this connection, for renewal. The caller re-adds the deliveries that
+    /// are still held.
     pub fn take(&mut self, group: &str, owner: LeaseOwner, connection: Option<i32>, now: Instant) -> Vec<T> {
         let Some(leased) = self.0.get_mut(&(group.into(), owner)) else { return Vec::new() };
         leased.retain(|lease| now < lease.expires_at);
         leased.extract_if(.., |lease| lease.connection == connection).map(|lease| lease.delivery).collect()
     }
 
-    /// Lets these deliveries of a consumer end with their current lease.
+    /// Stops renewing the matching deliveries of a consumer.
     pub fn revoke(&mut self, group: &str, owner: LeaseOwner, is_revoked: impl Fn(&T) -> bool) {
         if let Some(leased) = self.0.get_mut(&(group.into(), owner)) {
             leased.retain(|lease| !is_revoked(&lease.delivery));
@@ -78,7 +79,7 @@ impl<T> Leases<T> {
         leased.is_some_and(|leased| leased.iter().any(|lease| predicate(&lease.delivery)))
     }
 
-    /// Forgets the consumers whose leases have all run out.
+    /// Removes the consumers whose leases have all expired.
     pub fn expire(&mut self, now: Instant) {
         self.0.retain(|_, leased| leased.last().is_some_and(|lease| now < lease.expires_at));
     }

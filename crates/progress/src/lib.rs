@@ -1,6 +1,6 @@
-//! Where a consumer is, and whether that can be trusted: offsets, open deliveries, leases, receipts and loss epochs.
+//! Consumer progress: offsets, unacked deliveries, leases, receipt handles and loss epochs.
 //!
-//! Nothing here does I/O, takes a lock or reads a clock. Time is an argument, and every result is a value.
+//! Nothing here does I/O, takes a lock or reads a clock: time is an argument.
 
 mod ack;
 mod attempts;

@@ -1,27 +1,28 @@
-//! Loss epochs: where the log has lost its end, and whether an offset that a consumer names can be one of the lost messages
-//! (docs/design/consumers.md#when-the-log-loses-its-end).
+//! Loss epochs: records where the log has lost its tail, and checks whether a consumer's offset may refer to the lost
+//! messages (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: in an epoch, an offset beyond the surviving messages and the stored offset counts only if the client that names it has
-//! pulled within them since, or has got the offset from the broker since. No member of a group vouches for another one.
+//! Invariant: after a loss, an offset beyond both the surviving messages and the stored offset is trusted only if the
+//! same client has since pulled within that range, or got the offset from the broker. No member of a group vouches for
+//! another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// The most queues of consumers that are recorded as verified after one loss. With one more, all are verified again.
+/// The limit on verified (consumer, queue) pairs per epoch. Beyond it, all must be verified again.
 const VERIFIED_MAX: usize = 1_000_000;
-/// The most losses that are kept apart, besides the latest.
+/// How many earlier epochs are tracked separately.
 const EARLIER_MAX: usize = 3;
 
 /// A change of the [`LossEpochs`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LossChange {
-    /// A power cut, after which queues leave a gap.
+    /// A power cut, after which queues skip the offsets that may have been issued.
     PowerCut {
         /// Where the log ended.
         position: u64,
     },
-    /// An epoch begins: the offsets of the lost messages are assigned again.
+    /// Starts an epoch, in which the offsets of the lost messages are reused.
     Restore {
         /// Where the log ended; never 0.
         position: u64,
@@ -29,7 +30,7 @@ pub enum LossChange {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_foreign: bool,
     },
-    /// Queues that have not left their gap yet no longer do. Only earlier releases write this.
+    /// Queues that have not yet skipped offsets after a power cut no longer do so. Only earlier releases write this.
     GapsEnded,
     /// A broadcasting client has pulled from a queue at an offset of the present log.
     Verified {
@@ -42,7 +43,7 @@ pub enum LossChange {
     },
 }
 
-/// The time from one loss whose offsets are assigned again to the next.
+/// The period from one loss whose offsets are reused until the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LossEpoch {
     /// Where the log ended; 0 for no loss.
@@ -78,16 +79,16 @@ pub struct LossEpochs {
     power_cut_at: u64,
     #[serde(flatten)]
     latest: LossEpoch,
-    /// The oldest first. A consumer may have been away during several losses.
+    /// Oldest first. A consumer may have been away during several losses.
     #[serde(default)]
     earlier: Vec<LossEpoch>,
-    /// Where the log ended when its group last took the broker name from another one.
+    /// Where the log ended when its Raft group last took over the broker name from another group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     foreign_at: Option<u64>,
 }
 
 impl LossEpochs {
-    /// Whether the log has never lost its end.
+    /// Whether the log has never lost its tail.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -102,7 +103,7 @@ impl LossEpochs {
         self.latest.restored_at
     }
 
-    /// Whether a consumer may name an offset of another group's log, which says nothing about any message of this one.
+    /// Whether a consumer's offset may come from another Raft group's log, where it meant an unrelated message.
     pub fn has_foreign_offsets(&self, log_start: u64) -> bool {
         self.foreign_at >= Some(log_start)
     }
@@ -115,7 +116,8 @@ impl LossEpochs {
                 if is_foreign {
                     self.foreign_at = Some(position);
                 }
-                // Tables from an object store are newer than its log. Every message before that power cut would leave a gap.
+                // Metadata restored from an object store can be newer than the log. Keeping that power cut would make
+                // every message before it leave a gap.
                 if self.power_cut_at > position {
                     self.power_cut_at = 0;
                 }
@@ -137,13 +139,13 @@ impl LossEpochs {
             self.earlier.push(before);
         }
         if self.earlier.len() > EARLIER_MAX {
-            // The two oldest become one. Consumers of the first of them are moved further back than they would have to be.
+            // Merge the two oldest epochs. Some consumers are then rewound further than necessary.
             let oldest = self.earlier.remove(0);
             self.earlier[0].restored_at = oldest.restored_at;
         }
     }
 
-    /// The position of the first loss since the consumer was last verified, as far as the log still reaches.
+    /// The position of the first loss since the consumer was last verified, ignoring losses before `log_start`.
     pub fn first_missed_loss(
         &self,
         consumer: Option<&str>,
@@ -158,27 +160,27 @@ impl LossEpochs {
     }
 }
 
-/// How a group consumes, as far as heartbeats have said. One may come 30 s after the first pull.
+/// A group's message model, as known from heartbeats. The first heartbeat may come 30 s after the first pull.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupMessageModel {
     /// No member has sent a heartbeat.
     Unknown,
     /// The members share the group's offsets.
     Clustering,
-    /// Each member keeps its own offsets. This one has this client id, if its connection is known.
+    /// Each member keeps its own offsets. Holds the member's client id, if its connection is known.
     Broadcasting(Option<String>),
 }
 
 /// What the leader has seen of a client's connection to one queue in the present epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionHistory {
-    /// Nothing that concerns its offset.
+    /// Nothing relevant to the offset.
     Empty,
-    /// It has asked for the end of the queue, or for the offset of a time, and has got this offset.
+    /// The client got this offset by querying the end of the queue, or the offset of a time.
     QueriedOffset,
-    /// It continues exactly where a closed connection from its host has stopped.
+    /// The client resumes exactly where a closed connection from its host stopped.
     Resumed,
-    /// It has pulled at an offset of the present log.
+    /// The client has pulled at an offset of the current log.
     Pulled {
         /// Where the last response told it to continue.
         next: i64,
@@ -186,22 +188,23 @@ pub enum ConnectionHistory {
 }
 
 impl ConnectionHistory {
-    /// Whether a commit may be one of the lost log, if the consumer has named offsets of that up to `lost_max`. Java's lite pull
-    /// consumer prefetches from its new offset, and commits what it had polled before until the application polls again.
+    /// Whether a commit may refer to the lost log, in which the consumer had reached `lost_max`. Java's lite pull
+    /// consumer prefetches from its new offset, but keeps committing the old one until the application polls again.
     pub fn may_be_old_commit(self, commit: i64, lost_max: i64) -> bool {
         let has_caught_up = self == Self::Pulled { next: commit } && commit != lost_max;
         commit <= lost_max && !has_caught_up && self != Self::QueriedOffset
     }
 }
 
-/// What is known of an offset that a consumer names.
+/// Which log a consumer's offset refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OffsetProvenance {
-    /// Nothing speaks against it.
+    /// The offset is valid.
     Trusted,
-    /// It is of the present log, and its owner has to be recorded: by its connection, and in the log if it has a name.
+    /// The offset is valid, and the consumer must be recorded as verified: by its connection, and in the log if it has
+    /// a name.
     Unrecorded(Option<String>),
-    /// It may be one of the lost log. The consumer has to continue at this offset.
+    /// The offset may refer to the lost log. The consumer must continue at this offset instead.
     Lost(i64),
 }
 
@@ -210,11 +213,11 @@ pub enum OffsetProvenance {
 pub struct ConsumerOffsetClaim<'a> {
     /// The offset.
     pub offset: i64,
-    /// Whether it is committed. A client that was moved back may go on committing what it had consumed of the lost log.
+    /// Whether this is a commit. A rewound client may keep committing its offset in the lost log.
     pub is_commit: bool,
     /// The consumer's group.
     pub group: &'a str,
-    /// How that consumes.
+    /// The group's message model.
     pub message_model: GroupMessageModel,
     /// The group's offset in the queue.
     pub stored: Option<i64>,
@@ -236,7 +239,7 @@ impl ConsumerOffsetClaim<'_> {
         self.stored.filter(|_| !matches!(self.message_model, GroupMessageModel::Broadcasting(_)))
     }
 
-    /// Judges the offset of a consumer that has missed a loss. `end_at_loss` returns where the queue ended then.
+    /// Classifies the offset of a consumer that has missed a loss. `end_at_loss` returns where the queue ended then.
     pub fn classify<E>(
         &self,
         history: ConnectionHistory,
@@ -249,7 +252,7 @@ impl ConsumerOffsetClaim<'_> {
             ConnectionHistory::Pulled { .. } | ConnectionHistory::Resumed => {
                 return Ok(OffsetProvenance::Unrecorded(owner));
             }
-            // A member of a group also asks for the end when the group's offset was lost with the log.
+            // Exception: a clustering member also queries the end if the group's offset was lost with the log.
             ConnectionHistory::QueriedOffset
                 if self.message_model != GroupMessageModel::Clustering || self.stored.is_some() =>
             {

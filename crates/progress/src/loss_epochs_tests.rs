@@ -1,4 +1,4 @@
-//! The promises of loss epochs, also against a model of one queue that is backed up and restored.
+//! Tests of loss epochs, also against a model of one queue that is backed up and restored.
 
 use proptest::prelude::*;
 
@@ -96,7 +96,7 @@ struct Broker {
 #[derive(Debug, Clone, Default)]
 struct Client {
     offset: i64,
-    /// What it commits. A move leaves this as it is, as in Java's lite pull consumer.
+    /// The offset that the client commits. A rewind leaves it unchanged, as in Java's lite pull consumer.
     consumed: i64,
     /// Whether the broker has recorded its connection.
     is_known: bool,

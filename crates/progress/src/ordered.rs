@@ -1,7 +1,8 @@
-//! The open delivery of a FIFO queue or a lite topic: one state machine for both. `fifo.rs` and `session.rs` have its two encodings.
+//! The state machine of an ordered delivery, shared by FIFO queues and lite topics. `fifo.rs` and `session.rs` have its
+//! two encodings.
 //!
-//! Always true: while a message of the delivery is neither done nor visible again, there is no other delivery. The next one begins at
-//! the first message that is not done. Source of the rules: RocketMQ `ConsumerOrderInfoManager`.
+//! Invariant: no new delivery starts while a message of the current one is unacked and invisible. The next delivery
+//! starts at the first unacked message. Source of the rules: RocketMQ `ConsumerOrderInfoManager`.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,35 +14,35 @@ pub const POP_COUNT_MAX: i32 = 32;
 /// The messages of one queue that one receive got.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OrderedDelivery<A> {
-    /// Names that receive.
+    /// Identifies the receive.
     pub attempt: A,
-    /// The time of the delivery, with which a consumer names it.
+    /// The time of the delivery, by which acks identify it.
     pub popped_ms: i64,
-    /// In the order of their offsets.
+    /// The messages, in offset order.
     pub messages: Vec<OrderedMessage>,
 }
 
-/// One of them. The log has it in this form for FIFO groups.
+/// One message of an [`OrderedDelivery`]. FIFO groups log it in this form.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderedMessage {
-    /// Its offset in the queue.
+    /// The offset in the queue.
     pub offset: u64,
-    /// Its position in the log, for a lite topic: that may expire, and assign the offset again. Otherwise 0.
+    /// The log position for a lite topic, which may expire and reuse the offset. Otherwise 0.
     #[serde(skip)]
     pub position: u64,
-    /// Whether it is acknowledged.
+    /// Whether the message is acknowledged.
     pub is_done: bool,
-    /// Until when it blocks its queue.
+    /// Until when the message blocks its queue.
     pub visible_ms: i64,
-    /// The number of its earlier deliveries.
+    /// The number of earlier deliveries.
     pub count: u32,
-    /// The push consumer that holds it.
+    /// The push consumer that holds the message.
     #[serde(default)]
     pub held_by: LeaseOwner,
 }
 
 impl OrderedMessage {
-    /// Takes an answer to its delivery. A message that is done stays so.
+    /// Applies a consumer's action. A done message stays done.
     pub(crate) fn apply_ack(&mut self, action: AckAction, now_ms: i64) -> AckResult {
         match (action, action.next_visibility(now_ms)) {
             (AckAction::Renew(_, by), _) if self.is_done || self.held_by != by => {
@@ -67,7 +68,7 @@ impl<A> OrderedDelivery<A> {
         self.messages.iter().filter(|message| !message.is_done)
     }
 
-    /// The same, each with its delivery as every kind of group describes it.
+    /// The unacked messages, each with its state as a [`Delivery`].
     pub fn deliveries(&self) -> impl Iterator<Item = (&OrderedMessage, Delivery)> {
         self.unacked().map(|message| {
             let OrderedMessage { visible_ms, count, held_by, .. } = *message;
@@ -76,7 +77,7 @@ impl<A> OrderedDelivery<A> {
         })
     }
 
-    /// When the queue continues, unless a lease is renewed; 0 if all messages are done.
+    /// When the queue unblocks, unless a lease is renewed; 0 if all messages are done.
     pub fn visible_ms(&self) -> i64 {
         self.unacked().map(|message| message.visible_ms).max().unwrap_or(0)
     }
@@ -91,15 +92,15 @@ impl<A> OrderedDelivery<A> {
         self.index_of(offset).map(|index| &self.messages[index])
     }
 
-    /// The number of earlier deliveries that a message has in the next one. This one is not among them if it was suspended, or if
-    /// the next one has the same attempt id: its consumer did not get it then.
+    /// A message's `count` in the next delivery. The current delivery does not count if it was suspended, or if the
+    /// next has the same attempt id, which means that the consumer never got it.
     pub fn next_count(&self, offset: u64, position: u64, is_same_attempt: bool) -> u32 {
         let counts = |message: &OrderedMessage| !is_same_attempt && message.held_by != LeaseOwner::SUSPENDED;
         let previous = self.find(offset).filter(|message| message.position == position);
         previous.map_or(0, |message| message.count.saturating_add(counts(message).into()))
     }
 
-    /// Takes an answer to the delivery of this message at this time.
+    /// Applies a consumer's action to one message of the delivery at `popped_ms`.
     pub fn apply_ack(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) -> AckResult {
         if popped_ms != self.popped_ms {
             return AckResult::Expired;

@@ -1,4 +1,4 @@
-//! The promises of ordered deliveries: a FIFO queue and a lite topic, each against the same model of every message.
+//! Tests of ordered deliveries: a FIFO queue and a lite topic, against the same per-message model.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ struct Model {
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Receive,
-    /// An answer for the n-th message, with the handle of the last delivery or of an earlier one.
+    /// An ack of the n-th message, with the handle of the last delivery or of an earlier one.
     Ack(usize, AckAction, bool),
     Wait(i64),
     Restart,
@@ -148,7 +148,8 @@ impl Model {
 }
 
 proptest! {
-    /// Both pass no open message, block for as long as one is hidden, count the same attempts, and repeat only what is still held.
+    /// Neither skips an unacked message. Both block while one is invisible, count the same attempts, and replay only
+    /// what is still held.
     #[test]
     fn a_fifo_queue_and_a_lite_topic_follow_the_same_rules(steps in prop::collection::vec(step(), 1..120)) {
         let mut model = Model::default();

@@ -1,8 +1,8 @@
-//! The log's part of the pop state, and the changes that update it.
+//! The pop state as persisted in the log, and the changes that update it.
 //!
-//! The log gets differences: a part lists the open messages between two offsets, and all others between them are done.
-//! So parts may arrive twice, and a lost part makes no later one wrong: a part that does not join the known ones is ignored, and
-//! the leader, which sees in this table what the log has, sends it again.
+//! The log gets deltas. Each offset range of a delta lists its unacked messages; all others in it are done. So a range
+//! may be applied twice, and a lost range corrupts nothing: a range that does not adjoin the known ones is ignored, and
+//! the leader, which sees in this table what the log has, resends it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Deliveries, Delivery, FifoQueue, LeaseOwner, PopQueueState};
 
-/// The most runs and parts in one change: some 64 KiB.
+/// The limit on runs and ranges in one change: about 64 KiB.
 pub const ITEMS_PER_CHANGE: usize = 1_000;
 /// No receipt is used after this time.
 const RECEIPT_TTL_MS: i64 = 24 * 60 * 60 * 1_000;
@@ -26,7 +26,7 @@ pub struct GroupQueue {
     pub queue: u32,
 }
 
-/// Adjacent messages of a queue that were delivered together: the first offset, their number, and their delivery.
+/// Adjacent messages with the same [`Delivery`]: the first offset, their number, and the delivery's fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct DeliveryRun(
     u64,
@@ -48,7 +48,7 @@ impl DeliveryRun {
     }
 }
 
-/// Joins adjacent messages.
+/// Run-length encodes adjacent messages.
 fn runs(open: impl Iterator<Item = (u64, Delivery)>) -> Vec<DeliveryRun> {
     let mut runs: Vec<DeliveryRun> = Vec::new();
     for (offset, delivery) in open {
@@ -67,7 +67,7 @@ fn messages(runs: &[DeliveryRun]) -> impl Iterator<Item = (u64, Delivery)> + '_ 
     runs.iter().flat_map(|run| (run.0..run.end()).map(|offset| (offset, run.delivery())))
 }
 
-/// The messages between two offsets: the listed ones are open, the others are done.
+/// A range of offsets: the messages in `open` are unacked, and the others are done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct OffsetRange {
     from: u64,
@@ -91,13 +91,13 @@ pub struct QueueDelta {
 pub struct PersistedDeliveries {
     /// The next new message of the group.
     pub next: u64,
-    /// Answers to deliveries up to this time no longer count.
+    /// Acks of deliveries up to this time are ignored.
     pub since_ms: i64,
     /// The messages before `next` that are not done.
     pub open: BTreeMap<u64, Delivery>,
 }
 
-/// The same in snapshots and files. The first release wrote each message by itself, in `out`.
+/// [`PersistedDeliveries`] in snapshots and files. The first release listed each message separately, in `out`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SerializedDeliveries {
     next: u64,
@@ -134,7 +134,7 @@ impl PersistedDeliveries {
         self.next = self.next.max(start);
         self.remove_range(0, start);
         for OffsetRange { from, to, open } in parts {
-            // The messages in between are unknown: everything from there on is delivered again, unless the leader sends that part.
+            // Ignore a range after a gap: its messages are redelivered, unless the leader resends the missing range.
             if from <= self.next {
                 self.remove_range(from, to);
                 self.open.extend(messages(&open).filter(|(offset, _)| (from..to).contains(offset)));
@@ -154,7 +154,7 @@ impl PersistedDeliveries {
 /// The log's state of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PersistedQueue {
-    /// The open messages of an ordinary group.
+    /// The unacked messages of an ordinary group.
     Ordinary(PersistedDeliveries),
     /// The last delivery to an ordered group.
     Ordered(FifoQueue),
@@ -174,7 +174,7 @@ impl PersistedQueue {
         self.unacked_from(0)
     }
 
-    /// The same from this offset on.
+    /// The unacked messages from this offset on, with their last delivery.
     pub fn unacked_from(&self, from: u64) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
         match self {
             Self::Ordinary(persisted) => {
@@ -185,7 +185,7 @@ impl PersistedQueue {
     }
 }
 
-/// One change of the table.
+/// A change of [`PersistedQueues`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PopChange {
     /// Replaces the state of these queues; `None` removes it.
@@ -193,12 +193,12 @@ pub enum PopChange {
         /// Each queue with its new state.
         queues: Vec<(GroupQueue, Option<PersistedQueue>)>,
     },
-    /// Applies differences to these queues.
+    /// Applies deltas to these queues.
     Differ {
-        /// The difference of each queue.
+        /// The delta of each queue.
         queues: Vec<QueueDelta>,
     },
-    /// Truncates these queues: the log has lost its end.
+    /// Truncates these queues, after the log has lost its tail.
     Cut {
         /// Each queue with its end.
         queues: Vec<(GroupQueue, u64)>,
@@ -250,7 +250,7 @@ impl PersistedQueues {
     }
 }
 
-/// Collects changes for the log, of limited size. Each is correct without the ones after it.
+/// Collects size-limited changes for the log. Each change is valid even if the later ones are lost.
 #[derive(Debug, Default)]
 pub struct PopChangeBatch {
     changes: Vec<PopChange>,
@@ -261,12 +261,13 @@ pub struct PopChangeBatch {
 }
 
 impl PopChangeBatch {
-    /// First deliveries are sent to the log only when they are this old.
+    /// A batch that logs a first delivery only once it is `log_delay_ms` old.
     pub fn new(log_delay_ms: i64) -> Self {
         Self { log_delay_ms, ..Self::default() }
     }
 
-    /// Adds what the log lacks of a queue. Returns true when nothing more has to follow until the queue changes.
+    /// Adds the part of a queue's state that the log is missing. Returns true if nothing more needs logging until the
+    /// queue changes.
     pub fn add(
         &mut self,
         name: &GroupQueue,
@@ -300,7 +301,7 @@ impl PopChangeBatch {
         }
     }
 
-    /// Adds the differences of a queue.
+    /// Adds a delta, split across changes as needed.
     fn add_delta(&mut self, name: &GroupQueue, since_ms: i64, start: u64, parts: Vec<OffsetRange>) {
         let empty = QueueDelta { queue: name.clone(), since_ms, begin: start, parts: Vec::new() };
         let mut next = empty.clone();
@@ -361,20 +362,21 @@ impl PopChangeBatch {
         };
         let start = deliveries.first_unacked();
         let from = logged.map_or(start, |logged| logged.next.max(start));
-        // Fast consumers acknowledge these before another replica could lead. The messages after them are younger still, unless an
-        // earlier leader had delivered them.
+        // Skip recent first deliveries: fast consumers ack them before a failover could happen. Later offsets are
+        // younger still, unless an earlier leader delivered them.
         let has_acked_ahead = deliveries.has_acked_ahead_from(from);
         let is_recent = |delivery: &Delivery| {
             !has_acked_ahead
                 && delivery.count == 1
                 && !delivery.is_back
-                // A delivery of the future was made before the clock was set back.
+                // A delivery in the future was made before a clock rollback.
                 && (now_ms - self.log_delay_ms + 1..=now_ms).contains(&delivery.popped_ms)
         };
         let first_recent = deliveries.unacked_from(from).find(|(_, delivery)| is_recent(delivery));
         let to = first_recent.map_or_else(|| deliveries.next(), |(offset, _)| offset).max(from);
         if deliveries.unacked_from(start).next().is_none_or(|(offset, _)| offset >= to) {
-            // The consumer offset is sufficient, apart from receipts that no longer count.
+            // Nothing unacked needs logging. The consumer offset suffices, plus `since_ms` while stale receipts may
+            // exist.
             deliveries.record_logged(from);
             let is_needed = since_ms > now_ms - RECEIPT_TTL_MS;
             if is_needed && logged.is_none_or(|logged| !logged.open.is_empty()) {

@@ -1,4 +1,4 @@
-//! The promises of the log's part of the table.
+//! Tests of the persisted pop state.
 
 use super::*;
 

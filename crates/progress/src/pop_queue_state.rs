@@ -1,11 +1,11 @@
-//! One queue of a group that pops, whether in order or not. A group may change from one to the other.
+//! The pop state of one queue for one group, ordered or not. A group may switch between the two.
 
 use crate::{AckAction, AckLookup, Deliveries, Delivery, FifoQueue, LeaseOwner};
 
 /// How a group consumes a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PopQueueState {
-    /// Each message by itself.
+    /// Each message is delivered and acknowledged independently.
     Ordinary(Deliveries),
     /// One delivery at a time.
     Ordered(FifoQueue),
@@ -33,7 +33,7 @@ impl PopQueueState {
         self.unacked_from(0)
     }
 
-    /// The same from this offset on.
+    /// The unacked messages from this offset on, with their last delivery.
     pub fn unacked_from(&self, from: u64) -> Box<dyn Iterator<Item = (u64, Delivery)> + '_> {
         match self {
             Self::Ordinary(deliveries) => Box::new(deliveries.unacked_from(from)),
@@ -41,7 +41,7 @@ impl PopQueueState {
         }
     }
 
-    /// The delivery of a message at this time, if that is its last one and the message is not done.
+    /// The last delivery of an unacked message, if it was made at `popped_ms`.
     pub fn unacked_delivery(&self, offset: u64, popped_ms: i64) -> Option<Delivery> {
         let found = match self {
             Self::Ordinary(deliveries) => deliveries.unacked_from(offset).next(),
@@ -50,7 +50,7 @@ impl PopQueueState {
         found.filter(|(at, last)| (*at, last.popped_ms) == (offset, popped_ms)).map(|(_, last)| last)
     }
 
-    /// Takes an answer to the delivery of this message at this time.
+    /// Applies a consumer's action to the delivery at `popped_ms`.
     pub fn apply_ack(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) -> AckLookup {
         match self {
             Self::Ordinary(deliveries) => deliveries.apply_ack(offset, popped_ms, action, now_ms),
@@ -60,7 +60,7 @@ impl PopQueueState {
         }
     }
 
-    /// Whether the consumer offset says everything.
+    /// Whether the consumer offset alone describes the state.
     pub fn is_idle(&self) -> bool {
         match self {
             Self::Ordinary(deliveries) => deliveries.is_idle(),
@@ -68,7 +68,7 @@ impl PopQueueState {
         }
     }
 
-    /// Whether the messages that consumers hold keep new ones back.
+    /// Whether unacked messages block new deliveries.
     pub fn is_blocked(&self, now_ms: i64) -> bool {
         match self {
             Self::Ordinary(deliveries) => deliveries.is_full(),
@@ -84,7 +84,7 @@ impl PopQueueState {
         }
     }
 
-    /// Whether a pop with this attempt id gets messages now, of a queue with this end.
+    /// Whether a pop with this attempt id gets messages now, if the queue ends at `end`.
     pub fn has_available(&mut self, attempt: Option<&str>, now_ms: i64, end: u64) -> bool {
         match self {
             Self::Ordinary(deliveries) => deliveries.available(now_ms, end) > 0,
@@ -106,7 +106,7 @@ impl PopQueueState {
         }
     }
 
-    /// The state for an ordinary group. Consumers keep the messages that they hold.
+    /// Converts the state for an ordinary group, if needed. Consumers keep the messages that they hold.
     pub fn make_ordinary(&mut self) -> &mut Deliveries {
         if let Self::Ordered(queue) = self {
             *self = Self::Ordinary(Deliveries::with_unacked(queue.end(), queue.unacked()));
@@ -117,7 +117,7 @@ impl PopQueueState {
         }
     }
 
-    /// The state for an ordered group. Messages that consumers hold block the queue.
+    /// Converts the state for an ordered group, if needed. Messages that consumers hold block the queue.
     pub fn make_ordered(&mut self) -> &mut FifoQueue {
         if let Self::Ordinary(deliveries) = self {
             *self = Self::Ordered(FifoQueue::from_deliveries(deliveries));

@@ -4,10 +4,11 @@
 //! first popTime invisibleTime reviveQueue topicKind brokerName queueId queueOffset [commitLogOffset]
 //! ```
 //!
-//! A remoting client builds the first eight words itself (`POP_CK`), with a start offset that this broker does not need. An endpoint
-//! appends the position in the log, as RocketMQ's proxy does. Its first word is a checksum, or `$` and the name of a lite topic.
+//! A remoting client builds the first eight fields itself (`POP_CK`); its `first` is a start offset that this broker
+//! ignores. A gRPC endpoint appends the log position, as RocketMQ's proxy does; its `first` is a checksum, or `$` and
+//! the name of a lite topic.
 //!
-//! Always true: a handle holds everything that an acknowledgement needs, so it works at any endpoint and after any restart.
+//! Invariant: a handle holds everything that an ack needs, so it works at any endpoint and after any restart.
 
 use std::fmt;
 
@@ -15,10 +16,10 @@ use std::fmt;
 /// Source: RocketMQ `KeyBuilder.POP_ORDER_REVIVE_QUEUE`.
 pub const ORDER_REVIVE_QUEUE: i32 = 999;
 
-/// Between the words. The search for a `char` calls `memchr`, which takes longer for words as short as these.
+/// An array, because splitting on a `char` calls `memchr`, which is slower for such short fields.
 const SEPARATOR: [char; 1] = [' '];
 
-/// The revive queue that a response names. RocketMQ distributes unordered deliveries over eight; here all have the first.
+/// The revive queue for a response. RocketMQ spreads unordered deliveries over eight; here all use 0.
 pub fn revive_queue(is_ordered: bool) -> i32 {
     if is_ordered { ORDER_REVIVE_QUEUE } else { 0 }
 }
@@ -52,7 +53,7 @@ pub struct ReceiptHandle<'a> {
 }
 
 impl<'a> ReceiptHandle<'a> {
-    /// Reads a handle. Like RocketMQ, it accepts anything in the words that decide nothing.
+    /// Parses a handle. Like RocketMQ, it accepts anything in the fields that it does not need.
     pub fn parse(text: &'a str) -> Option<Self> {
         let mut front = text.splitn(6, SEPARATOR);
         let lite_topic = front.next()?.strip_prefix('$');
@@ -104,7 +105,7 @@ impl fmt::Display for ReceiptHandle<'_> {
     }
 }
 
-/// A number that is not negative, and fits the signed type that the protocol has for it.
+/// Parses a non-negative number that fits the protocol's signed type `T`.
 fn parse_non_negative<T: std::str::FromStr + TryInto<u64>>(word: &str) -> Option<u64> {
     word.parse::<T>().ok()?.try_into().ok()
 }

@@ -1,7 +1,8 @@
-//! The latest receive of each push consumer for each of its assignments (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Tracks the latest receive of each push consumer's assignments
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
-//! A consumer has one receive at a time for an assignment. So it has given up a receive that is open when the next one begins, even
-//! if a proxy keeps that one's connection.
+//! A consumer has only one receive in flight per assignment. So a new receive means that the consumer has cancelled the
+//! previous one, even if a proxy keeps that connection open.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,10 +12,10 @@ use crate::attempts::hash;
 
 /// No receive waits for longer.
 const RECEIVE_TTL: Duration = Duration::from_secs(120);
-/// The most assignments. The receives of further ones count as current.
+/// The limit on tracked assignments. Receives of untracked ones are never superseded.
 const ASSIGNMENTS_MAX: usize = 1 << 19;
 
-/// One call of a consumer.
+/// Identifies one receive call of a consumer.
 #[derive(Debug, Clone, Copy)]
 pub struct ReceiveId {
     assignment: u64,
@@ -33,7 +34,7 @@ impl ReceiveId {
 pub struct LatestReceives(HashMap<u64, (u64, Instant)>);
 
 impl LatestReceives {
-    /// Notes a request of a receive. A receive may make several, also after the next one has begun.
+    /// Records a request of a receive. A receive may make several requests, even after the next receive has started.
     pub fn add(&mut self, ReceiveId { assignment, call }: ReceiveId, started: Instant) {
         let is_latest = match self.0.get(&assignment) {
             Some(&(latest, at)) => latest != call && at <= started,
@@ -49,7 +50,7 @@ impl LatestReceives {
         self.0.get(&id.assignment).is_some_and(|(latest, _)| *latest != id.call)
     }
 
-    /// Forgets the receives that have ended.
+    /// Removes the receives that must have ended.
     pub fn expire(&mut self, now: Instant) {
         self.0.retain(|_, (_, started)| now.saturating_duration_since(*started) < RECEIVE_TTL);
     }

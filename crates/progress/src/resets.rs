@@ -1,14 +1,15 @@
-//! Resets of consumer offsets that a group has not taken up yet.
+//! Consumer offset resets that a group has not yet picked up.
 //!
-//! Always true: a reset waits until a consumer pulls at its offset, after a response has named that offset. A response may be lost, and
-//! a consumer that stands there anyway still has to drop the messages that it holds.
+//! Invariant: a reset stays pending until a pull response has announced its offset and a consumer then pulls at that
+//! offset. Both are needed: a response may be lost, and a consumer that is already at the offset must still drop the
+//! messages that it holds.
 
 use std::collections::BTreeMap;
 
-/// What a pull does about a reset that waits.
+/// How a pull handles a pending reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetAction {
-    /// Its response moves the consumer to this offset.
+    /// The response moves the consumer to this offset.
     Move(i64),
     /// The consumer has moved. The reset ends, and then the pull is served.
     End,
@@ -17,7 +18,7 @@ pub enum ResetAction {
 #[derive(Debug, Clone, Copy)]
 struct Reset {
     offset: i64,
-    /// Whether a response of this broker has named it. The log does not record that.
+    /// Whether a response of this broker has announced the offset. Not replicated.
     is_announced: bool,
 }
 
@@ -26,17 +27,17 @@ struct Reset {
 pub struct PendingResets(BTreeMap<(String, String), BTreeMap<u32, Reset>>);
 
 impl PendingResets {
-    /// Whether no reset waits.
+    /// Whether no reset is pending.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The offset of the reset that waits in a queue.
+    /// The offset of a queue's pending reset.
     pub fn pending_offset(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
         Some(self.0.get(&key(group, topic))?.get(&queue)?.offset)
     }
 
-    /// Decides about a pull at this offset; `None` if no reset waits.
+    /// Decides how to handle a pull at this offset; `None` if no reset is pending.
     pub fn on_pull(&mut self, group: &str, topic: &str, queue: u32, offset: i64) -> Option<ResetAction> {
         let reset = self.0.get_mut(&key(group, topic))?.get_mut(&queue)?;
         let was_announced = std::mem::replace(&mut reset.is_announced, true);

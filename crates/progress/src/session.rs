@@ -1,6 +1,6 @@
-//! One lite topic of a lite group: its [`OrderedDelivery`], which the log changes by [`LoggedAck`]s.
+//! A lite group's state for one lite topic: its progress, and its current delivery, which [`LoggedAck`]s update.
 //!
-//! Always true: the progress passes a message only when it and all before it are done.
+//! Invariant: the progress moves past a message only when that message and all before it are done.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::{AckAction, LeaseOwner, OrderedDelivery, OrderedMessage};
 pub struct LiteProgress {
     /// The first message that is not done.
     pub offset: u64,
-    /// A position of the log behind the message that this refers to. A queue that begins there or later is another one: the first has
-    /// expired. So the offsets need not be deleted together with the queue.
+    /// A log position just after the last done message. A queue that starts at or after it is a new one, created after
+    /// the old one expired. So offsets need not be deleted together with their queue.
     pub position: u64,
 }
 
@@ -33,18 +33,19 @@ impl From<LiteProgress> for (u64, u64) {
 }
 
 impl LiteProgress {
-    /// Behind the message with this offset and position.
+    /// The progress after the message with this offset and position.
     pub fn after(offset: u64, position: u64) -> Self {
         Self { offset: offset + 1, position: position + 1 }
     }
 
-    /// The offset in a queue whose first message was at this position; `None` if the group begins at its first message.
+    /// The offset in a queue that starts at `start_position`; `None` if the group starts at the queue's first message.
     pub fn offset_in(self, start_position: u64) -> Option<u64> {
         (self.position > start_position).then_some(self.offset)
     }
 }
 
-/// A client, and the id of its receive, which may be empty. It repeats a receive with the same id when it got no answer.
+/// A client and the attempt id of its receive, which may be empty. A client that gets no response retries with the same
+/// id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReceiveAttempt {
     /// The id of the client.
@@ -66,7 +67,7 @@ pub struct StoredLiteMessage {
     status: MessageStatus,
 }
 
-/// Its holder is the client of the delivery's attempt.
+/// The owner of a `Leased` message is the client of the delivery's attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum MessageStatus {
     Hidden,
@@ -89,7 +90,7 @@ impl StoredLiteMessage {
         Self { offset, position, count, visible_ms, status }
     }
 
-    /// The message in a delivery to this attempt.
+    /// Restores the message, for a delivery to `attempt`.
     pub fn to_message(self, attempt: &ReceiveAttempt) -> OrderedMessage {
         let Self { offset, position, count, visible_ms, status } = self;
         let held_by = match status {
@@ -107,7 +108,7 @@ impl StoredLiteMessage {
         }
     }
 
-    /// Its part of the digest that replicas compare. All releases must compute the same.
+    /// This message's share of the digest that replicas compare. All releases must compute the same value.
     pub fn digest(self) -> u64 {
         let Self { position, count, visible_ms, status, .. } = self;
         position ^ (visible_ms as u64).rotate_left(23) ^ u64::from(count) << 48 ^ status as u64
@@ -119,9 +120,9 @@ impl StoredLiteMessage {
 pub enum LoggedAck {
     /// The message with this offset is done.
     Done(u64),
-    /// The message with this offset stays hidden until this time.
+    /// The message with this offset stays invisible until this time.
     Hide(u64, i64),
-    /// All messages stay hidden until this time, and the delivery does not count as an attempt.
+    /// All messages stay invisible until this time, and the delivery does not count as an attempt.
     Suspend(i64),
     /// The message with this offset did not reach the consumer, and its delivery does not count as an attempt.
     Return(u64),
@@ -132,24 +133,24 @@ pub enum LoggedAck {
 /// What a change expects of a session: its progress, and the time of its delivery.
 pub type ExpectedState = (LiteProgress, Option<i64>);
 
-/// What one group does with one lite topic.
+/// One group's state for one lite topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LiteSession {
     /// Where the group continues.
     pub progress: LiteProgress,
-    /// The ids of its clients, sorted. The sessions of one client share the list.
+    /// The ids of the subscribed clients, sorted. The sessions of one client share the list.
     pub subscribers: Option<Arc<[Arc<str>]>>,
-    /// The open delivery.
+    /// The delivery that is not fully acknowledged.
     pub delivery: Option<Box<LiteDelivery>>,
 }
 
 impl LiteSession {
-    /// The ids of its clients.
+    /// The ids of the subscribed clients.
     pub fn subscribers(&self) -> &[Arc<str>] {
         self.subscribers.as_deref().unwrap_or_default()
     }
 
-    /// Whether this client is among them.
+    /// Whether this client is subscribed.
     pub fn has_subscriber(&self, client: &str) -> bool {
         self.subscribers().binary_search_by(|known| (**known).cmp(client)).is_ok()
     }
@@ -159,22 +160,22 @@ impl LiteSession {
         (self.progress, self.delivery.as_ref().map(|delivery| delivery.popped_ms))
     }
 
-    /// Continues elsewhere, and ends the delivery.
+    /// Sets the progress, and drops the current delivery.
     pub fn move_to(&mut self, progress: LiteProgress) {
         (self.progress, self.delivery) = (progress, None);
     }
 
-    /// The delivery of this time.
+    /// The current delivery, if it was made at `popped_ms`.
     pub fn delivery_at(&self, popped_ms: i64) -> Option<&LiteDelivery> {
         self.delivery.as_deref().filter(|delivery| delivery.popped_ms == popped_ms)
     }
 
-    /// Takes a verdict on the delivery of this time. One on an earlier delivery has no effect.
+    /// Applies an ack to the delivery at `popped_ms`. An ack of an earlier delivery has no effect.
     pub fn apply_ack(&mut self, popped_ms: i64, ack: LoggedAck) {
         let Some(delivery) = self.delivery.as_mut().filter(|delivery| delivery.popped_ms == popped_ms) else {
             return;
         };
-        // The log has points in time, so the answers count from 0.
+        // Logged times are absolute, so they are applied as delays from time 0.
         let (action, offsets) = match ack {
             LoggedAck::Done(offset) if planted(Bug::LiteAckSkips) => (AckAction::Done, 0..=offset),
             LoggedAck::Done(offset) => (AckAction::Done, offset..=offset),

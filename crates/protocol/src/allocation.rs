@@ -1,9 +1,9 @@
-//! How the queues of a topic are shared among the members of a group: clients and brokers have to agree on it.
+//! Allocates a topic's queues to the members of a consumer group. Clients and brokers must agree on the result.
 
 use std::ops::Range;
 
-/// The queues of one member: neighbouring ones, as even as possible, the first members getting one more. There is at least one
-/// member. Source: RocketMQ 5.3.3 `AllocateMessageQueueAveragely`.
+/// The contiguous range of queues for `member`; the first members get the remainder. `members` must not be zero.
+/// Source: RocketMQ 5.3.3 `AllocateMessageQueueAveragely`.
 pub fn average_share(queues: usize, members: usize, member: usize) -> Range<usize> {
     let (per_member, left_over) = (queues / members, queues % members);
     let start = member * per_member + member.min(left_over);

@@ -1,8 +1,9 @@
 //! The names by which clients address a broker.
 
-/// In a request: the broker name that it is for, or that asks. Source: RocketMQ `RpcRequestHeader`.
+/// The header field with the broker name of a request's target or sender. Source: RocketMQ `RpcRequestHeader`.
 pub const FIELD: &str = "bname";
-/// Follows a Raft group's own name in its second name (docs/design/membership.md#several-groups-and-names).
+/// Appended to a Raft group's broker name to form its second broker name
+/// (docs/design/membership.md#several-groups-and-names).
 pub const SECOND_NAME_SUFFIX: &str = "@follower";
 /// Clients give the logical queues of static topics a broker name with this prefix. Source: RocketMQ
 /// `MixAll.LOGICAL_QUEUE_MOCK_BROKER_PREFIX`.

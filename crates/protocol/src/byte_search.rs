@@ -1,10 +1,10 @@
-//! Finding separators in short texts, eight bytes at a time. Names and values of a message are so short that a call of `memchr`
-//! takes longer than the search itself.
+//! Finds separators in short strings, eight bytes at a time. Header fields are so short that calling `memchr` costs
+//! more than the search.
 
 const LOW_BITS: u64 = 0x0101_0101_0101_0101;
 const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
 
-/// Where the first byte is that is one of `wanted`.
+/// The index of the first byte that is one of `needles`.
 #[inline]
 pub(crate) fn find_any<const N: usize>(bytes: &[u8], needles: [u8; N]) -> Option<usize> {
     let mut remaining = bytes;
@@ -21,7 +21,7 @@ pub(crate) fn find_any<const N: usize>(bytes: &[u8], needles: [u8; N]) -> Option
     Some(bytes.len() - remaining.len() + at)
 }
 
-/// The high bit of every byte that is zero; the lowest bit set is right, those above it may not be.
+/// Sets the high bit of every zero byte. Only the lowest set bit is exact; higher ones may be false positives.
 fn zero_bytes(word: u64) -> u64 {
     word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS
 }

@@ -1,5 +1,5 @@
-//! The request and response codes, one table each. A request with a code outside the table is answered with
-//! `RequestCodeNotSupported`; tools show such a code as a number. Source: RocketMQ 5.3.3 `RequestCode`, `ResponseCode`.
+//! The request and response codes. An unknown request code gets the response `RequestCodeNotSupported`; tools print it
+//! as a number. Source: RocketMQ 5.3.3 `RequestCode`, `ResponseCode`.
 
 use std::fmt;
 
@@ -69,7 +69,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// What a request asks for.
+    /// The type of a request.
     RequestCode {
         SendMessage = 10 "SEND_MESSAGE",
         PullMessage = 11 "PULL_MESSAGE",
@@ -273,7 +273,7 @@ codes! {
 }
 
 codes! {
-    /// How a request ended.
+    /// The status of a response.
     ResponseCode {
         Success = 0 "SUCCESS",
         SystemError = 1 "SYSTEM_ERROR",

@@ -1,4 +1,4 @@
-//! `RemotingCommand`: one request or response, as every other crate sees it. How it looks on the wire is `frame`'s business.
+//! [`RemotingCommand`]: a decoded request or response. The `frame` module has its wire format.
 
 use bytes::Bytes;
 
@@ -32,7 +32,7 @@ pub struct RemotingCommand {
     pub language: LanguageCode,
     /// The sender's version ordinal.
     pub version: i32,
-    /// The sender's number of the request; a response repeats it.
+    /// The request id, which the response echoes.
     pub opaque: i32,
     /// Response and one-way bits.
     pub flag: i32,
@@ -47,7 +47,7 @@ pub struct RemotingCommand {
 }
 
 impl RemotingCommand {
-    /// A request without custom header. Its opaque is 0: the connection numbers it when it sends it.
+    /// A request without a custom header. The connection assigns its `opaque` when sending it.
     pub fn request(code: RequestCode) -> Self {
         Self::new(code.number(), 0)
     }
@@ -109,12 +109,12 @@ impl RemotingCommand {
         H::decode(&self.ext_fields)
     }
 
-    /// The request code, when it is one of the table.
+    /// The request code, if known.
     pub fn request_code(&self) -> Option<RequestCode> {
         RequestCode::try_from(self.code).ok()
     }
 
-    /// The response code, when it is one of the table.
+    /// The response code, if known.
     pub fn response_code(&self) -> Option<ResponseCode> {
         ResponseCode::try_from(self.code).ok()
     }
@@ -134,7 +134,7 @@ impl RemotingCommand {
         self.flag |= FLAG_ONEWAY;
     }
 
-    /// Makes this the response to `request`: its opaque, in the serialize type that it understands.
+    /// Makes this the response to `request`, copying its `opaque` and serialize type.
     #[must_use]
     pub fn answers(mut self, request: &Self) -> Self {
         self.opaque = request.opaque;

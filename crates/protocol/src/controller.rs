@@ -1,4 +1,4 @@
-//! What takes the place of RocketMQ's controller commands: a Raft group elects its leader itself.
+//! Error hints for RocketMQ's controller commands, which Raft groups make unnecessary.
 
 /// Each command of RocketMQ's `mqadmin`, the code of its request, and its counterpart for a Raft group.
 const COMMANDS: [(&str, i32, &str); 7] = [

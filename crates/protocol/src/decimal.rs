@@ -16,7 +16,7 @@ pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
         if digit > 9 {
             return None;
         }
-        // Counted downwards, because the negative range is one larger.
+        // Accumulate as a negative number, because that range is one larger.
         value = value.checked_mul(10)?.checked_sub(i64::from(digit))?;
     }
     if negative { Some(value) } else { value.checked_neg() }

@@ -1,12 +1,12 @@
-//! What can be wrong with bytes that came from a peer or a file. Nothing here describes our own mistakes: those are assertions.
-//! Callers choose the wire's answer by the variant, never by the text.
+//! Errors in data from a peer or a file. Internal bugs are assertions instead. Callers choose the response code by
+//! variant, never by message.
 
 use thiserror::Error;
 
 /// A frame that cannot be understood: the connection that sent it is closed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FrameError {
-    /// The first word is below four or makes the frame larger than the limit.
+    /// The length field is below four or exceeds the frame limit.
     #[error("frame claims {claimed} bytes, between 4 and {max} are allowed")]
     Length {
         /// The length word as sent.
@@ -19,10 +19,10 @@ pub enum FrameError {
     HeaderLength {
         /// The header length as sent.
         claimed: usize,
-        /// What the frame holds after its two words.
+        /// The frame's bytes after its 8-byte prefix.
         left: usize,
     },
-    /// The top byte of the second word names no serialize type.
+    /// The serialize type byte is unknown.
     #[error("serialize type {0} is unknown")]
     SerializeType(u8),
     /// The JSON header is not a JSON object of the expected shape.
@@ -54,7 +54,7 @@ pub enum HeaderError {
         /// The field's name on the wire.
         field: &'static str,
     },
-    /// A field is there but is no value of its type.
+    /// A field's value cannot be parsed as its type.
     #[error("the custom header field <{field}> has the value {value:?}, expected {expected}")]
     Invalid {
         /// The field's name on the wire.
@@ -66,15 +66,15 @@ pub enum HeaderError {
     },
 }
 
-/// A stored message, a batch or an id that is not what it claims to be.
+/// A malformed stored message, batch or message id.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MessageError {
-    /// The record ends before the bytes that it claims.
+    /// The record is truncated.
     #[error("record claims {claimed} bytes, {left} are there")]
     Torn {
         /// The record's own length.
         claimed: u32,
-        /// What the caller handed over.
+        /// The bytes available.
         left: usize,
     },
     /// The magic is neither V1 nor V2.
@@ -109,7 +109,7 @@ pub enum MessageError {
         /// The checksum of the body.
         actual: u32,
     },
-    /// Topic or properties are no UTF-8.
+    /// The topic or the properties are not UTF-8.
     #[error("{part} is not UTF-8")]
     Text {
         /// Which field.
@@ -139,10 +139,10 @@ pub enum MessageError {
         /// The limit.
         max: usize,
     },
-    /// An id has the wrong length or is no hex.
+    /// An id has the wrong length or is not hexadecimal.
     #[error("message id {0:?} is malformed")]
     Id(String),
-    /// The compression type in the system flag is one that we do not have.
+    /// The compression type in the system flag is unsupported.
     #[error("compression type {0} is not supported")]
     Compression(u8),
     /// The compressed body cannot be expanded, or grows past the limit.
@@ -155,7 +155,7 @@ pub enum MessageError {
     },
 }
 
-/// A body that is no JSON, not even of fastjson's kind, or that has the wrong shape.
+/// A body that is not JSON, even in fastjson's dialect, or has the wrong shape.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BodyError {
     /// The text cannot be read as JSON.
@@ -184,13 +184,13 @@ pub enum BodyError {
         /// What it should be.
         expected: &'static str,
     },
-    /// The compressed register body breaks off or contradicts itself.
+    /// The compressed register body is truncated or inconsistent.
     #[error("compressed register body is malformed: {part}")]
     Register {
         /// Which part.
         part: &'static str,
     },
-    /// A compressed body expands past the limit or is no zlib stream.
+    /// A compressed body expands past the limit or is not a zlib stream.
     #[error("compressed body cannot be expanded to at most {max} bytes")]
     Inflate {
         /// The limit.
@@ -204,7 +204,7 @@ impl BodyError {
         Self::Member { member: "", expected }
     }
 
-    /// The same error, of this member unless it belongs to an inner one already.
+    /// Attributes the error to the member `name`, unless it already names an inner one.
     pub(crate) fn of_member(self, name: &'static str) -> Self {
         match self {
             Self::Member { member: "", expected } => Self::Member { member: name, expected },
@@ -213,7 +213,7 @@ impl BodyError {
     }
 }
 
-/// An integer that is no code of the table.
+/// An unknown request or response code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("code {0} is unknown")]
 pub struct UnknownCode(pub i32);
@@ -251,7 +251,7 @@ pub enum NameError {
     /// The name of a lite topic is not valid.
     #[error("invalid lite topic {0:?}: expected 1 to 64 of the characters a-z, A-Z, 0-9, _ and -")]
     LiteTopic(String),
-    /// A property has a character that would end it early, and make the rest another property.
+    /// A property contains a separator, which would inject another property.
     #[error("invalid property {0:?}: a name must not contain U+0001 or U+0002, and a value not U+0002")]
     Property(String),
     /// A subscription expression without any tag.

@@ -1,7 +1,7 @@
 //! The ext fields of a command: RocketMQ's "custom header", a flat list of names and values.
 //!
-//! What was decoded stays where it is, in the frame's own bytes; what is added goes into one string. So neither decoding nor
-//! building a header allocates per field. All texts are valid UTF-8: the frame decoder checks, `insert` takes strings.
+//! Decoded fields point into the frame's bytes, and added fields share one string, so nothing is allocated per field.
+//! All fields are valid UTF-8: the frame decoder checks, and `insert` takes strings.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub const EXT_FIELDS_MAX: usize = 1024;
 /// Bytes set aside for added fields at the first insertion: a send response with its region and trace fields fits.
 const ADDED_CAPACITY: usize = 256;
 
-/// A piece of text: where it begins and ends, in the decoded or (high bit of `start`) in the added bytes.
+/// A byte range in the decoded bytes or, if the high bit of `start` is set, in the added ones.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Span {
     start: u32,
@@ -25,24 +25,23 @@ pub(crate) struct Span {
 const ADDED_BIT: u32 = 1 << 31;
 
 impl Span {
-    /// A piece of the decoded bytes.
+    /// A range of the decoded bytes.
     pub(crate) fn decoded(start: usize, len: usize) -> Self {
         debug_assert!(start < ADDED_BIT as usize);
         Self { start: start as u32, len: len as u32 }
     }
 }
 
-/// One field: where its name and its value are.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FieldSpans {
     pub(crate) key: Span,
     pub(crate) value: Span,
 }
 
-/// A list of fields. It is not kept inside the command, because a command is moved often.
+/// Heap-allocated rather than inline, because commands are moved often.
 pub(crate) type FieldList = Vec<FieldSpans>;
 
-/// Room for the fields of a send.
+/// Enough for the fields of a send request.
 pub(crate) const FIELDS_CAPACITY: usize = 16;
 
 /// Names and values in the order of the wire.
@@ -59,7 +58,7 @@ impl ExtFields {
         Self::default()
     }
 
-    /// No fields, and room for the usual number of them with so many bytes together.
+    /// Preallocates the usual number of fields, and `bytes` for their text.
     pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self {
             decoded: Bytes::new(),
@@ -73,22 +72,22 @@ impl ExtFields {
         self.fields.len()
     }
 
-    /// Bytes of memory that the fields hold on to.
+    /// The bytes of memory that the fields retain.
     pub fn bytes_held(&self) -> usize {
         self.decoded.len() + self.added.capacity()
     }
 
-    /// Whether there is none.
+    /// Whether there are no fields.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
 
-    /// The value of a field; of a repeated one the last, as in Java.
+    /// The value of a field. For a repeated name the last wins, as in Java.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.get_bytes(key).map(as_utf8)
     }
 
-    /// The value of a field as bytes, for numbers: without another look at its UTF-8.
+    /// The value of a field as bytes, which skips UTF-8 validation.
     pub fn get_bytes(&self, key: &str) -> Option<&[u8]> {
         self.value_span(key).map(|span| self.bytes(span))
     }
@@ -120,7 +119,7 @@ impl ExtFields {
         self.insert(key, if value { "true" } else { "false" });
     }
 
-    /// Takes a field out; returns whether it was there.
+    /// Removes a field; returns whether it existed.
     pub fn remove(&mut self, key: &str) -> bool {
         let before = self.fields.len();
         let (decoded, added) = (&self.decoded, &self.added);
@@ -138,7 +137,7 @@ impl ExtFields {
         self.fields.iter().map(|field| (self.bytes(field.key), self.bytes(field.value)))
     }
 
-    /// Names as bytes, values as pieces that `text` turns into shared texts: for headers that read all fields in one pass.
+    /// Each name with the span of its value, for headers that read all fields in one pass.
     pub(crate) fn iter_spans(&self) -> impl Iterator<Item = (&[u8], Span)> {
         self.fields.iter().map(|field| (self.bytes(field.key), field.value))
     }
@@ -148,7 +147,7 @@ impl ExtFields {
         self.fields.iter().rev().find(|field| self.is_named(field, key)).map(|field| field.value)
     }
 
-    /// Most names differ in their length or their first letter, which costs less to see than a call of `memcmp`.
+    /// Compares length and first byte first, which rules out most names without a `memcmp`.
     fn is_named(&self, field: &FieldSpans, key: &str) -> bool {
         field.key.len as usize == key.len() && {
             let name = self.bytes(field.key);
@@ -156,12 +155,11 @@ impl ExtFields {
         }
     }
 
-    /// The bytes of a piece.
     pub(crate) fn bytes(&self, span: Span) -> &[u8] {
         span_bytes(&self.decoded, &self.added, span)
     }
 
-    /// The shared text of a piece.
+    /// Shares the frame's memory for a decoded span, and copies an added one.
     pub(crate) fn text(&self, span: Span) -> Text {
         if span.start & ADDED_BIT == 0 {
             let start = span.start as usize;
@@ -171,12 +169,11 @@ impl ExtFields {
         }
     }
 
-    /// The text of a piece, borrowed.
     pub(crate) fn str(&self, span: Span) -> &str {
         as_utf8(self.bytes(span))
     }
 
-    /// Appends a field without looking for another one of its name: `get` finds the last.
+    /// Appends a field without checking for a duplicate; `get` finds the last.
     pub(crate) fn append(&mut self, key: &str, value: &str) {
         let (key, value) = (self.add(key), self.add(value));
         self.fields.push(FieldSpans { key, value });
@@ -203,7 +200,7 @@ impl ExtFields {
         let start = self.added.len();
         assert!(start + text.len() < ADDED_BIT as usize, "ext fields never reach the size of many frames");
         match text.as_bytes() {
-            // The names of a send, and most of its numbers, cost less than a call of `memcpy`.
+            // Fast path: the names and most numbers of a send are one byte, which is cheaper to push than to `memcpy`.
             &[letter @ ..=0x7f] => self.added.push(char::from(letter)),
             _ => self.added.push_str(text),
         }
@@ -227,7 +224,7 @@ impl fmt::Debug for ExtFields {
     }
 }
 
-/// The same names with the same values, in whatever order; of a repeated name the last value counts.
+/// Ignores field order. For a repeated name the last value counts.
 impl PartialEq for ExtFields {
     fn eq(&self, other: &Self) -> bool {
         let same = |(key, _): (&str, &str)| self.get(key) == other.get(key);

@@ -41,7 +41,7 @@ macro_rules! languages {
         #[allow(missing_docs)]
         pub enum LanguageCode {
             $($variant,)*
-            /// A name or number outside the table; Java reads it as null and goes on.
+            /// An unknown name or number. Java reads it as null without failing.
             #[default]
             Unknown,
         }

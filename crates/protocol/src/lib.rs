@@ -1,8 +1,9 @@
-//! The wire and storage formats: frames, commands, headers, bodies, messages. Pure: no tokio, no file, no clock.
+//! The wire and storage formats: frames, commands, headers, bodies, messages. The crate does no I/O and reads no clock.
 //!
-//! Always true here: nothing that a peer or a file sent can make this crate panic or allocate more than a small multiple of what
-//! was sent; what is written is what RocketMQ 5.3.3 writes (golden bytes in `tests/golden`); what is read is what any RocketMQ client
-//! since 3.x has been seen to write.
+//! Invariants:
+//! - No input makes this crate panic, or allocate more than a small multiple of its size.
+//! - Output matches RocketMQ 5.3.3 (golden files in `tests/golden`).
+//! - Everything that RocketMQ clients since 3.x are known to write is accepted.
 
 mod allocation;
 pub mod body;

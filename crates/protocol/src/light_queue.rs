@@ -1,10 +1,11 @@
-//! Light message queues: their names, and the properties that put a message into them (docs/design/storage.md#light-queues).
+//! Light message queues: their names, and the properties that put a message into them
+//! (docs/design/storage.md#light-queues).
 //!
-//! A message is stored once, in a queue of its topic, and is indexed in each light queue that `INNER_MULTI_DISPATCH` names. A lite
-//! topic is the light queue `%LMQ%$parent$name`.
+//! A message is stored once, in a queue of its topic, and is indexed in each light queue that `INNER_MULTI_DISPATCH`
+//! names. A lite topic is the light queue `%LMQ%$parent$name`.
 //!
-//! Always true: a record is in light queues only if its last property is [`POSITION_PROPERTY`], and names the record's own position in the log.
-//! So a copy of the record is in none, whichever release makes it, and neither is a record whose properties came from a client.
+//! Invariant: a record belongs to light queues only if its last property is [`POSITION_PROPERTY`] and holds the
+//! record's own log position. So neither a copy, made by any release, nor properties from a client can add it to one.
 
 use crate::error::NameError;
 use crate::properties::{self, INNER_MULTI_DISPATCH, INNER_MULTI_QUEUE_OFFSET};
@@ -16,10 +17,10 @@ pub const POSITION_PROPERTY: &str = "__LIGHT_AT";
 pub const BROKER_PROPERTIES: [&str; 2] = [INNER_MULTI_QUEUE_OFFSET, POSITION_PROPERTY];
 /// The messages of this topic delete light queues.
 pub const EXPIRY_TOPIC: &str = "rmq_sys_LIGHT_EXPIRY";
-/// What the names of all lite topics begin with.
+/// The prefix of every lite topic's light queue.
 pub const LITE_PREFIX: &str = "%LMQ%$";
 
-/// The longest name of a light queue, with its prefix: that of a file in RocketMQ.
+/// The longest light queue name, with its prefix. In RocketMQ it is a file name.
 pub const NAME_BYTES_MAX: usize = 255;
 /// The longest name of a lite topic. Source: RocketMQ 5.5.0 `ProxyConfig.maxLiteTopicSize`.
 pub const LITE_TOPIC_BYTES_MAX: usize = 64;
@@ -28,7 +29,7 @@ pub const QUEUES_PER_MESSAGE_MAX: usize = 1_000;
 
 /// The attribute of a parent topic: after how many minutes without a message a lite topic is deleted.
 pub const EXPIRATION: &str = "lite.topic.expiration";
-/// The attribute that makes a lite group: its parent topic.
+/// The group attribute that makes it a lite group; the value is its parent topic.
 pub const BIND_TOPIC: &str = "lite.bind.topic";
 /// The attribute of a lite group: `Shared` or `Exclusive`.
 pub const SUB_MODEL: &str = "lite.sub.model";
@@ -43,10 +44,10 @@ pub const RESET_AT_UNSUBSCRIBE: &str = "lite.sub.reset.offset.unsubscribe";
 /// The field with which an acknowledgement, a change of invisible time, a dead letter or a pull names a lite topic.
 pub const LITE_TOPIC_FIELD: &str = "liteTopic";
 
-/// The digits that are reserved for an offset, and for the position.
+/// The digits reserved for a queue offset; the next constant is for the log position.
 const OFFSET_DIGITS: usize = 15;
 const POSITION_DIGITS: usize = 20;
-/// No light queue gets a greater offset.
+/// The maximum offset in a light queue.
 pub const OFFSET_MAX: u64 = 10u64.pow(OFFSET_DIGITS as u32) - 1;
 /// What precedes the digits of the position.
 const POSITION_PREFIX: &[u8] = b"\x02__LIGHT_AT\x01";
@@ -66,7 +67,8 @@ pub fn lite_topic_of(queue: &str) -> Option<(&str, &str)> {
     queue.strip_prefix(LITE_PREFIX)?.split_once('$')
 }
 
-/// Checks the name of a light queue. It may hold more than a topic's, because MQTT makes it from any topic name.
+/// Validates a light queue name. It allows more characters than a topic name, because MQTT derives it from any MQTT
+/// topic.
 pub fn validate(queue: &str) -> Result<(), NameError> {
     let is_allowed = |character: char| character != ',' && !character.is_control();
     let is_valid = queue.len() > LMQ_PREFIX.len() && is_light(queue) && queue.chars().all(is_allowed);
@@ -88,8 +90,8 @@ fn shortened(name: &str) -> String {
     name.chars().take(80).collect()
 }
 
-/// Appends the properties that put a message into these light queues, with room for what the log's writer fills in. They must stay
-/// the last properties of the record. The names are valid and distinct; a message of [`EXPIRY_TOPIC`] has none.
+/// Appends the properties that put a message into `queues`, with placeholders that the log's writer fills in. They must
+/// stay the record's last properties. The names must be valid and distinct; a message of [`EXPIRY_TOPIC`] has none.
 pub fn reserve(text: &mut String, queues: &[&str]) {
     const OFFSET_PLACEHOLDER: &str = "0000000000000000";
     const POSITION_PLACEHOLDER: &str = "--------------------";
@@ -108,7 +110,7 @@ pub fn reserve(text: &mut String, queues: &[&str]) {
     properties::append(text, POSITION_PROPERTY, POSITION_PLACEHOLDER);
 }
 
-/// Whether a record, or its properties, may end as [`reserve`] or [`stamp`] leave them. Every message passes here.
+/// A cheap test of whether `bytes` end with a reserved or stamped position. It runs for every message.
 #[inline]
 fn may_have_position(bytes: &[u8]) -> bool {
     let name = POSITION_PREFIX.len() - 1;
@@ -119,7 +121,7 @@ fn may_have_position(bytes: &[u8]) -> bool {
             .is_some_and(|at| at >= name && bytes[at - name..=at] == *POSITION_PREFIX)
 }
 
-/// Whether a record ends with the room that [`reserve`] leaves.
+/// Whether a record ends with the placeholder that [`reserve`] writes.
 #[inline]
 pub fn is_reserved(record: &[u8]) -> bool {
     const END: &[u8; POSITION_PREFIX.len() + POSITION_DIGITS + 1] =
@@ -137,8 +139,8 @@ fn last_values(text: &[u8]) -> Option<(&str, &str, &str)> {
     Some((value(INNER_MULTI_DISPATCH).unwrap_or_default(), offsets, position))
 }
 
-/// Fills in the room in a record's properties: the offset that `next` returns for each light queue, and the record's position. The
-/// offsets are written as RocketMQ writes them, and zeros before the position take up the rest.
+/// Fills in the placeholders: the offset that `next` returns for each light queue, and the record's position. Offsets
+/// are unpadded, as in RocketMQ; leading zeros in the position take up the slack.
 pub fn stamp(text: &mut [u8], position: u64, mut next: impl FnMut(&str) -> u64) {
     let Some((queues, reserved, _)) = last_values(text).filter(|_| is_reserved(text)) else { return };
     let mut end = Vec::with_capacity(reserved.len() + POSITION_PREFIX.len() + POSITION_DIGITS);
@@ -166,7 +168,7 @@ pub fn queue_offsets(text: &[u8], position: u64) -> Option<impl Iterator<Item = 
         return None;
     }
     let (queues, offsets, _) = last_values(text).filter(|(.., at)| at.parse() == Ok(position))?;
-    // The index puts a message whose offset is damaged at the end of its queue.
+    // A corrupt offset becomes 0, which the index appends at the end of its queue.
     let offsets = offsets.split(',').map(|offset| offset.parse().unwrap_or(0)).chain(std::iter::repeat(0));
     Some(queues.split(',').zip(offsets).filter(|(queue, _)| is_light(queue) && queue.len() <= NAME_BYTES_MAX))
 }

@@ -1,4 +1,4 @@
-//! The queue of a FIFO message group. Endpoints and tools must agree on it, or a group loses its order.
+//! Maps a FIFO message group to its queue. Endpoints and tools must agree on the mapping, or the group loses its order.
 
 use crate::tags::java_hash;
 

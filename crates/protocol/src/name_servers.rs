@@ -3,10 +3,10 @@
 /// Source: RocketMQ `NamesrvStartup`.
 const DEFAULT_PORT: u16 = 9876;
 
-/// The addresses of a list with `;` or `,` between them. A host alone gets the default port.
+/// Splits a list at `;` or `,`. A bare host gets the default port.
 pub fn addresses(list: &str) -> Vec<String> {
     let with_port = |word: &str| {
-        // A number alone is a mistake, which resolvers would take for an IP address.
+        // A bare number is a mistake, which resolvers would parse as an IP address.
         let is_host = word.ends_with(']') || !(word.contains(':') || word.parse::<u64>().is_ok());
         if is_host { format!("{word}:{DEFAULT_PORT}") } else { word.to_owned() }
     };

@@ -10,7 +10,7 @@ use memchr::memmem::Finder;
 
 use crate::byte_search::find_any;
 
-/// So many properties are compared one by one when a list is made.
+/// Beyond this many properties, collecting deduplicates with a hash map.
 const LINEAR_SEARCH_MAX: usize = 64;
 
 /// Between a name and its value.
@@ -21,7 +21,7 @@ pub const PROPERTY_SEPARATOR: char = '\u{2}';
 pub const PROPERTIES_BYTES_MAX: usize = i16::MAX as usize;
 /// Between the keys of `KEYS`.
 pub const KEY_SEPARATOR: char = ' ';
-/// Properties whose names begin so are not stored.
+/// Properties with this name prefix are not stored.
 pub const TRANSIENT_PREFIX: &str = "__RMQ.TRANSIENT.";
 
 macro_rules! names {
@@ -96,7 +96,7 @@ names! {
     DLQ_ORIGIN_MESSAGE_ID "DLQ_ORIGIN_MESSAGE_ID",
 }
 
-/// How urgent a message is: more with a higher number. Source: RocketMQ 5.5.0 `MessageConst.PROPERTY_PRIORITY`.
+/// A message's priority; higher is more urgent. Source: RocketMQ 5.5.0 `MessageConst.PROPERTY_PRIORITY`.
 pub const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
 /// The lite topic of a message. Source: RocketMQ 5.5.0 `MessageConst.PROPERTY_LITE_TOPIC`.
 pub const LITE_TOPIC: &str = "__LITE_TOPIC";
@@ -106,8 +106,8 @@ pub fn iter(text: &str) -> impl Iterator<Item = (&str, &str)> {
     Pairs { remaining: text }.filter(|(name, value)| !name.is_empty() && !value.is_empty())
 }
 
-/// The parts of stored properties that are text, each a series of whole properties. RocketMQ stores the properties of a batch as the
-/// producer sent them, so one of them may be in another encoding.
+/// The runs of stored properties that are valid UTF-8. RocketMQ stores a batch's properties as the producer sent them,
+/// so some may be in another encoding.
 pub fn text_parts(bytes: &[u8]) -> impl Iterator<Item = &str> {
     let is_separator = |byte: &u8| *byte == PROPERTY_SEPARATOR as u8;
     let mut remaining = Some(bytes);
@@ -122,8 +122,8 @@ pub fn text_parts(bytes: &[u8]) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Properties as text. Bytes that are not UTF-8 become replacement characters, as in Java. Those take three bytes each, so a long text
-/// gets question marks instead: a copy of the message must have room for it.
+/// Converts properties to UTF-8. Invalid bytes become replacement characters, as in Java. Those take three bytes each,
+/// so long properties get `?` instead, to keep a copy of the message within the size limit.
 pub fn to_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
     match String::from_utf8_lossy(bytes) {
         Cow::Owned(text) if text.len() > PROPERTIES_BYTES_MAX / 2 => {
@@ -136,7 +136,8 @@ pub fn to_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// Names and values, empty ones too. Every message is searched when it is accepted and when it is dispatched, hence no `str::split`.
+/// Iterates over names and values, including empty ones. Avoids `str::split`, because every message is scanned on send
+/// and on dispatch.
 struct Pairs<'a> {
     remaining: &'a str,
 }
@@ -161,12 +162,12 @@ impl<'a> Iterator for Pairs<'a> {
     }
 }
 
-/// The value of a property; of a repeated one the last, as in Java's map.
+/// The value of a property. For a repeated name the last wins, as in Java's map.
 pub fn get<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     iter(text).filter(|(found, _)| *found == name).map(|(_, value)| value).last()
 }
 
-/// Looks one property up in many texts, without reading the others one by one.
+/// A precompiled substring search for one property, for use on many messages.
 #[derive(Debug)]
 pub struct PropertyFinder(Finder<'static>);
 
@@ -176,7 +177,7 @@ impl PropertyFinder {
         Self(Finder::new(&format!("{name}{NAME_VALUE_SEPARATOR}")).into_owned())
     }
 
-    /// As [`get`].
+    /// Finds the property's value, like [`get`].
     pub fn find<'a>(&self, text: &'a str) -> Option<&'a str> {
         let bytes = text.as_bytes();
         let is_property_start = |at: &usize| *at == 0 || bytes[at - 1] == PROPERTY_SEPARATOR as u8;
@@ -248,7 +249,7 @@ impl Properties {
         }
     }
 
-    /// Takes a property out.
+    /// Removes a property.
     pub fn remove(&mut self, name: &str) -> Option<String> {
         let at = self.0.iter().position(|(found, _)| found == name)?;
         Some(self.0.remove(at).1)
@@ -264,12 +265,12 @@ impl Properties {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// How many there are.
+    /// The number of properties.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no properties.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -292,7 +293,7 @@ impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Properties {
         for (name, value) in pairs.by_ref().take(LINEAR_SEARCH_MAX) {
             properties.set(name, value);
         }
-        // No real message has so many. Comparing each with all others would take hours for a malicious text.
+        // Switch to a hash map: the linear search is quadratic, and would take hours on malicious input.
         let mut indexes: HashMap<String, usize> = HashMap::new();
         for (name, value) in pairs {
             if indexes.is_empty() {

@@ -1,12 +1,12 @@
-//! The handle with which a producer recalls a delayed message: five words in Base64 for URLs.
+//! The handle with which a producer recalls a delayed message.
 //!
-//! `v1 topic broker deliverTime uniqueKey`. Source: RocketMQ 5.3.3 `RecallMessageHandle`.
+//! It is `v1 topic broker deliverTime uniqueKey` in URL-safe Base64. Source: RocketMQ 5.3.3 `RecallMessageHandle`.
 
 use data_encoding::{BASE64URL, BASE64URL_NOPAD};
 
 const VERSION: &str = "v1";
 
-/// What a handle says.
+/// A decoded recall handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecallHandle {
     /// The topic that the message was sent to.
@@ -15,7 +15,7 @@ pub struct RecallHandle {
     pub broker_name: String,
     /// When it is delivered, ms since 1970.
     pub deliver_ms: i64,
-    /// Its unique key.
+    /// The message's unique key.
     pub unique_key: String,
 }
 
@@ -26,7 +26,7 @@ impl RecallHandle {
         BASE64URL.encode(format!("{VERSION} {topic} {broker_name} {deliver_ms} {unique_key}").as_bytes())
     }
 
-    /// Reads a handle; `None` when it is none.
+    /// Decodes a handle; `None` if malformed.
     pub fn decode(text: &str) -> Option<Self> {
         // Java reads handles with and without the padding that it writes.
         let words = BASE64URL_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()?;

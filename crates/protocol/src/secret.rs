@@ -10,7 +10,7 @@ use crate::json::{Json, Value, Writer};
 pub struct Secret(String);
 
 impl Secret {
-    /// Keeps this text.
+    /// Wraps a string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -20,7 +20,7 @@ impl Secret {
         &self.0
     }
 
-    /// Whether there is none.
+    /// Whether the secret is empty or only whitespace.
     pub fn is_blank(&self) -> bool {
         self.0.trim().is_empty()
     }

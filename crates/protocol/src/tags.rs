@@ -2,7 +2,7 @@
 
 use crate::error::NameError;
 
-/// Longest expression that an error repeats.
+/// The longest expression that an error quotes.
 const SHOWN_CHARS_MAX: usize = 64;
 
 /// Every tag.
@@ -55,7 +55,7 @@ impl TagExpression {
         self.codes.is_empty()
     }
 
-    /// Whether the broker lets a unit with this code through; the client compares the text again.
+    /// Whether a consume queue unit with this tags code matches. The client compares the tag itself again.
     pub fn matches_code(&self, tags_code: i64) -> bool {
         self.is_all() || i32::try_from(tags_code).is_ok_and(|code| self.codes.binary_search(&code).is_ok())
     }

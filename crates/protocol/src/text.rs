@@ -1,5 +1,4 @@
-//! `Text`: a string that is a slice of shared bytes. Headers hold it, so that decoding a request copies no text.
-//! The bytes are valid UTF-8 always: every constructor takes a string or checks.
+//! [`Text`]: a string backed by shared bytes, so that decoding a header copies nothing. Invariant: the bytes are valid UTF-8.
 
 use std::borrow::Borrow;
 use std::fmt;

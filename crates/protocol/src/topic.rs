@@ -5,11 +5,11 @@ use crate::error::NameError;
 
 /// The attribute in which RocketMQ 5 keeps the message type of a topic. Source: RocketMQ 5.3.3 `TopicAttributes`.
 pub const MESSAGE_TYPE: &str = "message.type";
-/// The attribute of a topic that stores equal unique keys once: for how many seconds. RocketMQ does not have it.
+/// The topic attribute with the window, in seconds, in which equal unique keys are deduplicated. Not in RocketMQ.
 pub const DEDUP_WINDOW: &str = "dedup.window";
-/// A group's retry topic: this and the group.
+/// The prefix of a group's retry topic.
 pub const RETRY_PREFIX: &str = "%RETRY%";
-/// A group's dead-letter topic: this and the group.
+/// The prefix of a group's dead-letter topic.
 pub const DLQ_PREFIX: &str = "%DLQ%";
 /// A light message queue.
 pub const LMQ_PREFIX: &str = "%LMQ%";
@@ -20,7 +20,7 @@ pub const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
 /// The group that reads RocketMQ's revive log. Its offset is the last record that is done, not the next one. Source: RocketMQ
 /// `PopAckConstants.REVIVE_GROUP`.
 pub const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
-/// The reserved group whose offset in a dead-letter topic is that of the first open dead letter. RocketMQ does not have it.
+/// The reserved group whose offset in a dead-letter topic marks the first unhandled dead letter. Not in RocketMQ.
 pub const DEAD_LETTERS_GROUP: &str = "CID_RMQ_SYS_DEAD_LETTERS";
 /// The group that sends and reads the messages of [`PROBE`]. It has no members and no offsets. RocketMQ does not have it.
 pub const PROBE_GROUP: &str = "CID_RMQ_SYS_PROBE";
@@ -33,7 +33,7 @@ pub const SCHEDULE: &str = "SCHEDULE_TOPIC_XXXX";
 pub const BENCHMARK: &str = "BenchmarkTest";
 /// Half messages.
 pub const TRANSACTION_HALF: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
-/// Marks of half messages that were committed or rolled back.
+/// Records of which half messages were committed or rolled back.
 pub const TRANSACTION_OP_HALF: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 /// Half messages that were checked too often.
 pub const TRANSACTION_CHECK_MAX_TIME: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
@@ -45,7 +45,7 @@ pub const SELF_TEST: &str = "SELF_TEST_TOPIC";
 pub const OFFSET_MOVED_EVENT: &str = "OFFSET_MOVED_EVENT";
 /// Timer messages of 5.x wait here.
 pub const TIMER: &str = "rmq_sys_wheel_timer";
-/// Copies of popped messages whose segments retention needs. RocketMQ does not have it.
+/// Copies of popped messages, made so that retention can delete their segments. Not in RocketMQ.
 pub const POP_COPIES: &str = "rmq_sys_POP_COPIES";
 /// The messages with which consoles measure availability. RocketMQ does not have it.
 pub const PROBE: &str = "rmq_sys_PROBE";
@@ -54,13 +54,13 @@ pub const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 /// The suffix of a cluster's reply topic.
 pub const REPLY_SUFFIX: &str = "REPLY_TOPIC";
 
-/// The longest topic name a broker takes.
+/// The longest topic name.
 pub const TOPIC_LEN_MAX: usize = 127;
 /// The longest retry or dead-letter topic.
 pub const RETRY_OR_DLQ_LEN_MAX: usize = 255;
-/// The most queues of one topic. Clients and servers that read a topic's numbers allocate something for each queue.
+/// The most queues of one topic, since clients and servers allocate memory per queue.
 pub const QUEUES_MAX: i32 = 65_536;
-/// The longest group name a broker takes.
+/// The longest group name.
 pub const GROUP_LEN_MAX: usize = 255;
 
 /// Topics whose names no application may create or change.
@@ -84,7 +84,7 @@ pub const NOT_ALLOWED_TO_SEND: &[&str] = &[
     TRANSACTION_CHECK_MAX_TIME,
     SELF_TEST,
     OFFSET_MOVED_EVENT,
-    // RocketMQ takes messages for it; here it also holds what was delivered.
+    // RocketMQ accepts sends to this topic; here it also records delivery progress.
     TIMER,
     crate::light_queue::EXPIRY_TOPIC,
     POP_COPIES,
@@ -120,14 +120,14 @@ pub fn is_not_allowed_to_send(topic: &str) -> bool {
     NOT_ALLOWED_TO_SEND.contains(&topic)
 }
 
-/// Whether only brokers write and read the topic: it has waiting messages, or their own records.
+/// Whether only brokers use the topic, for pending (delayed, half) messages or their own records.
 pub fn is_internal(topic: &str) -> bool {
     is_not_allowed_to_send(topic)
         || [TIMER, crate::light_queue::EXPIRY_TOPIC].contains(&topic)
         || topic.starts_with(REVIVE_PREFIX)
 }
 
-/// Whether healthy clients ask for the topic whether or not it exists.
+/// Whether correctly configured clients query the topic even if it does not exist.
 pub fn is_optional(topic: &str) -> bool {
     is_retry(topic) || is_dlq(topic) || topic.starts_with(LMQ_PREFIX) || (is_system(topic) && topic != TRACE)
 }

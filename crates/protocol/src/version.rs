@@ -20,7 +20,7 @@ const V3_0_0_NAMES: [&str; 16] = [
     "V3_0_0_FINAL",
 ];
 
-/// Numbers from here on are all one.
+/// All numbers from here on are named `HIGHER_VERSION`.
 const HIGHER_VERSION: i32 = 612;
 
 /// A run of versions: the ordinal of its first snapshot, its major and first minor number, the first patch of each minor, patches per minor.

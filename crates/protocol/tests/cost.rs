@@ -1,6 +1,6 @@
-//! Whatever a client sends costs no more than a small multiple of its bytes, in time and in memory.
+//! Checks that decoding any input takes linear time and memory.
 //!
-//! One test after the other in one function, because the memory of the whole process is measured.
+//! All cases run in one test, because it measures the memory of the whole process.
 
 use std::fmt::Write;
 use std::sync::mpsc;
@@ -22,7 +22,7 @@ use protocol::{Bytes, BytesMut, RemotingCommand, RequestCode, SerializeType, fra
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// Each input takes some ten milliseconds without optimisation, on a busy machine a second. What is not linear takes minutes.
+/// An input takes tens of milliseconds in a debug build, or a second on a busy machine. Superlinear code takes minutes.
 const TIME_MAX: Duration = Duration::from_secs(100);
 /// A list of one-digit numbers becomes a list of values, and that one a set.
 const FACTOR_MAX: usize = 100;
@@ -51,7 +51,7 @@ fn body<B: Body + 'static>() -> DecodeFn {
     Box::new(|text| drop(B::decode(&text)))
 }
 
-/// `part` so often, each time with its number in the place of `#`.
+/// Repeats `part`, replacing `#` with the index.
 fn repeated(part: &str, count: usize) -> String {
     let mut text = String::new();
     for number in 0..count {
@@ -120,7 +120,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
         }
         let good = framed(&command);
         assert_bounded_cost("long names of fields", good.clone(), FACTOR_MAX, decode());
-        // The same with texts that are not UTF-8: they are replaced.
+        // Again with invalid UTF-8, which is replaced.
         let broken: Vec<u8> = good.iter().map(|byte| if *byte == 0xC3 { 0xFF } else { *byte }).collect();
         assert_bounded_cost("long names of fields, not UTF-8", broken, FACTOR_MAX, decode());
         let mut escaped = RemotingCommand::request(RequestCode::HeartBeat);
@@ -138,7 +138,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
         ("references", format!("{{\"a\":{{}},\"b\":[{}]}}", "{\"$ref\":\"$.a\"},".repeat(50_000))),
     ];
     for (what, list) in lists {
-        // As it is, and in each place where a body has a list or a map.
+        // On its own, and then in each list or map of a body.
         assert_bounded_cost(what, list.clone(), FACTOR_MAX, Box::new(|text| drop(json::parse(&text))));
         let nested_in = |path: &[&str]| {
             let (mut text, mut end) = (String::new(), String::new());
@@ -186,7 +186,7 @@ fn every_input_costs_a_small_multiple_of_its_bytes() {
     let zeros = vec![b'0'; 20 << 20];
     std::io::Read::read_to_end(&mut ZlibEncoder::new(&zeros[..], Compression::best()), &mut bomb).unwrap();
     drop(zeros);
-    // Expanded to a hundred times its length and not further; a growing buffer takes three times what it holds.
+    // Decompression stops at 100 times the input, and a growing buffer peaks at three times its contents.
     assert_bounded_cost(
         "a bomb",
         bomb,

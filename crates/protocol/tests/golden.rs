@@ -38,7 +38,7 @@ fn command(bytes: &Bytes) -> RemotingCommand {
     command
 }
 
-/// Parses the custom header, then makes the same ext fields of it.
+/// Parses the custom header, and checks that it encodes to the same ext fields.
 fn header<H: Header + Debug>(command: &RemotingCommand) -> H {
     let header: H = command.header().unwrap();
     let again = RemotingCommand::request(protocol::RequestCode::SendMessage).with_header(&header);

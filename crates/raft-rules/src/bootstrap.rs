@@ -1,15 +1,15 @@
-//! Whether a replica that belongs to no group may found one.
+//! Decides whether a replica that belongs to no Raft group may bootstrap one.
 
 use std::collections::BTreeMap;
 
 use crate::Quorum;
 use crate::known_group::NameServerReport;
 
-/// The Raft address of each standby of a group, by node. The configuration of a voter names none, so a founder learns them from the name
-/// servers.
+/// The Raft address of each standby, by node. A voter's configuration lists no standbys, so a bootstrapper learns them
+/// from the name servers.
 pub type Standbys = BTreeMap<u64, String>;
 
-/// Which members must answer when a group is formed.
+/// Which members must respond for a group to be bootstrapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapQuorum {
     /// Every member.
@@ -18,50 +18,50 @@ pub enum BootstrapQuorum {
     Majority,
 }
 
-/// A member of the configuration, as the founder finds it.
+/// A configured member, as the bootstrapper finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapPeer {
-    /// The founder itself, or a member with an empty store.
+    /// The bootstrapper itself, or a member with an empty store.
     Ready,
-    /// It belongs to a group.
+    /// Already belongs to a group.
     Formed,
-    /// It has the messages of a classic store.
+    /// Has the messages of a classic store.
     HasRecords,
-    /// Its store has joined an import, and the founder does not have the imported messages.
+    /// Ran `import --join`, and the bootstrapper does not have the imported messages.
     AwaitsImport,
-    /// It does not answer.
+    /// Does not respond.
     Absent {
-        /// Whether it had data when the founder last met it.
+        /// Whether it had data at the last contact.
         had_data: bool,
     },
 }
 
-/// Why no group is founded. A number is the position of a member.
+/// Why no group is bootstrapped. Except in `TooFew`, a number is an index into the members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapRefused {
-    /// A member will come back with its data.
+    /// An absent member has data.
     DataAbsent(usize),
     /// A member belongs to a group.
     AlreadyFormed,
-    /// A member has messages, and must be the founder.
+    /// A member has messages, so it must be the bootstrapper.
     HasRecords(usize),
-    /// A member waits for the imported store, which must be the founder.
+    /// A member waits for the imported store, which must be the bootstrapper.
     AwaitsImport(usize),
-    /// Every member has to answer, and this one does not.
+    /// Every member must respond, and this one does not.
     Absent(usize),
-    /// Only so many members answer.
+    /// Only this many members respond.
     TooFew(usize),
-    /// The name servers have yet to answer, or know of messages under the broker name.
+    /// The name servers have not responded yet, or know of messages under the broker name.
     NameNotFree,
 }
 
-/// Whether a store that belongs to no group takes part in a founder's group. A store that has joined an import knows that the
-/// group has messages, so it refuses a founder without any.
+/// Whether a store without a group joins a bootstrapper's group. A store that awaits an import knows that the group has
+/// messages, so it refuses a bootstrapper without any.
 pub fn accepts_bootstrapper(awaits_import: bool, bootstrapper_has_data: bool) -> bool {
     !awaits_import || bootstrapper_has_data
 }
 
-/// Decides whether these members found a group.
+/// Decides whether `members` may bootstrap a group.
 pub fn may_bootstrap(
     members: &[BootstrapPeer],
     required: BootstrapQuorum,
@@ -81,7 +81,7 @@ pub fn may_bootstrap(
         return Err(BootstrapRefused::AwaitsImport(at));
     }
     let present = members.iter().filter(|member| **member == BootstrapPeer::Ready).count();
-    // The founder has the identity of a known group without its log, which an absent member may have.
+    // The bootstrapper has the identity of a known group but not its log, which an absent member may have.
     let needs_all =
         required == BootstrapQuorum::Everybody || matches!(report, NameServerReport::Committed(_));
     match members.iter().position(|member| *member != BootstrapPeer::Ready) {

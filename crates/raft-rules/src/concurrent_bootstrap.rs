@@ -1,14 +1,17 @@
-//! What becomes of a store when several replicas found a group at once (docs/design/membership.md#bootstrap).
+//! Decides what happens to a store when several replicas bootstrap a group at once
+//! (docs/design/membership.md#bootstrap).
 //!
-//! Each founder writes a first entry that names the stores which it has met, and Raft's election decides between these entries. The
-//! winner and a loser may not have met. The loser must still join, and a store of another group must not.
+//! Each bootstrapper writes a first entry that names the stores it has reached, and Raft's election picks one of these
+//! entries. The winner's entry may not name a loser's store. That loser must still be able to join, while a store of
+//! another group must not.
 
-/// What a log with at least one entry holds.
+/// What a non-empty log holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogContent {
-    /// The first members and the blank entries that begin terms, all written by this replica. None is known to be committed.
+    /// Only the initial membership and the blank entries that start terms, all written by this replica and not known to
+    /// be committed.
     OwnBootstrap,
-    /// The same kinds of entries, but some are committed, or were copied from a leader.
+    /// Only bootstrap entries, but some are committed or were copied from a leader.
     SharedBootstrap,
     /// Any other entry, or the records of a classic store.
     Data,
@@ -20,8 +23,8 @@ impl LogContent {
         self != Self::Data
     }
 
-    /// Whether this store tells its identity to a leader that does not know it, so that the leader's log replaces this one. Only a
-    /// store that never acknowledged an entry does. After a loss of entries, the log is no proof of that.
+    /// Whether this store reveals its identity to a leader that does not know it, so that the leader's log replaces its
+    /// own. That is safe only if it never acknowledged an entry, which a log that has lost entries cannot prove.
     pub fn may_be_overwritten(self, is_missing_entries: bool) -> bool {
         self == Self::OwnBootstrap && !is_missing_entries
     }

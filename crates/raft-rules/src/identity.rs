@@ -1,39 +1,41 @@
-//! What tells one group from another, and one history of a group from a later one.
+//! The identity of a Raft group, which distinguishes it from other groups and from its own earlier generations.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A generation is the second of its take-over, followed by six random digits.
+/// A generation is the Unix second of its take-over, followed by six random digits.
 const GENERATIONS_PER_SECOND: u64 = 1_000_000;
 
-/// When a generation began, in seconds since 1970.
+/// When a generation started, in Unix seconds.
 pub fn generation_start_secs(generation: u64) -> u64 {
     generation / GENERATIONS_PER_SECOND
 }
 
-/// The identity of a group. The default is that of a group which an earlier release has founded, until it has drawn an id.
+/// The identity of a group. A group bootstrapped by an earlier release has the default until it generates an id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct GroupIdentity {
-    /// Random, and kept by a take-over. 0 stands for any id.
+    /// Random, and preserved by a take-over. 0 matches any id.
     pub id: u64,
-    /// The last generation that began from a copy of a store, or from a store without an id. It replaces only a group that is down.
+    /// The last generation that started from a copy of a store, or from a store without an id. Such a generation
+    /// replaces only a group that is down.
     pub restored_in: u64,
-    /// 0 until the first take-over or restore. It follows the clock, because two operators would choose the same next number.
+    /// 0 until the first take-over or restore. Derived from the clock, because two independent take-overs would pick
+    /// the same successor of a counter.
     pub generation: u64,
-    /// How often the group has continued after a loss of committed entries that it knew of.
+    /// How often the group has continued after a known loss of committed entries.
     pub losses: u32,
 }
 
 impl GroupIdentity {
-    /// The identity of a new group. It has the generation that the name servers know under its name, so that it neither supersedes
-    /// the group before it, nor is superseded by it.
+    /// The identity of a new group. It takes the generation that the name servers know for its name, so that neither it
+    /// nor its predecessor supersedes the other.
     pub fn bootstrapped(known_generation: u64, random: u64) -> Self {
         Self { generation: known_generation, ..Self::default() }.with_id(random)
     }
 
-    /// The same with an id, unless it has one.
+    /// Sets the id from `random`, unless there is one.
     pub fn with_id(self, random: u64) -> Self {
         if self.id == 0 { Self { id: random.max(1), ..self } } else { self }
     }
@@ -47,7 +49,7 @@ impl GroupIdentity {
         Self { restored_in, generation, ..self.with_id(random) }
     }
 
-    /// The same after a take-over by a copy of a store.
+    /// Marks the current generation as started from a copy of a store.
     pub fn restored(self) -> Self {
         Self { restored_in: self.generation, ..self }
     }
@@ -62,7 +64,7 @@ impl GroupIdentity {
         Self { losses: self.losses.saturating_add(1), ..self }
     }
 
-    /// The later one of two identities of one group, with the id of the other if it has none.
+    /// The later of two identities of one group. If it has no id, it takes the other's.
     pub fn merge(self, other: Self) -> Self {
         let recency = |identity: Self| (identity.generation, identity.losses);
         let (earlier, later) = if recency(other) > recency(self) { (self, other) } else { (other, self) };
@@ -91,9 +93,9 @@ impl fmt::Display for GroupIdentity {
 pub struct LogEnd {
     /// The term of the leader that appended it.
     pub term: u64,
-    /// That leader.
+    /// The node id of the leader that appended the entry.
     pub node: u64,
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
 }
 
@@ -107,7 +109,7 @@ pub struct CommitPoint {
 }
 
 impl CommitPoint {
-    /// Whether a log with this end can have the entry.
+    /// Whether a log that ends at `end` can contain this entry.
     pub fn may_be_in(self, end: Option<LogEnd>) -> bool {
         end.is_some_and(|end| end.term >= self.term && end.index >= self.index)
     }

@@ -1,31 +1,32 @@
-//! What a name server knows of the group that has a broker name, and what follows from that for a replica.
+//! A name server's record of the Raft group that owns a broker name, and what that record allows a replica to do.
 //!
-//! Always true: a name server's word changes no store. It keeps a replica from voting, founding or serving only until the name server
-//! says otherwise.
+//! Invariant: a name server's response modifies no store. It keeps a replica from voting, bootstrapping or serving only
+//! until the name server says otherwise.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::identity::{CommitPoint, GroupIdentity, LogEnd};
 
-/// What a replica says of its group.
+/// A replica's claim to a broker name: what it reports about its group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct GroupClaim {
     /// The group.
     pub identity: GroupIdentity,
-    /// Of a leader: the last committed entry.
+    /// Leaders only: the last committed entry.
     pub committed: Option<CommitPoint>,
-    /// Of a leader: the committed index when it began to lead. New entries do not make up for missing ones.
+    /// Leaders only: the commit index when the leadership started. Later entries do not make up for missing ones.
     #[serde(rename = "began")]
     pub start_index: u64,
-    /// Whether it would take the offsets of another group's consumers for its own. Then it does not get that group's name yet.
+    /// Whether the group has no loss epoch to reject the offsets of another group's consumers. If so, it cannot take
+    /// that group's name yet.
     pub lacks_epoch: bool,
-    /// Whether it has never stored a message.
+    /// Whether the group has never stored a message.
     pub is_empty: bool,
 }
 
-/// What a name server keeps for a broker name.
+/// A name server's record for a broker name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KnownGroup {
@@ -35,28 +36,29 @@ pub struct KnownGroup {
     pub committed: CommitPoint,
     /// Whether a replica of the group is registered.
     pub is_running: bool,
-    /// Whether its leader is.
+    /// Whether the group's leader is registered.
     pub has_leader: bool,
-    /// Whether it keeps the name from the group of the replica that asks: it may be serving, or has run beside that copy
-    /// of itself.
+    /// Whether the group keeps the name against the requester's group: it may be serving, or has run at the same time
+    /// as that copy of itself.
     #[serde(rename = "hasOutlived")]
     pub is_defended: bool,
-    /// Whether it has never stored a message, according to its leaders.
+    /// Whether the group has never stored a message, according to its leaders.
     pub is_empty: bool,
-    /// Whether no group and no master has ever stored a message under the name. No consumer then has an offset to be protected.
+    /// Whether no group or master has ever stored a message under the name, so that no consumer offset needs
+    /// protection.
     pub name_is_unused: bool,
-    /// Whether an operator has given the group up. It keeps no replica out, and only tells one what was lost.
+    /// Whether an operator has run `forgetBroker`. The record then blocks no replica, and only tells it what was lost.
     pub is_forgotten: bool,
 }
 
-/// What a name server makes of a claim.
+/// A name server's decision on a [`GroupClaim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimDecision {
-    /// The replica belongs to the group that has the name.
+    /// The replica belongs to the group that owns the name.
     Belongs,
-    /// It replaces that group or its generation.
+    /// The replica's group replaces the owning group or its generation.
     Replaces,
-    /// It may not have the name.
+    /// The replica may not use the name.
     Refused(ClaimObjection),
 }
 
@@ -78,25 +80,25 @@ pub enum ClaimObjection {
     NameTaken { known: GroupIdentity },
 }
 
-/// What the name servers say about the past of a replica's group.
+/// What the name servers know that a replica's group has committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum NameServerReport {
-    /// They have not been asked yet.
+    /// The name servers have not responded yet.
     Pending,
-    /// They know nothing of it, or cannot be reached.
+    /// The name servers do not know the group, or are unreachable.
     Unknown,
-    /// They know of messages under this name, and the replica has applied nothing of any group.
+    /// The name servers know of messages under this name, and the replica has applied no entry of any group.
     NameTaken,
     /// The group has committed this entry.
     Committed(CommitPoint),
 }
 
 impl KnownGroup {
-    /// Judges a claim to the name.
+    /// Decides on a claim to the name.
     pub fn evaluate(&self, claim: &GroupClaim) -> ClaimDecision {
         let (known, claimed) = (self.identity, claim.identity);
         if self.is_other_group(claimed) {
-            // A store without a majority does not ask for the name, unless an operator has restored it.
+            // Only a leader may take the name, or a store that an operator has restored.
             let is_ready =
                 self.is_restored_as(claimed) || (claim.committed.is_some() && !self.awaits_epoch(claim));
             return if is_ready && self.yields_to(claimed) {
@@ -112,6 +114,8 @@ impl KnownGroup {
             });
         }
         match self.required_commit(claimed).zip(claim.committed) {
+            // A leader of a later term must have started after the known commit. Otherwise it has overwritten that
+            // entry, however far it has committed since.
             Some((committed, own))
                 if own < committed || (own.term > committed.term && claim.start_index <= committed.index) =>
             {
@@ -122,7 +126,7 @@ impl KnownGroup {
         }
     }
 
-    /// Whether the consumers of this name would carry their offsets into the claimant's log.
+    /// Whether the claimant needs a loss epoch first, because consumers would carry their old offsets into its log.
     pub fn awaits_epoch(&self, claim: &GroupClaim) -> bool {
         claim.lacks_epoch && !self.name_is_unused
     }
@@ -140,24 +144,24 @@ impl KnownGroup {
         self.identity.differs_from(identity) || self.is_restored_as(identity)
     }
 
-    /// Whether the identity is that of another group which no operator has put in this one's place.
+    /// Whether `identity` is another group, and not an operator's restore or import that replaces this one.
     pub fn is_unrelated_to(&self, identity: GroupIdentity) -> bool {
         self.identity.differs_from(identity) && !self.is_restored_as(identity)
     }
 
-    /// Whether the identity began with a restore or an import that came after this group's generation.
+    /// Whether `identity` stems from a restore or an import after this group's generation.
     pub fn is_restored_as(&self, identity: GroupIdentity) -> bool {
         identity.restored_in > self.identity.generation
     }
 
-    /// Whether another group gets the name once it has a leader. Only a restore or an import replaces a group that has messages, and
-    /// beside any running replica that is a drill.
+    /// Whether `other` gets the name once it has a leader. Only a restore or an import replaces a group that has
+    /// messages, and while any replica runs it counts as a drill.
     pub fn yields_to(&self, other: GroupIdentity) -> bool {
         let is_replaceable = if self.is_restored_as(other) { !self.is_running } else { self.is_empty };
         is_replaceable && !self.has_leader && !self.is_defended
     }
 
-    /// What is known after a claim without an objection.
+    /// The record after accepting `claim`.
     pub fn after_claim(&self, claim: &GroupClaim) -> Self {
         let claimed = claim.identity;
         let committed = self.required_commit(claimed).max(claim.committed).unwrap_or_default();
@@ -165,14 +169,15 @@ impl KnownGroup {
         Self { identity, committed, ..*self }
     }
 
-    /// Whether this record still counts for a member with that identity when its name server has fallen silent. A later generation
-    /// that was last seen without a leader may have been a drill, and no command reaches that name server.
+    /// Whether this cached record still applies to a member with `identity` while its name server is unreachable. A
+    /// later generation last seen without a leader does not: it may have been a drill, and no command can clear that
+    /// name server.
     pub fn is_valid_when_unreachable(&self, identity: GroupIdentity) -> bool {
         !self.is_other_group(identity)
             && (self.has_leader || !identity.is_retired_by(self.identity.generation))
     }
 
-    /// Whether a log of this group with that identity and end lacks entries that consumers may have read.
+    /// Whether a log with `identity` and `end` is missing entries that consumers may have read.
     pub fn is_ahead_of(&self, identity: GroupIdentity, end: LogEnd) -> bool {
         let is_superseded =
             !self.identity.differs_from(identity) && identity.is_retired_by(self.identity.generation);
@@ -186,7 +191,8 @@ impl KnownGroup {
         (is_same_history && !known.differs_from(identity)).then_some(self.committed)
     }
 
-    /// What follows from the answers of several name servers for the votes of a replica. It has no identity before it belongs to a group.
+    /// Combines several name servers' records into the report that restricts a replica's vote. `identity` is `None`
+    /// until the replica belongs to a group.
     pub fn report(all: &[Self], identity: Option<GroupIdentity>) -> NameServerReport {
         let applies =
             |known: &&Self| identity.is_none_or(|identity| known.required_commit(identity).is_some());
@@ -197,16 +203,17 @@ impl KnownGroup {
             .map_or(NameServerReport::Unknown, |known| NameServerReport::Committed(known.committed))
     }
 
-    /// The objection for which a leader stops serving, and the position of the name server that has it.
+    /// The objection that makes a leader stop serving, and the index of the name server that raises it.
     ///
-    /// One name server's word on the leader's own group counts, because the others may have missed something. The record of another
-    /// group says nothing about this one's messages.
+    /// One name server's objection about the leader's own group suffices, because the others may be stale. A record of
+    /// another group says nothing about this group's messages.
     pub fn suspension(all: &[Self], claim: &GroupClaim) -> Option<(usize, ClaimObjection)> {
         let is_own = |(_, known): &(usize, &Self)| !known.is_other_group(claim.identity);
         all.iter().enumerate().filter(is_own).find_map(|(at, known)| Some((at, known.objection(claim)?)))
     }
 
-    /// The other group that has the name, and the position of its name server, unless some name server knows the claimant's.
+    /// The other group that owns the name, and the index of its name server, unless some name server knows the
+    /// claimant's group.
     pub fn other_owner(all: &[Self], claim: &GroupClaim) -> Option<(usize, ClaimObjection)> {
         let (known, claimed) = (all.first()?.identity, claim.identity);
         all.iter()
@@ -220,16 +227,17 @@ impl KnownGroup {
             && all.iter().all(|known| known.is_other_group(identity) && !known.yields_to(identity))
     }
 
-    /// Whether a leader without the name refuses requests, because no consumer would find its messages. A group without messages
-    /// stops only a group that has never served.
+    /// Whether a leader that does not own the name must refuse requests, because no consumer would find its messages.
+    /// An owner without messages stops only a group that has never served (`is_new`).
     pub fn must_stop_serving(all: &[Self], identity: GroupIdentity, is_new: bool) -> bool {
         Self::all_reject(all, identity) && (is_new || all.iter().any(|known| !known.is_empty))
     }
 
-    /// Whether a leader with this identity is refused, and another member may not be: it can have other name servers, or know the
-    /// identity that this one missed under an earlier release.
+    /// Whether this leader is refused while another member may be accepted: that member may use other name servers, or
+    /// know the id that this one missed under an earlier release.
     ///
-    /// A later generation supersedes all members. One that has not heard of it yet would acknowledge messages.
+    /// A later generation does not qualify: it supersedes all members, and one unaware of it would acknowledge
+    /// messages.
     pub fn rejects_only_this_replica(all: &[Self], identity: GroupIdentity) -> bool {
         Self::all_reject(all, identity)
             || (identity.id == 0

@@ -1,16 +1,16 @@
-//! When a replica that `preferredLeaderIds` names is due to lead.
+//! Decides when to transfer leadership to a replica in `preferredLeaderIds`.
 //!
-//! As in DLedger a leader keeps the leadership if it is preferred itself, and transfers it only to a replica that has nearly caught
-//! up. After each attempt the leader waits, longer each time, so that a preferred replica that fails does not take the leadership and
-//! lose it all day.
+//! As in DLedger, a preferred leader keeps the leadership, and any other transfers it only to a replica that has nearly
+//! caught up. Attempts back off exponentially, so that a failing preferred replica does not make the leadership flap.
 
 use std::time::{Duration, Instant};
 
-/// A target that lacks more entries than this is not near. Under load a healthy replica lacks a few. DLedger allows 1,000.
+/// The most entries by which a caught-up target may lag. Under load a healthy replica lags by a few. DLedger allows
+/// 1,000.
 pub(crate) const CAUGHT_UP_LAG_MAX: u64 = 64;
-/// How long a target must have been near.
+/// How long a target must stay caught up before a transfer.
 const CAUGHT_UP_DELAY: Duration = Duration::from_secs(5);
-/// How long a leader waits after an attempt; twice as long after the next, up to the maximum.
+/// The backoff after the first attempt. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_secs(60);
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
@@ -19,19 +19,20 @@ const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 pub struct LeaderPreference {
     /// Most preferred first.
     preferred: Vec<u64>,
-    /// The target that is near, and since when.
+    /// The caught-up target, and since when.
     caught_up: Option<(u64, Instant)>,
     /// The time of the last attempt, and how long to wait after it.
     last_attempt: Option<(Instant, Duration)>,
 }
 
 impl LeaderPreference {
-    /// `wanted` begins with the most preferred replica.
+    /// `preferred` starts with the most preferred replica.
     pub fn new(preferred: Vec<u64>) -> Self {
         Self { preferred, caught_up: None, last_attempt: None }
     }
 
-    /// The replica that should take over from `me` now. `lacks` says how many entries a voter lacks, if `me` leads and knows it.
+    /// The replica that should take over from `local` now. `lag` returns a voter's lag in entries, if `local` leads and
+    /// knows it.
     pub fn target(&mut self, local: u64, lag: impl Fn(u64) -> Option<u64>, now: Instant) -> Option<u64> {
         let is_caught_up = |node: &u64| lag(*node).is_some_and(|entries| entries <= CAUGHT_UP_LAG_MAX);
         let caught_up =
@@ -47,7 +48,7 @@ impl LeaderPreference {
         (now >= since + CAUGHT_UP_DELAY && !is_backing_off).then_some(target)
     }
 
-    /// Notes an attempt. An attempt long after the previous one starts again with the shortest wait.
+    /// Records a transfer attempt. The backoff resets if the previous attempt was long ago.
     pub fn record_attempt(&mut self, now: Instant) {
         let backoff = match self.last_attempt {
             Some((attempted_at, backoff)) if now < attempted_at + 2 * backoff => {
@@ -65,7 +66,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// How many entries each of three voters lacks.
+    /// The lag of three voters, in entries.
     type Lags = [Option<u64>; 3];
 
     const ALL_CAUGHT_UP: Lags = [Some(0), Some(0), Some(10)];
@@ -118,7 +119,7 @@ mod tests {
             preference.record_attempt(now);
         }
         assert_eq!(waits, [5, 60, 120, 240, 480, 960, 1_920, 3_600]);
-        // After a day the attempts begin anew.
+        // After a day the backoff resets.
         now += 24 * 3_600 * SECOND;
         assert_eq!(watch(&mut preference, now, 60, ALL_CAUGHT_UP), Some((5, 2)));
         preference.record_attempt(now + 5 * SECOND);

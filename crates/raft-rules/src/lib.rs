@@ -1,7 +1,8 @@
-//! The rules that Trireme adds to Raft, as functions without I/O: who may vote after entries were lost, who may found a group or take it
-//! over, which replica should lead, and which group has a broker name (docs/design/membership.md#who-owns-a-broker-name).
+//! The rules that Trireme adds to Raft, as functions without I/O: who may vote after entries were lost, who may
+//! bootstrap or take over a group, which replica should lead, and which group owns a broker name
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Raft's proof does not cover them. `testing/model` calls these functions in every state of a small group.
+//! Raft's proof does not cover these rules, so `testing/model` checks them in every state of a small group.
 
 mod bootstrap;
 mod concurrent_bootstrap;

@@ -1,61 +1,62 @@
-//! Whether this machine is healthy enough to lead: rules without I/O.
+//! Decides whether this machine is healthy enough to lead. No I/O.
 //!
-//! Always true: a machine must be well for a while before it counts as well again, and it takes much more to lose the lead than
-//! not to receive it. So the lead does not move back and forth between machines that are all busy.
+//! The rules have hysteresis: a machine must stay healthy for a while to count as recovered, and the threshold for
+//! giving up leadership is well above that for declining it. So leadership does not flap between machines that are all
+//! busy.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::LeaderObstacle;
 
-/// How often the machine is examined while it is in use, or shows a symptom.
+/// The interval of health checks while the machine is in use or shows a symptom.
 pub const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a part of the log may be unreadable: the repair from another replica usually takes less.
+/// How long a part of the log may be unreadable: a repair from another replica usually takes less.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An examination that is late by less is due to other work on the machine.
+/// A check that is late by less than this is scheduling noise, not a stall.
 const STALL_MIN: Duration = Duration::from_millis(60);
-/// The time over which stalls are added up.
+/// The window over which stalls are summed.
 const STALL_WINDOW: Duration = Duration::from_secs(10);
-/// A leader that was stalled for so long in that time gives the lead away.
+/// A leader stalled for this long within the window transfers leadership.
 const STALLED_STEP_DOWN_THRESHOLD: Duration = Duration::from_secs(4);
-/// A machine that was stalled for so long does not receive it.
+/// A machine stalled for this long within the window declines leadership.
 const STALLED_SUSPECT_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// A leader whose disk has hung or been slow for so long gives the lead away.
+/// A leader whose disk has hung or been slow for this long transfers leadership.
 const SLOW_DISK_STEP_DOWN_THRESHOLD: Duration = Duration::from_millis(600);
-/// A machine does not receive the lead when its disk was slow for so long, or any of its syncs has taken so long. So followers that share
-/// the leader's disk refuse before the leader asks, whatever is usual for them.
+/// A machine declines leadership if its disk was slow, or any one sync took, this long. So followers that share the
+/// leader's disk decline before the leader tries a transfer, whatever their usual latency.
 const SLOW_DISK_SUSPECT_THRESHOLD: Duration = Duration::from_millis(300);
-/// How long it does not receive the lead after that.
+/// How long a machine declines leadership after its disk was slow.
 const SLOW_DISK_COOLDOWN: Duration = Duration::from_secs(5);
-/// The log reports a slow sync for so long after its end.
+/// How long the log keeps reporting a slow sync after it has ended.
 const SLOW_SYNC_REPORT_TTL: Duration = Duration::from_secs(1);
 
-/// What one examination sees.
+/// The measurements of one health check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HealthSample {
     /// Whether a part of the log cannot be read.
     pub is_unreadable: bool,
-    /// How long the present sync has taken so far.
+    /// How long the sync in progress has taken so far.
     pub current_sync_time: Duration,
     /// How long the latest slow syncs took together. A write that hangs counts as one.
     pub slow_sync_time: Duration,
 }
 
-/// The result of an examination.
+/// The result of a health check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HealthAssessment {
-    /// Why this replica should not go on leading.
+    /// Why this replica should stop leading.
     pub obstacle: Option<LeaderObstacle>,
-    /// Why it should not receive the leadership.
+    /// Why this replica should not receive the leadership.
     pub successor_obstacle: Option<LeaderObstacle>,
-    /// Whether its followers may elect another leader because of its disk, before that is an obstacle.
+    /// Whether the disk is slow enough for the followers to elect another leader, even before it is an obstacle.
     pub is_disk_suspect: bool,
 }
 
-/// The health of this machine, from regular examinations.
+/// The health of this machine, from periodic checks.
 #[derive(Debug)]
 pub struct MachineHealth {
     unreadable_since: Option<Instant>,
@@ -74,13 +75,13 @@ impl MachineHealth {
         Self { unreadable_since: None, last_check: now, stalls, sync_skew, disk_cooldown_until: now }
     }
 
-    /// Judges the machine.
+    /// Assesses the machine's health from `sample` and recent history.
     pub fn check(&mut self, sample: HealthSample, now: Instant) -> HealthAssessment {
         let HealthSample { is_unreadable, current_sync_time, slow_sync_time } = sample;
         let unreadable_since = is_unreadable.then(|| self.unreadable_since.unwrap_or(now));
         self.unreadable_since = unreadable_since;
         let stalled = self.update_stalls(now);
-        // A sync seems slow when the whole process stood still meanwhile.
+        // Discount stalls: a sync looks slow if the whole process was paused meanwhile.
         let overlapping =
             self.stalls.iter().filter(|(ended, _)| now < *ended + slow_sync_time + SLOW_SYNC_REPORT_TTL);
         let slow_disk_time = slow_sync_time.saturating_sub(overlapping.map(|(_, late)| *late).sum());
@@ -104,17 +105,17 @@ impl MachineHealth {
         }
     }
 
-    /// The next examination was due at this time, so a longer pause before it was no stall.
+    /// Sets when the next check is due, so that a planned pause does not count as a stall.
     pub fn set_next_check(&mut self, due: Instant) {
         self.last_check = self.last_check.max(due.checked_sub(HEALTH_CHECK_INTERVAL).unwrap_or(due));
     }
 
-    /// Whether the process was stalled lately. Only frequent examinations show for how long it is.
+    /// Whether the process stalled recently. Measuring stalls requires frequent checks.
     pub fn has_stalled(&self) -> bool {
         !self.stalls.is_empty()
     }
 
-    /// How long the process was stalled lately.
+    /// Records a stall if this check is late, and returns the total stall time in the window.
     fn update_stalls(&mut self, now: Instant) -> Duration {
         let late = now.saturating_duration_since(self.last_check).saturating_sub(HEALTH_CHECK_INTERVAL);
         self.last_check = now;
@@ -144,7 +145,7 @@ mod tests {
             Self { health: MachineHealth::new(now, Duration::ZERO), now, sample: HealthSample::default() }
         }
 
-        /// Examines the machine for so long, each time so late; returns the last finding.
+        /// Runs checks for `seconds`, each delayed by `late`; returns the last assessment.
         fn run_for(&mut self, seconds: u64, late: Duration) -> HealthAssessment {
             let until = self.now + Duration::from_secs(seconds);
             loop {

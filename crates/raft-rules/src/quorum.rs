@@ -1,4 +1,4 @@
-//! What a majority is.
+//! Majority arithmetic.
 
 /// The majority of a set of voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -7,7 +7,7 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// The quorum of so many voters.
+    /// The quorum of a group with `voters` voters.
     pub fn for_voters(voters: usize) -> Self {
         Self { size: voters / 2 + 1 }
     }
@@ -17,7 +17,7 @@ impl Quorum {
         self.size
     }
 
-    /// Whether so many voters are a majority.
+    /// Whether this many voters are a majority.
     pub fn is_met_by(self, voters: usize) -> bool {
         voters >= self.size
     }

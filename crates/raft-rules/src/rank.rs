@@ -1,24 +1,24 @@
-//! Which replica should lead (docs/design/replication.md#who-should-lead). A replica has the rank of its worst obstacle, and some obstacles keep a leader from
-//! serving. The right to vote is a separate matter.
+//! Ranks replicas as leaders (docs/design/replication.md#who-should-lead). A replica's worst obstacle determines its
+//! rank, and some obstacles keep a leader from serving. The right to vote is a separate matter.
 
 use std::fmt;
 
 /// How well a replica would lead, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LeaderRank {
-    /// It would serve nothing.
+    /// Would serve nothing.
     Unfit,
-    /// It would serve consumers, and refuse messages.
+    /// Would serve consumers, but reject sends.
     ServesReads,
-    /// It would serve everything, but badly.
+    /// Would serve everything, but badly.
     Unhealthy,
-    /// Nothing speaks against it.
+    /// Has no obstacle that lowers its rank.
     Healthy,
-    /// It is healthy, and `preferredLeaderIds` names it.
+    /// Healthy, and in `preferredLeaderIds`.
     Preferred,
 }
 
-/// What speaks against a replica as the leader, from worst to least.
+/// A reason why a replica should not lead, from most to least severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum LeaderObstacle {
@@ -67,7 +67,7 @@ pub fn rank(obstacle: Option<LeaderObstacle>, is_preferred: bool) -> LeaderRank 
         }
         Some(FullDisk) => LeaderRank::ServesReads,
         Some(UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls) => LeaderRank::Unhealthy,
-        // Another leader would meet these too, or they end within a moment.
+        // Any other leader would have these too, or they pass quickly.
         Some(Suspended | OldVersion | UncheckedClock | UncheckedState) | None => {
             if is_preferred {
                 LeaderRank::Preferred
@@ -79,7 +79,7 @@ pub fn rank(obstacle: Option<LeaderObstacle>, is_preferred: bool) -> LeaderRank 
 }
 
 impl LeaderObstacle {
-    /// The reasons by which handovers are counted.
+    /// The reasons by which leadership transfers are counted.
     pub const REASONS: [&str; 7] =
         ["full_disk", "unreadable_log", "clock_jump", "stalls", "slow_disk", "incomplete_log", "refused"];
 

@@ -1,28 +1,29 @@
-//! How a member that answers with another store becomes a voter again (docs/design/membership.md#who-owns-a-broker-name).
+//! How a member that comes back with a different store becomes a voter again
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! A store has neither the vote nor the acknowledgements of the one before it. So to Raft it is another server: the group removes one
-//! voter, and adds another.
+//! The new store has neither the vote nor the acknowledged entries of the old one. So to Raft it is a different server:
+//! the group removes one voter and adds another.
 
-/// A member, as the newest members in a log name it.
+/// A member, as recorded in the log's latest membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordedMember {
-    /// The identity of its store.
+    /// The identity of the member's store.
     pub store: u128,
-    /// Whether it is in any set of voters. There are two while the voters change.
+    /// Whether the member is in any voter set. There are two during joint consensus.
     pub has_vote: bool,
 }
 
-/// A change of the members. The leader makes it when the one before is committed.
+/// A membership change. The leader proposes each once the previous one is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RejoinStep {
     /// The member becomes a learner.
     RemoveVote,
-    /// The member gets the store that answers. It is promoted like any learner.
+    /// The new store is recorded. The member is then promoted like any learner.
     RecordStore,
 }
 
 impl RecordedMember {
-    /// What the leader does next for a member that answers with this store.
+    /// The leader's next step for a member that responds with `store`; `None` if it is the recorded one.
     pub fn next_step(self, store: u128) -> Option<RejoinStep> {
         let step = if self.has_vote { RejoinStep::RemoveVote } else { RejoinStep::RecordStore };
         (store != self.store).then_some(step)

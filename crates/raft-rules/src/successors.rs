@@ -1,7 +1,7 @@
-//! Which voter takes over from a leader that steps down (docs/design/replication.md#who-should-lead).
+//! Chooses the voter that takes over from a leader that steps down (docs/design/replication.md#who-should-lead).
 //!
-//! Always true: without a command, a leader that could stay hands over only to a higher rank. So the leadership does not swing between
-//! replicas with the same trouble.
+//! Invariant: unless commanded, a leader that could stay transfers only to a higher rank. So leadership does not flap
+//! between replicas with the same problem.
 
 use std::cmp::Reverse;
 
@@ -10,47 +10,48 @@ use serde::{Deserialize, Serialize};
 use crate::leader_preference::CAUGHT_UP_LAG_MAX;
 use crate::{LeaderObstacle, LeaderRank, Quorum, rank};
 
-/// A voter that lacks more entries cannot catch up during a transfer. Source: DLedger's `maxLeadershipTransferWaitIndex`.
+/// A voter that lags by more entries cannot catch up during a transfer. Source: DLedger's
+/// `maxLeadershipTransferWaitIndex`.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Why a leader steps down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferReason {
-    /// Its process is about to stop.
+    /// The process is about to stop.
     Stopping,
-    /// An operator has asked for it.
+    /// An operator has requested the transfer.
     Command,
     /// A replica that `preferredLeaderIds` names is due to lead.
     Preference,
-    /// It has this obstacle.
+    /// The leader has this obstacle.
     Obstacle(LeaderObstacle),
-    /// It cannot raise the group's version, and a member of an earlier release may serve at the present one.
+    /// The leader cannot raise the group version, and a member of an earlier release may serve at the current one.
     OldVersion,
 }
 
 /// What a member says about how well it would lead.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct LeaderFitness {
-    /// How many bytes it lacks at the start of the group's log.
+    /// The bytes missing at the start of the group's log.
     pub missing_bytes: u64,
-    /// By how much its clock is ahead of the group's time; 0 if it is right.
+    /// How far the member's clock is ahead of the group's time; 0 if it is right.
     pub clock_ahead_ms: i64,
-    /// Whether its rank is unhealthy or better.
+    /// Whether the rank is `Unhealthy` or better.
     pub can_serve: bool,
-    /// Whether its rank is above unfit.
+    /// Whether the rank is above `Unfit`.
     pub can_serve_reads: bool,
 }
 
 /// Another voter, as its leader knows it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TransferCandidate {
-    /// Its number.
+    /// The Raft node id.
     pub node: u64,
-    /// How many of the leader's entries it lacks.
+    /// The lag behind the leader, in entries.
     pub lag_entries: u64,
     /// `None` if it has not responded.
     pub fitness: Option<LeaderFitness>,
-    /// Whether it has said that it has no obstacle.
+    /// Whether the voter has reported no obstacle.
     pub is_healthy: bool,
     /// Whether `preferredLeaderIds` names it.
     pub is_preferred: bool,
@@ -69,18 +70,18 @@ impl TransferCandidate {
         }
     }
 
-    /// Whether it lacks too many entries to lead: no request is served while a successor catches up.
+    /// Whether the voter lags too far to lead: no request is served while a successor catches up.
     pub fn is_far_behind(&self) -> bool {
         self.lag_entries > LAG_ENTRIES_MAX
     }
 
-    /// Whether it would take over at once, and have no reason to hand over again.
+    /// Whether the voter could take over at once, with no reason to transfer again.
     pub fn is_ideal(&self) -> bool {
         self.can_serve_immediately() && self.rank() >= LeaderRank::Healthy
     }
 
-    /// Why a leader of the rank `own` refuses an operator's transfer to this voter, and what to do about it. An unhealthy voter is
-    /// accepted, because that is often only a doubt which would not cost it the leadership.
+    /// Why a leader of `leader_rank` refuses an operator's transfer to this voter, and what to do about it. An
+    /// unhealthy voter is accepted, because it is often only suspect and would keep the leadership.
     pub fn refusal(&self, leader_rank: LeaderRank) -> Option<String> {
         Some(match self.fitness {
             _ if self.is_far_behind() => {
@@ -117,7 +118,7 @@ impl TransferCandidate {
         self.rank() >= LeaderRank::Unhealthy && self.lag_entries <= CAUGHT_UP_LAG_MAX
     }
 
-    /// The rank decides among the voters that keep up, and then the longer log.
+    /// Orders the caught-up voters first, then by rank, then by log length.
     fn sort_key(&self) -> impl Ord + use<> {
         (
             self.can_serve_immediately(),
@@ -129,7 +130,7 @@ impl TransferCandidate {
     }
 }
 
-/// The voters to which a leader of the rank `own` offers the leadership, one after the other.
+/// The voters to which a leader of `leader_rank` offers the leadership, in order.
 pub fn successors(
     reason: TransferReason,
     leader_rank: LeaderRank,
@@ -142,7 +143,7 @@ pub fn successors(
         TransferReason::Stopping => true,
         TransferReason::Command => other.refusal(leader_rank).is_none(),
         TransferReason::Preference => other.rank() == LeaderRank::Preferred,
-        // Each commit would wait for this disk under any leader, and so would the election.
+        // Without a healthy quorum, commits and the election would wait for this disk under any leader.
         TransferReason::Obstacle(LeaderObstacle::SlowDisk) if !quorum.is_met_by(healthy) => false,
         TransferReason::Obstacle(obstacle) => other.rank() > rank(Some(obstacle), false),
         TransferReason::OldVersion => !other.is_far_behind(),
@@ -150,7 +151,7 @@ pub fn successors(
     let mut suitable = Vec::from_iter(others.iter().copied().filter(is_suitable));
     suitable.sort_by_key(|other| Reverse(other.sort_key()));
     if !matches!(reason, TransferReason::Obstacle(_)) {
-        // A stop and a command have the time for one transfer.
+        // Only an obstacle leaves time for more than one attempt.
         suitable.truncate(1);
     }
     suitable

@@ -1,18 +1,18 @@
-//! Whether one store may take its group over, which is what `mqbroker --beginNewGroup` does.
+//! Decides whether a single store may take over its group, as `mqbroker --beginNewGroup` does.
 
 use thiserror::Error;
 
 use crate::Quorum;
 use crate::identity::LogEnd;
 
-/// Another member that answers with the store by which the group knows it.
+/// Another member that responds, and has the store that the group has on record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SurvivingMember {
-    /// Its node.
+    /// The Raft node id.
     pub node: u64,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub is_voter: bool,
-    /// Its last entry, if it says so.
+    /// The member's last entry, if reported.
     pub last: Option<LogEnd>,
 }
 
@@ -21,13 +21,13 @@ pub struct SurvivingMember {
 pub struct TakeOverFacts {
     /// How many voters the group has.
     pub voters: usize,
-    /// Whether this store is one of them.
+    /// Whether this store is a voter.
     pub is_voter: bool,
     /// Whether this store is a backup, which is older than its group on purpose.
     pub is_backup: bool,
-    /// Its last entry; `None` in a damaged log.
+    /// This store's last entry; `None` if its log is corrupt.
     pub last: Option<LogEnd>,
-    /// The members that answer.
+    /// The members that respond.
     pub survivors: Vec<SurvivingMember>,
     /// The generation that has superseded this store's.
     pub superseded_by: Option<u64>,
@@ -37,7 +37,7 @@ pub struct TakeOverFacts {
     pub older_segments_on: Option<u64>,
 }
 
-/// Why a take-over would do harm.
+/// Why a take-over is unsafe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum TakeOverRefused {
@@ -89,7 +89,7 @@ impl TakeOverFacts {
             return Err(TakeOverRefused::Superseded { generation });
         }
         if self.is_backup {
-            // One member may be half of a majority: the other half can be the store that was copied.
+            // One live member may form a majority with the store that the backup was copied from.
             return self.survivors.first().map_or(Ok(()), |&SurvivingMember { node, .. }| {
                 Err(TakeOverRefused::BackupWithLiveMember { node })
             });
@@ -98,7 +98,7 @@ impl TakeOverFacts {
             return Err(TakeOverRefused::Outdated { generation });
         }
         let others = self.survivors.iter().filter(|survivor| survivor.is_voter).count();
-        // This replica only has to start to count.
+        // Count this replica too: it only has to be started.
         let alive = others + usize::from(self.is_voter);
         if others > 0 && Quorum::for_voters(self.voters).is_met_by(alive) {
             return Err(TakeOverRefused::LiveMajority { alive, voters: self.voters });

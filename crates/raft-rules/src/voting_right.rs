@@ -1,14 +1,15 @@
-//! Whether a replica may vote. It may not while it may lack entries that it acknowledged: its vote could then elect a leader that lacks
-//! them too, and they would be lost.
+//! Decides whether a replica may vote. A replica that may have lost entries it acknowledged must not: its vote could
+//! elect a leader that is missing them too, and they would be lost.
 //!
-//! Entries get lost in two ways. A power cut under ASYNC_FLUSH takes what was not flushed; a changed boot id shows that. And a disk can
-//! be set back to an old state; then the saved vote is older than the log, or only others know it: the members to which the entries were
-//! acknowledged, and the name servers. Therefore a replica asks both when it starts. It votes once enough members have confirmed that
-//! it lacks nothing, and only for a candidate that has what the name servers saw.
+//! Entries get lost in two ways. A power failure under ASYNC_FLUSH drops unflushed entries, which a changed boot id
+//! reveals. Or a disk is rolled back to an old state. Then either the persisted vote is older than the log, or only
+//! others can tell: the members that received the acks, and the name servers. So a starting replica queries both. It
+//! votes once enough members have confirmed that nothing is missing, and only for a candidate that has the commit the
+//! name servers saw.
 //!
-//! A replica that lacks entries votes again when it has committed everything that a leader held after the restart. Until then it votes
-//! in one case only: every voter has reported its last entry, and the candidate holds the latest of all. This way a group whose
-//! machines all lost power continues with everything that survived on any of them.
+//! A replica that is missing entries votes again once it has committed everything that a leader held after the restart.
+//! Until then it votes only if every voter has reported its last entry and the candidate has the latest of them. So a
+//! group whose machines all lost power continues with everything that survived on any of them.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +19,11 @@ use crate::known_group::NameServerReport;
 /// The state in which a replica's last run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreviousRun {
-    /// It was no member of a group, and has acknowledged nothing.
+    /// The replica was in no group, and has acknowledged nothing.
     New,
-    /// It was a member and knows of no loss.
+    /// The replica was a member and knows of no loss.
     Member,
-    /// It was a member and lost entries.
+    /// The replica was a member and lost entries.
     LostEntries,
 }
 
@@ -35,21 +36,21 @@ pub struct VotingRight {
     latest: Option<LogEnd>,
     /// Whether the group acknowledges entries before they are on its disks.
     async_flush: bool,
-    /// Whether an operator has given up the entry that the name servers saw.
+    /// Whether an operator has waived the entry that the name servers saw.
     is_overruled: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Eligibility {
     Eligible,
-    /// It asks the other members; these have confirmed that nothing is missing here.
+    /// Polling the other members. Holds those that have confirmed that nothing is missing here.
     Confirming(BTreeSet<u64>),
-    /// With the latest leader that has called since, and its last index at that time.
+    /// Holds the latest leader heard from since the loss, with its last index at first contact.
     MissingEntries(Option<LogEnd>),
 }
 
 impl VotingRight {
-    /// The right at a start.
+    /// The voting right at startup.
     pub fn new(previous_run: PreviousRun) -> Self {
         let state = match previous_run {
             PreviousRun::New => Eligibility::Eligible,
@@ -65,7 +66,7 @@ impl VotingRight {
         }
     }
 
-    /// Notes that a power cut can take acknowledged entries from every replica.
+    /// Records whether a power failure can drop acknowledged entries from every replica.
     pub fn set_async_flush(&mut self, async_flush: bool) {
         self.async_flush = async_flush;
     }
@@ -80,38 +81,40 @@ impl VotingRight {
         matches!(self.state, Eligibility::Confirming(_))
     }
 
-    /// Whether this replica is known to lack entries that it acknowledged.
+    /// Whether this replica is known to be missing entries that it acknowledged.
     pub fn is_missing_entries(&self) -> bool {
         matches!(self.state, Eligibility::MissingEntries(_))
     }
 
-    /// What the name servers say.
+    /// The name servers' latest report.
     pub fn report(&self) -> NameServerReport {
         self.report
     }
 
-    /// Whether a log with this end lacks the entry that the name servers saw.
+    /// Whether a log that ends at `last` is missing the entry that the name servers saw.
     pub fn is_behind(&self, last: Option<LogEnd>) -> bool {
         matches!(self.report, NameServerReport::Committed(commit) if !commit.may_be_in(last))
     }
 
-    /// Whether a candidate with this last entry may have this replica's vote. It holds for this replica as a candidate, too.
+    /// Whether this replica may vote for a candidate, including itself, whose log ends at `last`.
     pub fn may_vote_for(&self, last: Option<LogEnd>) -> bool {
         let has_latest = self.latest.is_some() && last >= self.latest;
+        // After a loss this log no longer vouches for its acks, but the latest log of all voters has what survived.
         let has_acknowledged = self.is_eligible() || (self.is_missing_entries() && has_latest);
+        // Waive the name servers' commit if a power failure took it from every voter, or no one could be elected.
         let has_known_commit =
             !self.is_behind(last) || self.is_overruled || (has_latest && self.has_lost_known_commit());
         has_acknowledged && has_known_commit && self.report != NameServerReport::Pending
     }
 
-    /// Whether no voter has the entry that the name servers saw, and a power cut explains that.
+    /// Whether no voter has the entry that the name servers saw, and a power failure explains that.
     pub fn has_lost_known_commit(&self) -> bool {
         self.latest.is_some()
             && self.is_behind(self.latest)
             && (self.async_flush || self.is_missing_entries())
     }
 
-    /// Notes what the name servers say.
+    /// Records the name servers' report.
     pub fn set_report(&mut self, report: NameServerReport) {
         if std::mem::replace(&mut self.report, report) != report {
             // The voters may have reported before they had this entry.
@@ -119,14 +122,14 @@ impl VotingRight {
         }
     }
 
-    /// Notes that every voter has reported its last entry, and that this is the latest. Returns whether that is new. It replaces an
-    /// earlier report, whose entry a second power cut may have taken.
+    /// Records the latest entry, once every voter has reported its last one. Returns whether it changed. It overwrites
+    /// an earlier value, whose entry a second power failure may have dropped.
     pub fn record_latest_entry(&mut self, latest: LogEnd) -> bool {
         self.latest.replace(latest) != Some(latest)
     }
 
-    /// Notes a member's confirmation that nothing is missing here; `needed` of them are necessary. Without a member, there is no other
-    /// voter to ask.
+    /// Records a member's confirmation that nothing is missing here; `needed` confirmations restore the vote. `member`
+    /// is `None` if there is no other voter.
     pub fn confirm(&mut self, member: Option<u64>, needed: usize) {
         if let Eligibility::Confirming(members) = &mut self.state {
             members.extend(member);
@@ -136,7 +139,7 @@ impl VotingRight {
         }
     }
 
-    /// Notes that entries are missing here. Returns whether that is new.
+    /// Records that this replica is missing entries. Returns whether that is new.
     pub fn record_lost_entries(&mut self) -> bool {
         let is_new = !self.is_missing_entries();
         if is_new {
@@ -145,7 +148,7 @@ impl VotingRight {
         is_new
     }
 
-    /// Notes a leader with its last index. Returns whether this replica has to catch up with it from now on.
+    /// Records a leader and its last index. Returns whether that is this replica's new catch-up target.
     pub fn record_leader(&mut self, leader: LogEnd) -> bool {
         let Eligibility::MissingEntries(known) = &mut self.state else { return false };
         let is_new = known.is_none_or(|known| (known.term, known.node) < (leader.term, leader.node));
@@ -160,12 +163,12 @@ impl VotingRight {
         matches!(self.state, Eligibility::MissingEntries(Some(leader)) if committed >= Some(leader.index))
     }
 
-    /// Lets this replica vote, because nothing is missing any more.
+    /// Restores the vote, because nothing is missing any more.
     pub fn regain(&mut self) {
         (self.state, self.latest) = (Eligibility::Eligible, None);
     }
 
-    /// Lets this replica vote whatever is missing, because an operator decides so.
+    /// Restores the vote on an operator's command, whatever is missing.
     pub fn overrule(&mut self) {
         self.regain();
         self.is_overruled = true;

@@ -1,8 +1,7 @@
-//! The table of this side's calls that wait for the peer's answers on one connection. Pure: time is an argument.
+//! The calls on one connection that are waiting for the peer's response. The caller supplies the time.
 //!
-//! A call's opaque is its place in the table plus a generation. So an answer finds its call without hashing, and an
-//! answer that comes after its call gave up meets a newer generation and is dropped. Opaques of the two directions of a
-//! connection are independent of each other.
+//! A call's opaque (request id) is its slot index plus a generation. So a response finds its call without hashing, and
+//! a late response sees a newer generation and is dropped. Each direction of a connection has its own opaques.
 
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -28,7 +27,7 @@ struct CallSlot {
 }
 
 enum SlotState {
-    /// Free; the next free place.
+    /// Links to the next free slot.
     Free(Option<u16>),
     /// A future waits, or will wait once it is polled.
     Waiting { deadline: Instant, waker: Option<Waker> },
@@ -49,7 +48,7 @@ impl std::fmt::Debug for SlotState {
     }
 }
 
-/// The end of a call: the waker or callback to run, once the lock of the table is released.
+/// A waker or callback to run after the table's lock is released.
 pub(crate) enum CallCompletion {
     Waker(Waker),
     Callback(Callback, CallResult),
@@ -64,23 +63,20 @@ impl CallCompletion {
     }
 }
 
-/// Why a call was not entered.
+/// Why a call was not registered.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CallRejection {
-    /// The table is full.
     Full,
-    /// The connection is closed.
     Closed,
 }
 
-/// Calls that wait.
 #[derive(Debug)]
 pub(crate) struct CallTable {
     slots: Vec<CallSlot>,
     free: Option<u16>,
     pending: usize,
     limit: usize,
-    /// No call is due before this; not moved back when that call is answered.
+    /// A lower bound on all deadlines; not updated when a call completes.
     next_deadline: Option<Instant>,
     closed: bool,
 }
@@ -95,7 +91,7 @@ impl CallTable {
         self.limit
     }
 
-    /// Calls that have no answer yet.
+    /// The number of calls without a response.
     pub(crate) fn pending(&self) -> usize {
         self.pending
     }
@@ -105,7 +101,7 @@ impl CallTable {
         self.next_deadline
     }
 
-    /// Enters a call and returns its opaque. A refused callback is handed back.
+    /// Registers a call and returns its opaque. On rejection, returns the callback.
     pub(crate) fn register(
         &mut self,
         deadline: Instant,
@@ -129,7 +125,6 @@ impl CallTable {
         Ok(opaque(slot.generation, index))
     }
 
-    /// Takes a free place, or makes one.
     fn allocate_slot(&mut self) -> Option<u16> {
         if let Some(index) = self.free {
             let SlotState::Free(next) = self.slots[usize::from(index)].state else {
@@ -138,13 +133,13 @@ impl CallTable {
             self.free = next;
             return Some(index);
         }
-        // Places whose future was not polled yet do not count as waiting, but still need an opaque.
+        // A completed but unpolled call is not pending, yet keeps its slot, so the slots can run out.
         let index = u16::try_from(self.slots.len()).ok()?;
         self.slots.push(CallSlot { generation: 0, state: SlotState::Free(None) });
         Some(index)
     }
 
-    /// Ends the call that this answer belongs to; an unknown opaque is an answer that came too late.
+    /// Completes the call that `response` belongs to. A late response is dropped.
     pub(crate) fn complete(&mut self, response: RemotingCommand) -> Option<CallCompletion> {
         let index = self.find(response.opaque)?;
         self.finish(index, Ok(response))
@@ -182,7 +177,7 @@ impl CallTable {
         }
     }
 
-    /// Ends every call that is due at `now`.
+    /// Fails every call whose deadline has passed.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
@@ -208,7 +203,7 @@ impl CallTable {
         self.next_deadline = next;
     }
 
-    /// Ends every call and refuses new ones.
+    /// Fails every call and rejects new ones.
     pub(crate) fn close(&mut self, error: impl Fn() -> RemotingError, completions: &mut Vec<CallCompletion>) {
         self.closed = true;
         self.next_deadline = None;
@@ -220,7 +215,7 @@ impl CallTable {
         }
     }
 
-    /// The place of a call that is not vacated.
+    /// The slot of a live call.
     fn find(&self, opaque: i32) -> Option<u16> {
         let (generation, index) = split_opaque(opaque);
         let slot = self.slots.get(usize::from(index))?;
@@ -230,7 +225,7 @@ impl CallTable {
     fn finish(&mut self, index: u16, result: CallResult) -> Option<CallCompletion> {
         let state = &mut self.slots[usize::from(index)].state;
         match state {
-            // Of two answers to one call the first counts.
+            // Ignore a duplicate response.
             SlotState::Done(_) | SlotState::Free(_) => None,
             SlotState::Waiting { waker, .. } => {
                 let waker = waker.take();

@@ -1,8 +1,7 @@
-//! Connections that this side opens: one per address, opened at the first use, and again at the next use after it
-//! closed.
+//! A pool of outgoing connections, one per address, opened on first use and reopened on the next use after closing.
 //!
-//! Concurrent callers for the same address share one attempt to connect, and its failure. A failed attempt is
-//! forgotten, so the next call tries again.
+//! Concurrent callers for an address share one connection attempt and its result. A failure is not cached, so the next
+//! call tries again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -88,7 +87,7 @@ impl RemotingClient {
         }
     }
 
-    /// Sends a request to `address` (`host:port`) and waits for the answer; connecting is part of the time.
+    /// Sends a request to `address` (`host:port`) and awaits the response. The timeout includes connecting.
     pub async fn call(
         &self,
         address: &str,
@@ -105,7 +104,7 @@ impl RemotingClient {
         connection?.call(command, timeout.saturating_sub(started.elapsed())).await
     }
 
-    /// The same for a caller that does not try again: the first lookup of a host name is not part of the time.
+    /// Like [`Self::call`], but the timeout excludes the first DNS lookup. For callers that do not retry.
     pub async fn call_after_lookup(
         &self,
         address: &str,
@@ -141,7 +140,7 @@ impl RemotingClient {
         result
     }
 
-    /// Closes every connection and refuses new ones. Calls that wait fail.
+    /// Closes every connection and refuses new ones. Pending calls fail.
     pub async fn stop(&self) {
         let (attempts, mut tasks) = {
             let mut connections = self.connections.lock();
@@ -156,7 +155,7 @@ impl RemotingClient {
         while tasks.join_next().await.is_some() {}
     }
 
-    /// The attempt that counts for the address: the last one, unless its connection has closed.
+    /// The address's current attempt, or a new one if that has failed or its connection has closed.
     fn current_attempt(&self, address: &str) -> Result<ConnectAttempt, RemotingError> {
         let mut connections = self.connections.lock();
         if connections.stopped {

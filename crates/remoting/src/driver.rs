@@ -1,11 +1,11 @@
-//! The one task of a connection: it reads, and it writes unless another thread that batches its writes does.
+//! The task that drives a connection's I/O.
 //!
-//! The task loops: it writes the queued bytes, reads once, hands the frames to the handler and starts again. When there is nothing to
-//! write and nothing to read, it sleeps until the socket, a sender or its timer wakes it. So replies made while the handler runs
-//! leave in one write of the same round, without any wake-up. While a client leaves bytes unread, its server reads nothing more from it.
+//! The task loops: write the queued bytes, read once, pass the frames to the handler. When idle, it parks until the
+//! socket, a sender or its timer wakes it. So responses that the handler queues inline go out in one write, without a
+//! wakeup. A server stops reading from a client that does not read its responses.
 //!
-//! Always true: however a connection ends, the calls that wait on it end, and the handler is notified once. A panic while a request
-//! is served closes that connection and no other.
+//! Invariant: however a connection ends, its pending calls fail and the handler is notified once. A panic in a request
+//! closes only that connection.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,13 +29,12 @@ use crate::limits::{ConnectionLimits, FRAME_BYTES_PER_SECOND};
 use crate::memory::{InboundMemory, MemoryTotals};
 use crate::write_batching;
 
-/// The timer of a connection ticks this often in the shorter of its two limits; a limit takes effect one tick late at most.
+/// Timer ticks per idle or stall timeout, whichever is shorter. A timeout fires at most one tick late.
 const TICKS_PER_TIMEOUT: u32 = 8;
 
-/// How long a connection waits that may not read because too much memory is in use.
+/// The recheck interval while a memory limit pauses reading.
 const MEMORY_BACKOFF: Duration = Duration::from_millis(5);
 
-/// Why a connection ended.
 #[derive(Debug)]
 enum CloseReason {
     /// The peer closed, or this side did.
@@ -44,7 +43,7 @@ enum CloseReason {
     Idle,
     Stalled,
     MemoryExhausted,
-    /// A frame was begun and not completed in time.
+    /// A partial frame was not completed in time.
     FrameTimeout,
     Frame(FrameError),
     /// The peer speaks HTTP.
@@ -54,7 +53,7 @@ enum CloseReason {
 }
 
 impl CloseReason {
-    /// Why this side has refused the peer, if it has.
+    /// The reason to report to [`Handler::refused`], if any.
     fn refusal(&self) -> Option<String> {
         match self {
             Self::Frame(error) => Some(format!("malformed or oversized frame: {error}")),
@@ -66,7 +65,7 @@ impl CloseReason {
     }
 }
 
-/// Serves one connection until it ends. Then ends the waiting calls and notifies the handler, whatever the reason.
+/// Serves one connection until it ends, then fails its pending calls and notifies the handler.
 pub(crate) async fn serve(
     reader: ReadHalf,
     connection: Arc<Connection>,
@@ -76,8 +75,8 @@ pub(crate) async fn serve(
     let guard = CloseGuard { connection, handler };
     let mut driver = ConnectionDriver::new(reader, guard.connection.clone(), guard.handler.clone(), memory);
     let end = std::future::poll_fn(|cx| {
-        // State that a panic leaves half done belongs to this connection, which ends here. Changes of the log and of replicated state
-        // end the process by themselves (`runtime::critical`).
+        // A panic can corrupt only this connection's state, which is dropped. A panic while changing the log or
+        // replicated state ends the process instead (`runtime::critical`).
         catch_unwind(AssertUnwindSafe(|| driver.run(cx))).unwrap_or(Poll::Ready(CloseReason::Panicked))
     })
     .await;
@@ -112,7 +111,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Ends the connection also when its task is cancelled.
+/// Ends the connection even if its task is cancelled.
 struct CloseGuard {
     connection: Arc<Connection>,
     handler: Arc<dyn Handler>,
@@ -134,9 +133,9 @@ struct ConnectionDriver {
     handler: Arc<dyn Handler>,
     inbound: InboundBuffer,
     memory: InboundMemory,
-    /// Runs while nothing is read because the requests in memory are too large.
+    /// Set while a memory limit pauses reading.
     memory_pause: Option<Pin<Box<Sleep>>>,
-    /// Runs while nothing is read because the connection has to rest.
+    /// Set while the connection is throttled.
     throttle: Option<Pin<Box<Sleep>>>,
     outgoing: OutgoingState,
     socket_full: bool,
@@ -146,7 +145,7 @@ struct ConnectionDriver {
     timer: IdleTimer,
 }
 
-/// Counts ticks without traffic, so that traffic itself never reads the clock.
+/// Detects timeouts by counting ticks, so that the hot path never reads the clock.
 struct IdleTimer {
     sleep: Pin<Box<Sleep>>,
     tick_interval: Duration,
@@ -157,7 +156,7 @@ struct IdleTimer {
     idle_ticks_max: u32,
     stalled_ticks: u32,
     stalled_ticks_max: u32,
-    /// Ticks since the frame that is being read began, without those in which the peer could not send.
+    /// The age of the partial frame in ticks, excluding those in which reading was paused.
     partial_frame_ticks: u32,
 }
 
@@ -206,16 +205,17 @@ impl ConnectionDriver {
         }
     }
 
-    /// The connection for a handler of another protocol.
+    /// Converts the connection for the handler of another protocol.
     fn into_peeked_stream(self) -> Option<PeekedStream> {
         let Self { reader, connection, inbound, .. } = self;
         let writer = connection.take_socket()?;
         Some(PeekedStream::new(inbound.into_bytes(), reader, writer, connection.addrs()))
     }
 
-    /// Runs until there is nothing to do but sleep.
+    /// Runs until the task can park or the connection ends.
     fn run(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
         loop {
+            // Write before reading, so that the responses to the previous read go out together.
             if let Err(error) = self.write_queued(cx) {
                 return Poll::Ready(CloseReason::Socket(error));
             }
@@ -237,6 +237,7 @@ impl ConnectionDriver {
             if let Poll::Ready(end) = self.poll_timer(cx, may_read) {
                 return Poll::Ready(end);
             }
+            // Freeing request memory wakes no task, so poll for it.
             if !has_memory && self.poll_memory_pause(cx).is_ready() {
                 continue;
             }
@@ -244,6 +245,7 @@ impl ConnectionDriver {
                 self.throttle = None;
                 continue;
             }
+            // Parking fails if another thread has queued bytes or changed the phase since the write above.
             if self.connection.try_park(cx, self.outgoing, self.socket_full, !may_read) {
                 return Poll::Pending;
             }
@@ -289,7 +291,7 @@ impl ConnectionDriver {
 
     fn may_read(&self) -> bool {
         let limits = self.connection.limits();
-        // If both sides waited for the other to read, a burst of requests would stop the connection for good.
+        // Only the server pauses: if both sides waited for the other to read, a burst of requests would deadlock.
         let is_paused = self.connection.is_accepted() && self.outgoing.queued > limits.pause_bytes;
         self.outgoing.phase == ConnectionPhase::Open
             && !is_paused
@@ -309,7 +311,7 @@ impl ConnectionDriver {
         Poll::Ready(self.dispatch())
     }
 
-    /// Dispatches all whole frames; those before a malformed one still count.
+    /// Dispatches all complete frames, including those before a malformed one.
     fn dispatch(&mut self) -> Result<(), CloseReason> {
         let mut responses_owed = 0;
         let malformed = loop {
@@ -330,12 +332,14 @@ impl ConnectionDriver {
         self.connection.complete(&mut self.responses, &mut self.completions);
         self.completions.drain(..).for_each(CallCompletion::run);
         if let Some(last) = self.requests.last() {
+            // Count the requests first: the handler may respond inline, which decrements the count.
             self.connection.record_requests(responses_owed, last.serialize_type);
             self.handler.handle(&self.connection, &mut self.requests);
             self.requests.clear();
             event_loop_tick::after_connection();
         }
         if let Some(error) = malformed {
+            // An HTTP client shows up as an invalid frame length.
             let is_http = self.handler.accepts_http(self.inbound.unframed());
             return Err(if is_http { CloseReason::Http } else { CloseReason::Frame(error) });
         }
@@ -348,7 +352,7 @@ impl ConnectionDriver {
         }
     }
 
-    /// Ends calls that are due, and the connection when a time limit is reached. `may_read` says whether the peer could send more.
+    /// Fails expired calls and enforces the connection's timeouts. `may_read` is false while reading is paused.
     fn poll_timer(&mut self, cx: &mut Context<'_>, may_read: bool) -> Poll<CloseReason> {
         loop {
             let wake_at =
@@ -394,7 +398,7 @@ impl IdleTimer {
         (self.idle_ticks >= self.idle_ticks_max).then_some(CloseReason::Idle)
     }
 
-    /// Counts a tick for the frame that is being read, of which `unfinished` bytes have arrived; false when its time is up.
+    /// Counts a tick for the partial frame, of which `partial_bytes` have arrived. Returns false on timeout.
     fn tick_partial_frame(
         &mut self,
         partial_bytes: usize,
@@ -407,7 +411,7 @@ impl IdleTimer {
         }
         self.partial_frame_ticks += u32::from(may_read);
         let length_allowance = Duration::from_secs((partial_bytes / FRAME_BYTES_PER_SECOND) as u64);
-        // It may have begun just before the first of these ticks.
+        // The frame may have started just before the first tick, so do not count that one.
         self.tick_interval * self.partial_frame_ticks.saturating_sub(1)
             <= limits.frame_time_max + length_allowance
     }

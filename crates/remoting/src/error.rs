@@ -1,4 +1,4 @@
-//! The errors between two ends of a socket.
+//! Transport errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,19 +32,19 @@ pub enum RemotingError {
         /// The timeout.
         waited: Duration,
     },
-    /// The connection closed before the answer came, or was closed already. The request may have been served.
+    /// The connection closed before the response arrived, or was closed already. The request may have been processed.
     #[error("connection to {peer} is closed")]
     Closed {
         /// The other end.
         peer: SocketAddr,
     },
-    /// No answer came in time. The request may have been served, or may still be.
+    /// No response arrived in time. The request may have been processed, or may still be.
     #[error("request to {peer} timed out")]
     Timeout {
         /// The other end.
         peer: SocketAddr,
     },
-    /// The limit of calls that wait for answers on this connection is reached.
+    /// The connection has reached its limit of pending calls.
     #[error("too many requests in flight to {peer}: the limit is {limit}")]
     TooManyCalls {
         /// The other end.
@@ -66,7 +66,7 @@ pub enum RemotingError {
 }
 
 impl RemotingError {
-    /// Whether the request certainly never left this machine, so that a repetition cannot be served twice.
+    /// Whether the request was certainly not sent, so that a retry cannot duplicate it.
     pub fn is_unsent(&self) -> bool {
         match self {
             Self::Bind { .. }

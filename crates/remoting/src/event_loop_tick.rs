@@ -1,12 +1,12 @@
-//! One tick of a network thread: it polls its sockets, runs every connection that has something to do, and polls again.
+//! Defers work to the end of a network thread's event-loop tick: one round of polling the sockets and running the ready
+//! connections.
 //!
-//! Work that many connections of a tick have in common is cheaper done once, at the tick's end, than by another thread that
-//! has to be woken for it: their messages go into one write, and the answers leave from the same thread. A runtime whose
-//! builder went through [`install`] has ticks; on other threads [`at_end`] returns false, and the caller does the work in
-//! another way.
+//! Work shared by many connections is cheaper done once at the end of the tick than on another thread that must be
+//! woken. Their messages go into one log write, and the same thread sends the responses. A runtime built with
+//! [`install`] has ticks; on other threads [`defer`] returns false.
 //!
-//! Always true: requested work runs before the thread sleeps, and sooner when there is much of it. It runs when no
-//! connection's lock is held. A panic in it ends the process, because it changes the log.
+//! Invariant: deferred work runs before the thread parks, with no connection lock held. A panic in it ends the process,
+//! because it changes the log.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use runtime::critical;
 use smallvec::SmallVec;
 use tokio::runtime::Builder;
 
-/// A tick ends early after this many connections, so that the first of them does not wait for the last.
+/// A tick ends early after this many connections, which bounds the latency of the first.
 const CONNECTIONS_MAX: usize = 32;
 
-/// It also ends after this many requests, on however few connections.
+/// A tick also ends early after this many calls of [`defer`].
 const REQUESTED_MAX: usize = 1024;
 
 /// Work at the end of a tick.
@@ -36,14 +36,14 @@ thread_local! {
     static TICK: RefCell<Tick> = RefCell::default();
 }
 
-/// Gives the threads of a runtime their ticks.
+/// Enables ticks on a runtime's threads.
 pub fn install(runtime: &mut Builder) -> &mut Builder {
-    // A simulation runs on the calling thread, and must find nothing left of the simulation before it.
+    // A simulation runs on the calling thread, so clear what the previous one left.
     TICK.take();
     runtime.on_thread_unpark(start_tick).on_thread_park(finish_tick)
 }
 
-/// Has `work` run once at the end of this thread's tick; false when the thread has no ticks.
+/// Schedules `work` to run once at the end of this thread's tick. Returns false if the thread has no ticks.
 pub fn defer(work: &DeferredWork) -> bool {
     TICK.with_borrow_mut(|tick| {
         if tick.is_enabled {
@@ -68,8 +68,8 @@ pub fn after_connection() {
     }
 }
 
-/// Lets the other tasks of a network thread run during a long loop. A thread with a task that has yielded never sleeps, so the
-/// work of its tick would otherwise wait for the end of that loop.
+/// Runs the deferred work and yields; for long loops on a network thread. A thread with a yielded task never parks, so
+/// the work would otherwise wait for the loop to end.
 pub async fn yield_now() {
     finish_tick();
     tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! The interface between sockets and the code that answers requests: the broker, the name server, a client.
+//! The interface between connections and the code that handles requests: the broker, the name server, or a client.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -10,38 +10,37 @@ use protocol::RemotingCommand;
 
 use crate::connection::Connection;
 
-/// Answers requests.
+/// Handles incoming requests.
 ///
-/// `handle` runs on the connection's own task, so it must not block. Work that waits is handed to another thread, and
-/// the reply leaves through [`Connection::send`] whenever it is ready, from any thread, in any order. Replies that are
-/// queued before `handle` returns leave together in one write.
+/// `handle` runs on the connection's task, so it must not block. Hand slow work to another thread, and respond through
+/// [`Connection::send`] from any thread, in any order. Responses queued before `handle` returns go out in one write.
 pub trait Handler: Send + Sync + 'static {
-    /// Takes the requests of one read, in the order in which they were sent.
+    /// Handles the requests of one read, in the order in which they were sent.
     ///
-    /// Every request that is not one-way must be answered sooner or later, or its connection closed. Bodies and header
-    /// texts are slices of the read buffer: to keep a request for long, keep its parsed form or a copy, and not the
-    /// command. Commands left in `requests` are dropped.
+    /// Every request that is not one-way must eventually get a response, or its connection must be closed. Bodies and
+    /// header strings pin the read buffer, so copy what you retain for long. Commands left in `requests` are dropped.
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>);
 
-    /// Whether this first request of a connection is that of another server of the cluster. Only a port with
-    /// [`ServerConfig::has_member_permits`](crate::ServerConfig::has_member_permits) asks, and only at its limit of connections.
+    /// Whether a connection's first request comes from another server of the cluster. Called only at the connection
+    /// limit of a port with [`ServerConfig::has_member_permits`](crate::ServerConfig::has_member_permits).
     fn is_member_request(&self, first: &RemotingCommand) -> bool {
         let _ = first;
         false
     }
 
-    /// Whether [`Self::serve_http`] gets a client that sends these bytes in place of a frame.
+    /// Whether to pass a client that sends these bytes instead of a frame to [`Self::serve_http`].
     fn accepts_http(&self, first: &[u8]) -> bool {
         net::is_http2(first)
     }
 
-    /// Serves a client that speaks HTTP, on the task of its connection, which counts as ended. `None` closes it.
+    /// Serves an HTTP client on the connection's task, after [`Self::closed`] was called for it. `None` closes the
+    /// socket.
     fn serve_http(&self, stream: PeekedStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let _ = stream;
         None
     }
 
-    /// Called when a connection is closed because of what its peer sent, or for a limit. The peer gets no response that says so.
+    /// Called when a connection is closed for invalid input or a limit. The peer gets no error response.
     fn refused(&self, peer: SocketAddr, reason: &dyn Display) {
         let _ = (peer, reason);
     }

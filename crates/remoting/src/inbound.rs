@@ -1,8 +1,8 @@
-//! The incoming bytes: one buffer, read into its end, with frames taken off its front without a copy.
+//! The read buffer of a connection, from which frames are split off without copying.
 //!
-//! A frame that is kept pins its chunk, so chunks are small while little comes (4 KiB) and grow while reads fill them
-//! (to 128 KiB). When no frame was kept, the same chunk is used again from its start. A large frame gets room as its
-//! bytes come, so that a claimed length alone costs nothing.
+//! A retained frame pins its whole chunk, so chunks start at 4 KiB and grow to 128 KiB only while reads fill them. If
+//! no frame is retained, the chunk is reused. Space for a large frame is allocated as its bytes arrive, so a claimed
+//! length alone costs nothing.
 
 use bytes::BytesMut;
 use protocol::error::FrameError;
@@ -11,14 +11,14 @@ use protocol::{RemotingCommand, frame};
 const CHUNK_MIN: usize = 4 * 1024;
 const CHUNK_MAX: usize = 128 * 1024;
 
-/// The frame's own length word.
+/// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct InboundBuffer {
     buffer: BytesMut,
     chunk_bytes: usize,
-    /// Room that the last `room` offered.
+    /// The free space that the last `prepare_read` offered.
     offered: usize,
     /// The largest read since the last `shrink`.
     read_max: usize,
@@ -29,11 +29,10 @@ impl InboundBuffer {
         Self { buffer: BytesMut::new(), chunk_bytes: CHUNK_MIN, offered: 0, read_max: 0 }
     }
 
-    /// The buffer with room at its end.
+    /// Returns the buffer, with free space for the next read.
     pub(crate) fn prepare_read(&mut self) -> &mut BytesMut {
         if self.buffer.is_empty() {
-            // If no frame was kept, the chunk is used from its start again. Otherwise its rest is used as long as it is
-            // worth a call.
+            // Reuse the chunk if no frame pins it. Otherwise use its remainder while that is worth a system call.
             if !self.buffer.try_reclaim(self.chunk_bytes) && self.buffer.capacity() < self.chunk_bytes / 2 {
                 self.buffer = BytesMut::with_capacity(self.chunk_bytes);
             }
@@ -48,14 +47,14 @@ impl InboundBuffer {
         &mut self.buffer
     }
 
-    /// Bytes that the frame at the front still lacks, at least one.
+    /// The bytes still missing from the first frame, at least one.
     fn missing_bytes(&self) -> usize {
         let Some(word) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return self.chunk_bytes };
         let claimed = usize::try_from(u32::from_be_bytes(*word)).unwrap_or(usize::MAX);
         claimed.saturating_add(LENGTH_BYTES).saturating_sub(self.buffer.len()).max(1)
     }
 
-    /// Notes that a read brought `count` bytes.
+    /// Grows the chunk size if a read of `count` bytes filled the buffer.
     pub(crate) fn record_read(&mut self, count: usize) {
         self.read_max = self.read_max.max(count);
         if count >= self.offered {
@@ -63,17 +62,17 @@ impl InboundBuffer {
         }
     }
 
-    /// Bytes that wait for the rest of their frame.
+    /// The length of the partial frame.
     pub(crate) fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
-    /// The bytes that are in no frame.
+    /// The bytes not yet decoded.
     pub(crate) fn unframed(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Everything that was read and is in no frame.
+    /// Takes the bytes not yet decoded.
     pub(crate) fn into_bytes(self) -> BytesMut {
         self.buffer
     }
@@ -83,7 +82,7 @@ impl InboundBuffer {
         if self.buffer.len() < LENGTH_BYTES { Ok(None) } else { frame::decode(&mut self.buffer) }
     }
 
-    /// Called from time to time: frees the room that was not needed lately.
+    /// Frees capacity that was not needed since the last call. Called periodically.
     pub(crate) fn shrink(&mut self) {
         if self.read_max < self.chunk_bytes / 4 {
             self.chunk_bytes = (self.chunk_bytes / 2).max(CHUNK_MIN);
@@ -91,7 +90,7 @@ impl InboundBuffer {
         if self.buffer.is_empty() && (self.read_max == 0 || self.buffer.capacity() > CHUNK_MAX) {
             self.buffer = BytesMut::new();
         } else if self.read_max == 0 && self.buffer.capacity() > 2 * self.buffer.len() + CHUNK_MIN {
-            // The rest of this frame does not come: it must not hold a whole chunk.
+            // A stalled partial frame must not pin a whole chunk.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
         self.read_max = 0;
@@ -112,7 +111,7 @@ mod tests {
         out.to_vec()
     }
 
-    /// Feeds bytes as a socket would, as many as there is room for.
+    /// Feeds bytes as a socket would, filling the offered space.
     fn feed(inbound: &mut InboundBuffer, mut bytes: &[u8]) -> Vec<RemotingCommand> {
         let mut frames = Vec::new();
         while !bytes.is_empty() {

@@ -1,9 +1,9 @@
-//! Sockets for the remoting protocol: server, connection, client.
+//! The transport of the remoting protocol: server, connection and client.
 //!
-//! One task per connection reads and writes it. A [`Handler`] gets the requests of one read together; replies are
-//! queued on the [`Connection`] from any thread, in any order, and leave together in one write. Everything that a peer
-//! can make grow has a limit ([`ConnectionLimits`]). The broker and the name server listen through [`Server`]; clients,
-//! and the broker towards name servers, call through [`RemotingClient`].
+//! One task per connection does its I/O. A [`Handler`] gets the requests of one read together; any thread may queue
+//! responses on the [`Connection`], in any order, and they are written together. [`ConnectionLimits`] bounds every
+//! resource that a peer can consume. The broker and the name server listen through [`Server`]; outgoing calls go
+//! through [`RemotingClient`].
 
 mod call_table;
 mod client;

@@ -1,4 +1,4 @@
-//! The limits of one connection: everything that a peer can make grow has a limit here.
+//! Limits on every resource that a peer can consume.
 
 use std::time::Duration;
 
@@ -15,26 +15,25 @@ pub struct ConnectionLimits {
     pub idle_max: Duration,
     /// The connection is closed when the peer reads nothing for this long.
     pub stall_max: Duration,
-    /// With more unread bytes than this, a server reads nothing more from that client. A client keeps reading its responses.
+    /// Above this many queued outgoing bytes, a server pauses reading from that client. A client keeps reading its
+    /// responses.
     pub pause_bytes: usize,
-    /// With more unread bytes than this, the connection is closed.
+    /// Above this many queued outgoing bytes, the connection is closed.
     pub queued_bytes_max: usize,
-    /// When all connections of a server together have more unread bytes than this, the connection that gets more of them is
-    /// closed. Those of connections with fewer than `pause_bytes` do not count, nor do mapped files.
+    /// Above this many queued outgoing bytes across a server, a connection whose queue grows is closed. Queues below
+    /// `pause_bytes` and memory-mapped bytes do not count.
     pub total_queued_bytes_max: usize,
-    /// The time for a whole frame; a frame of which many bytes have arrived gets more, at [`FRAME_BYTES_PER_SECOND`].
+    /// The timeout for receiving a frame, extended by one second per [`FRAME_BYTES_PER_SECOND`] received.
     pub frame_time_max: Duration,
-    /// When the unfinished frames of all connections of a server together are larger than this, the connections that hold more
-    /// than their share are closed.
+    /// Above this many bytes in partial frames across a server, connections that hold more than their share are closed.
     pub partial_frame_bytes_max: usize,
     /// With more bytes of requests in memory than this, nothing more is read from that peer.
     pub request_bytes_max: usize,
-    /// The same for all connections of a server together: then those with requests in memory wait.
+    /// Above this many request bytes across a server, connections that have requests in memory pause reading.
     pub total_request_bytes_max: usize,
-    /// How many requests may wait for a reply; with more, nothing is read until some are answered.
+    /// Reading pauses while this many requests await a response.
     pub pending_requests_max: usize,
-    /// How many of this side's calls may wait for the peer's answers. Source: RocketMQ 5.3.3 `clientAsyncSemaphoreValue`,
-    /// 65535.
+    /// The most outgoing calls in flight. Source: RocketMQ 5.3.3 `clientAsyncSemaphoreValue`, 65535.
     pub calls_max: usize,
 }
 

@@ -1,8 +1,8 @@
-//! A connection that has arrived beyond the limit of its port. It stays only if its first request is that of another server of the
-//! cluster. Its address cannot show that: an application may share a server's machine, and a replaced pod has a new address.
+//! Admits a connection beyond its port's limit only if its first request comes from another server of the cluster. The
+//! address cannot show that: an application may share a server's machine, and a replaced pod has a new address.
 //!
-//! Always true: the port's handler gets no request of a connection that is refused. A place grants no right, so the check needs no
-//! proof.
+//! Invariant: the port's handler sees no request of a refused connection. A permit grants no access rights, so the
+//! check needs no authentication.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -18,18 +18,19 @@ use crate::driver;
 use crate::handler::Handler;
 use crate::memory::MemoryTotals;
 
-/// The places of a port beyond its limit. Another server needs about five.
+/// The spare permits of a port. Another server needs about five.
 pub(crate) const MEMBER_PERMITS: usize = 128;
-/// So many of these connections may be silent. One more closes the oldest, so that leaked connections cannot take all places.
+/// The most connections that have not sent their first request. One more evicts the oldest, so that leaked connections
+/// cannot take all permits.
 pub(crate) const UNIDENTIFIED_MAX: usize = 24;
 /// How long a connection may take for its TLS handshake and its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Stands between one such connection and the port's handler.
+/// Wraps the port's handler for one over-limit connection.
 pub(crate) struct MemberCheck {
     handler: Arc<dyn Handler>,
     connection: Arc<Connection>,
-    /// Why the connection has no ordinary place.
+    /// Why the connection got no regular permit.
     overflow_reason: &'static str,
     is_member: OnceLock<bool>,
 }

@@ -1,7 +1,8 @@
-//! One connection is bounded by its limits; ten thousand that each hold a little less would still take more than any machine has.
-//! So each kind is also counted for all connections of a server together. A connection that holds much has to wait: nothing more
-//! is read from it until its requests are finished, while others go on. Small amounts are not counted: every connection may have
-//! them.
+//! Memory accounting across connections.
+//!
+//! Per-connection limits alone would let ten thousand connections exhaust any machine. So partial frames, requests and
+//! queued responses are also totalled per server. A connection that holds many request bytes pauses reading until they
+//! are processed, while others continue. Small amounts are not counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +12,7 @@ use protocol::RemotingCommand;
 
 use crate::limits::ConnectionLimits;
 
-/// An unfinished frame up to this length is not counted: a read of small messages leaves as much.
+/// A partial frame up to this length is not counted: a read of small messages can leave that much.
 const PARTIAL_FRAME_BYTES_FREE: usize = 8 * 1024;
 
 /// A body or header from this length on is counted until it is dropped. Counting costs an allocation, which would slow down
@@ -22,14 +23,14 @@ const REQUEST_BYTES_MIN: usize = 4 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct MemoryTotals {
     partial_frame_bytes: AtomicUsize,
-    /// Connections whose unfinished frame is counted.
+    /// The number of connections whose partial frame is counted.
     partial_frames: AtomicUsize,
     request_bytes: AtomicUsize,
     reply_bytes: AtomicUsize,
 }
 
 impl MemoryTotals {
-    /// Notes that a connection holds `now` bytes of replies instead of `before`. Returns the total of all connections.
+    /// Changes one connection's queued response bytes from `before` to `now`. Returns the new total.
     pub(crate) fn update_replies(&self, before: usize, now: usize) -> usize {
         if now >= before {
             self.reply_bytes.fetch_add(now - before, Ordering::Relaxed) + now - before
@@ -39,7 +40,7 @@ impl MemoryTotals {
     }
 }
 
-/// The memory of one connection.
+/// The accounting of one connection's incoming bytes.
 #[derive(Debug)]
 pub(crate) struct InboundMemory {
     shared: Arc<MemoryTotals>,
@@ -78,7 +79,7 @@ impl InboundMemory {
         Self { shared, partial_frame_bytes: 0, requests }
     }
 
-    /// Notes how much the connection's buffer holds now; false when the connection has to be closed, see
+    /// Records the size of the partial frame. Returns false if the connection must close; see
     /// [`InboundMemory::fits_fair_share`].
     pub(crate) fn update_partial_frame(&mut self, buffered: usize, limits: &ConnectionLimits) -> bool {
         let bytes = if buffered > PARTIAL_FRAME_BYTES_FREE { buffered } else { 0 };
@@ -96,8 +97,8 @@ impl InboundMemory {
         self.fits_fair_share(limits)
     }
 
-    /// Whether the connection may keep its unfinished frame: as long as the total is within its limit, and then if it holds no
-    /// more than its share. So the connections that hold the most are closed, and not the newest one.
+    /// Whether the connection may keep its partial frame: the total is within its limit, or the frame within an equal
+    /// share of it. So the largest holders are closed rather than the newest.
     pub(crate) fn fits_fair_share(&self, limits: &ConnectionLimits) -> bool {
         if self.partial_frame_bytes == 0
             || self.shared.partial_frame_bytes.load(Ordering::Relaxed) <= limits.partial_frame_bytes_max
@@ -108,7 +109,7 @@ impl InboundMemory {
         self.partial_frame_bytes <= limits.partial_frame_bytes_max / frames
     }
 
-    /// Counts a request until everything of it is dropped.
+    /// Counts a request's large parts until their last slices are dropped.
     pub(crate) fn track_request(&self, request: &mut RemotingCommand) {
         if request.body.len() >= REQUEST_BYTES_MIN {
             request.body = self.track_bytes(std::mem::take(&mut request.body));
@@ -124,7 +125,8 @@ impl InboundMemory {
         Bytes::from_owner(TrackedBytes { bytes, requests: self.requests.clone() })
     }
 
-    /// Whether more requests may be read: the connection is within its limit, and when the total is not, it holds nothing itself.
+    /// Whether to read more requests: the connection holds none, or both its own count and the total are within their
+    /// limits.
     pub(crate) fn has_space(&self, limits: &ConnectionLimits) -> bool {
         let own = self.requests.bytes.load(Ordering::Relaxed);
         own == 0
@@ -132,7 +134,7 @@ impl InboundMemory {
                 && self.shared.request_bytes.load(Ordering::Relaxed) < limits.total_request_bytes_max)
     }
 
-    /// Whether so many connections sent one request each that waiting does not help.
+    /// Whether the total is twice its limit. Pausing cannot prevent that, since every connection may read one request.
     pub(crate) fn is_exhausted(&self, limits: &ConnectionLimits) -> bool {
         self.shared.request_bytes.load(Ordering::Relaxed) > limits.total_request_bytes_max.saturating_mul(2)
     }

@@ -1,29 +1,29 @@
-//! The outgoing bytes of one socket: filled by any thread under the connection's lock, emptied by its task.
+//! The outgoing buffer of a connection, filled by any thread under the connection's lock.
 //!
-//! A batch is one contiguous buffer of encoded bytes with foreign slices (message bodies, slices of mapped
-//! segments) in between. A batch of small replies is therefore one plain buffer and leaves in one `send`; slices
-//! are never copied and leave in one `sendmsg`. Two batches swap roles, so their memory is allocated once.
+//! A batch is one contiguous buffer of encoded bytes, interleaved with shared slices (message bodies, mapped segments).
+//! So small responses go out in one `send`, and slices in one `sendmsg` without a copy. A connection swaps two batches
+//! to reuse their memory.
 
 use std::io::IoSlice;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{RemotingCommand, frame};
 
-/// Bodies up to this length are copied behind their header: cheaper than a slice of their own.
+/// Bodies up to this length are copied after their header, which is cheaper than a separate slice.
 const COPY_BYTES_MAX: usize = 2048;
 
-/// How many slices go into one system call; Linux takes 1024, and the gain ends long before.
+/// The most slices per system call. Linux allows 1024, but the gain ends long before.
 pub(crate) const SLICES_MAX: usize = 64;
 
-/// Memory above this is freed once a batch has left.
+/// A buffer larger than this is freed once written.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
 
-/// One piece in sending order.
+/// A contiguous part of a batch.
 #[derive(Debug)]
 enum Chunk {
     /// The next bytes of `encoded`, of this length.
     Encoded(usize),
-    /// Bytes that live elsewhere.
+    /// Shared bytes, not copied.
     Slice(Bytes),
 }
 
@@ -33,15 +33,14 @@ pub(crate) struct OutboundBatch {
     encoded: BytesMut,
     /// Empty while everything is in `encoded`.
     chunks: Vec<Chunk>,
-    /// From here on, the bytes of `encoded` belong to no piece yet.
+    /// How many bytes of `encoded` are covered by `chunks`.
     encoded_in_chunks: usize,
     /// Bytes of slices that were added.
     slice_bytes: usize,
-    /// How many of them lie in mapped files and take no memory of this process.
+    /// The part of `slice_bytes` that is memory-mapped and takes no heap.
     mapped_bytes: usize,
-    /// Bytes that left already.
     written: usize,
-    /// The first piece that has not left entirely, how much of it has left, and where its encoded bytes begin.
+    /// The first chunk not fully written, the offset in it, and its start in `encoded`.
     cursor: WriteCursor,
 }
 
@@ -53,12 +52,12 @@ struct WriteCursor {
 }
 
 impl OutboundBatch {
-    /// Bytes that are still to leave.
+    /// The bytes not yet written.
     pub(crate) fn len(&self) -> usize {
         self.encoded.len() + self.slice_bytes - self.written
     }
 
-    /// The memory that they take, roughly: mapped bytes that have left still count.
+    /// Roughly the heap memory of the unwritten bytes. Mapped bytes are subtracted even after they are written.
     pub(crate) fn memory(&self) -> usize {
         self.len().saturating_sub(self.mapped_bytes)
     }
@@ -67,7 +66,6 @@ impl OutboundBatch {
         self.len() == 0
     }
 
-    /// Appends a command.
     pub(crate) fn push(&mut self, command: &RemotingCommand) {
         if command.body.len() <= COPY_BYTES_MAX {
             frame::encode(command, &mut self.encoded);
@@ -109,7 +107,7 @@ impl OutboundBatch {
         }
     }
 
-    /// The whole rest as one buffer, if it is one.
+    /// The unwritten bytes, if they are contiguous.
     pub(crate) fn contiguous(&self) -> Option<&[u8]> {
         self.chunks.is_empty().then(|| &self.encoded[self.written..])
     }
@@ -136,7 +134,7 @@ impl OutboundBatch {
         filled
     }
 
-    /// Notes that `count` bytes have left; foreign slices are dropped as soon as they have left entirely.
+    /// Marks `count` bytes as written, and drops each fully written slice.
     pub(crate) fn advance(&mut self, mut count: usize) {
         self.written += count;
         assert!(self.written <= self.encoded.len() + self.slice_bytes, "more bytes left than there were");
@@ -152,7 +150,7 @@ impl OutboundBatch {
             count -= remaining;
             match chunk {
                 Chunk::Encoded(len) => self.cursor.encoded += *len,
-                // Its length is not needed any more, and it may pin a whole read buffer.
+                // Drop the slice now: it may pin a whole read buffer.
                 Chunk::Slice(bytes) => *bytes = Bytes::new(),
             }
             self.cursor.chunk += 1;
@@ -174,7 +172,7 @@ impl OutboundBatch {
         self.cursor = WriteCursor::default();
     }
 
-    /// Frees the memory, because the connection has been quiet.
+    /// Frees the memory if the batch is empty.
     pub(crate) fn release(&mut self) {
         if self.is_empty() {
             *self = Self::default();

@@ -1,7 +1,7 @@
-//! A port and the connections that came through it.
+//! A listening port and its connections.
 //!
-//! One task accepts and owns the connections' tasks. `stop` ends them in order: no new connection, nothing more is read,
-//! the requests that were read are answered, then the connections close.
+//! One task accepts connections and owns their tasks. `stop` is graceful: it stops accepting and reading, waits for the
+//! pending responses, and closes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -29,21 +29,20 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Connections beyond this are refused.
     pub connections_max: usize,
-    /// Whether the other servers of the cluster have places beyond that limit, so that clients cannot lock them out.
+    /// Whether other servers of the cluster may connect beyond `connections_max`, so that clients cannot lock them out.
     pub has_member_permits: bool,
     /// The peers whose PROXY header names the client.
     pub trusted_proxies: TrustedProxies,
-    /// The protocol that clients of TLS may ask for, such as `h2`. Those that ask for another one are refused, unless this is
-    /// `None`.
+    /// The ALPN protocol, such as `h2`. If set, clients that request only other protocols are refused.
     pub tls_protocol: Option<&'static str>,
     /// Limits of each connection.
     pub limits: ConnectionLimits,
-    /// How long `stop` waits for requests to be answered.
+    /// How long `stop` waits for pending responses.
     pub drain_max: Duration,
 }
 
 impl ServerConfig {
-    /// Listens there, with the default limits of a broker.
+    /// A configuration with a broker's default limits.
     pub fn new(listen: SocketAddr) -> Self {
         Self {
             listen,
@@ -104,7 +103,7 @@ impl Server {
         Ok(Self { local_addr, connections, drain_max, stopping, leaving_ip, accept_task })
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -119,8 +118,7 @@ impl Server {
         self.leaving_ip.send_replace(Some(ip));
     }
 
-    /// Stops: accepts and reads no more, waits until the requests that were read are answered, closes. Requests that are
-    /// not answered in time lose their answer.
+    /// Stops accepting and reading, waits up to `drain_max` for pending responses, and closes all connections.
     pub async fn stop(mut self) {
         self.stopping.send_replace(true);
         // The task closes the remaining connections by itself when the time is up. Twice that time allows for an overloaded
@@ -143,11 +141,11 @@ struct OpenConnections {
     handler: Arc<dyn Handler>,
     memory: Arc<MemoryTotals>,
     count: Arc<AtomicUsize>,
-    /// Each ends with its connection's id.
+    /// Each task returns its connection's id.
     tasks: JoinSet<u64>,
-    /// In the order in which they came, so that a stop closes them in the same order each time.
+    /// Ordered, so that `stop` closes connections deterministically.
     by_id: BTreeMap<u64, Arc<Connection>>,
-    /// The connections beyond the limit that had sent no request when the last one came, the oldest first.
+    /// Over-limit connections that may not have sent a request yet, oldest first.
     unidentified: VecDeque<Arc<MemberCheck>>,
     leaving_ip: watch::Receiver<Option<IpAddr>>,
 }
@@ -160,7 +158,7 @@ impl OpenConnections {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => break,
                 Ok(()) = self.leaving_ip.changed() => self.reset_at_leaving_ip(),
-                // Ended connections go first: there are never more of them than were accepted.
+                // Reaping first cannot starve accepting: no more connections end than were accepted.
                 Some(ended) = self.tasks.join_next() => self.remove(ended.ok()),
                 accepted = acceptor.accept_with(|peer, reason| handler.refused(peer, &reason)) => self.admit(accepted),
             }
@@ -212,7 +210,7 @@ impl OpenConnections {
             Some(id) => drop(self.by_id.remove(&id)),
             None => self.by_id.retain(|_, connection| !connection.is_closed()),
         }
-        // A check keeps its connection, and with it the socket.
+        // A stale check would keep its connection and socket alive.
         self.unidentified.retain(|check| check.is_unidentified());
         self.update_count();
     }

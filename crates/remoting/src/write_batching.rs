@@ -1,11 +1,10 @@
-//! Replies for many connections at a time, written by the thread that makes them.
+//! Lets a thread write its responses to many connections itself.
 //!
-//! A thread that completes many requests at once (a flushed group of messages, for instance) has replies for many
-//! connections. Waking the task of each connection would cost more than the writes. So the thread begins a batch, sends
-//! as usual, and at the end of the batch writes each connection's replies itself, as far as the socket takes them at
-//! once. Connections whose task is awake anyway are left to it.
+//! A thread that completes many requests at once, as after a group flush, would spend more on waking each connection's
+//! task than on the writes. So it begins a batch, sends as usual, and at the end does a non-blocking write on each
+//! connection. Connections whose task is already awake are left to it.
 //!
-//! Always true: the replies of a batch leave at its end, or as soon as the batch has too many connections.
+//! Invariant: responses are written when the batch ends, or earlier if it has too many connections.
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! What an error about a file says of the account that the process runs as.
+//! Hints for file permission errors.
 //!
-//! The account is named by its number. The host of a container knows no other name for it.
+//! They give the account's numeric uid, because a container's host knows no other name for it.
 
 use std::io::{Error, ErrorKind};
 
@@ -9,7 +9,7 @@ pub fn is_denied(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }
 
-/// The sentence that follows an error about the path in `setting`, which the process has to write. Empty for other causes.
+/// Advice to append to a permission error on the path in `setting`, which must be writable. Empty for other errors.
 pub fn write_permission_hint(error: &Error, setting: &str) -> String {
     if !is_denied(error) {
         return String::new();
@@ -21,7 +21,7 @@ pub fn write_permission_hint(error: &Error, setting: &str) -> String {
     )
 }
 
-/// The sentence that follows an error about a file that the process has to read. Empty for other causes.
+/// Advice to append to a permission error on a file that must be readable. Empty for other errors.
 pub fn read_permission_hint(error: &Error) -> String {
     if is_denied(error) { format!(". User {} must be able to read it", user()) } else { String::new() }
 }

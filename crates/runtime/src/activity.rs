@@ -1,7 +1,7 @@
-//! Lets a loop run at its short period only while it may have something to do.
+//! Lets a periodic loop poll at its short period only while it may have work, and idle otherwise.
 //!
-//! Always true: after a [`signal`](Activity::signal) the loop runs at its short period for at least half a second. A note wakes the loop only
-//! if it rests. Otherwise it costs one atomic load, and one exchange for each period.
+//! Invariant: after a [`signal`](Activity::signal) the loop runs at its short period for at least half a second. A
+//! signal wakes the loop only if it is idle. Otherwise it costs one atomic load, plus one swap per period.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
@@ -12,17 +12,18 @@ use tokio::sync::Notify;
 
 use crate::wake::Wake;
 
-/// How long the loop keeps its short period after the last note.
+/// How long the loop keeps its short period after the last signal.
 const ACTIVITY_TTL: Duration = Duration::from_millis(500);
 
-/// There is a note that the loop has not seen. A loop begins like this.
+/// The loop has not yet seen the last signal. This is the initial state.
 const SIGNALED: u8 = 0;
-/// The loop runs at its short period, and has seen every note.
+/// The loop runs at its short period, and has seen every signal.
 const ACTIVE: u8 = 1;
-/// The loop rests, and the next note wakes it.
+/// The loop is idle, and the next signal wakes it.
 const IDLE: u8 = 2;
 
-/// Connects the sources of work with the one loop that does it: a [`Work`](crate::Work), or a task. Clones are the same one.
+/// Connects the sources of work with the one loop that does it: a [`Work`](crate::Work), or a task. Clones share their
+/// state.
 #[derive(Debug, Clone, Default)]
 pub struct Activity(Arc<Inner>);
 
@@ -35,7 +36,7 @@ struct Inner {
 }
 
 impl Activity {
-    /// Notes that the loop may have something to do.
+    /// Signals that the loop may have work.
     pub fn signal(&self) {
         let Inner { state, work, task, .. } = &*self.0;
         if state.load(SeqCst) != SIGNALED && state.swap(SIGNALED, SeqCst) == IDLE {
@@ -44,12 +45,12 @@ impl Activity {
         }
     }
 
-    /// What a loop that is a [`Work`](crate::Work) must be spawned with.
+    /// The [`Wake`] to spawn the loop with, if it is a [`Work`](crate::Work).
     pub fn wake(&self) -> &Wake {
         &self.0.work
     }
 
-    /// Whether the loop has to keep its short period. If not, it may rest: the next note wakes it.
+    /// Whether the loop must keep its short period. If not, it may idle until the next signal wakes it.
     pub fn is_recent(&self, now: Instant) -> bool {
         let mut until = self.0.recent_until.lock();
         let is_recent = until.is_some_and(|until| now < until);
@@ -57,13 +58,13 @@ impl Activity {
             return is_recent;
         }
         *until = Some(now + ACTIVITY_TTL);
-        // A note since the exchange stays.
+        // Do not overwrite a signal that arrived since the swap.
         let _ = self.0.state.compare_exchange(IDLE, ACTIVE, SeqCst, SeqCst);
         true
     }
 
-    /// The pause of a loop that is a task: one period after recent activity. Otherwise it ends at `rest_until`, or one period after a
-    /// note that comes first. Returns when it was due to end.
+    /// Sleeps between the iterations of a task: for one period after recent activity; otherwise until `idle_until`, or
+    /// until one period after an earlier signal. Returns the deadline that it slept until.
     pub async fn pause(&self, period: Duration, idle_until: Instant) -> Instant {
         if !self.is_recent(tokio::time::Instant::now().into_std()) {
             tokio::select! {

@@ -1,12 +1,11 @@
-//! Code that must not be left half done, and tasks that must not die unnoticed.
+//! Aborts the process on a panic in a critical section or in a long-lived task.
 
 use std::future::poll_fn;
 
 use crate::process::SimulatedProcess;
 
-/// Runs `work`; the process ends if it panics. A panic while one request is served costs that request's connection and no
-/// more. A panic while the log, the store or the replicated state is being changed leaves them in an undefined state:
-/// nothing may be acknowledged after it.
+/// Runs `work`, and aborts the process if it panics. A panic in a request costs only that connection. A panic during a
+/// change of the log, the store or the replicated state leaves them undefined, so nothing may be acknowledged after it.
 pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
     struct AbortGuard<'a>(&'a str);
     impl Drop for AbortGuard<'_> {

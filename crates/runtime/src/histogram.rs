@@ -1,13 +1,13 @@
-//! Counts durations by class, from any thread and without a lock.
+//! A lock-free histogram of durations.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Durations by class.
+/// Counts durations in buckets.
 #[derive(Debug)]
 pub struct Histogram {
     bounds_us: &'static [u64],
-    /// One for each bound, and one for the durations above all.
+    /// One per bound, plus the overflow bucket.
     counts: Box<[AtomicU64]>,
     sum_us: AtomicU64,
 }
@@ -15,14 +15,14 @@ pub struct Histogram {
 /// A histogram at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistogramSnapshot {
-    /// The upper bound of each class, and the number of durations in it. The last class has no bound.
+    /// Each bucket's upper bound and count. The last bucket has no bound.
     pub buckets: Vec<(Option<Duration>, u64)>,
     /// The sum of all durations.
     pub sum: Duration,
 }
 
 impl Histogram {
-    /// With these rising upper bounds, in microseconds.
+    /// A histogram with these ascending upper bounds, in microseconds.
     pub fn new(bounds_us: &'static [u64]) -> Self {
         let counts = (0..=bounds_us.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds_us, counts, sum_us: AtomicU64::new(0) }

@@ -1,8 +1,8 @@
-//! Time, threads and random numbers: a process takes them from its machine, a simulation from its seed.
+//! Time, threads and random numbers: from the operating system in production, and from a seed in a simulation.
 //!
-//! Background code is [`Work`]: a step that does what is due and returns when it wants to be called again. In production each
-//! piece of work has a thread; in a simulation all of them take turns on one thread, on simulated time, so that a run can be
-//! repeated. No crate above this one may ask the system for the time, start a thread or draw a random number.
+//! Background code implements [`Work`]: a step does what is due and returns when to run again. In production each
+//! worker has a thread. In a simulation all share one thread, on simulated time, so that a run is deterministic. No
+//! crate above this one may read the system time, start a thread or draw a random number itself.
 
 pub mod account;
 mod activity;

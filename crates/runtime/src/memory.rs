@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// Assumed where the kernel does not tell.
+/// Assumed if the kernel reports no memory size.
 const FALLBACK_BYTES: u64 = 16 << 30;
-/// The memory for which the budgets of buffers are sized.
+/// The memory size at which buffers get their full budgets.
 const FULL_BUDGET_BYTES: u64 = 4 << 30;
-/// Budgets shrink no further than for this much, so that the largest frame still fits.
+/// Budgets stop shrinking below this memory size, so that the largest frame still fits.
 const MIN_BUDGET_BYTES: u64 = 512 << 20;
 
 /// The limit in bytes, page cache included.

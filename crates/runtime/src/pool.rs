@@ -1,8 +1,10 @@
-//! A few threads for jobs that may wait for a disk.
+//! A bounded thread pool for jobs that may block on a disk.
 //!
-//! Always true: owners take turns, so that an owner with many jobs waits for its own and holds up no other. Waiting jobs are
-//! bounded in number and bytes, for each owner and in all. A job that is refused was not begun and is returned. A job that
-//! panics ends only itself; a job that must not be left half done calls [`critical`](crate::critical).
+//! Invariants:
+//! - Owners are served round-robin, so an owner with many jobs delays only itself.
+//! - Queued jobs are bounded: in number per owner, and in number and bytes overall.
+//! - A rejected job has not started, and its input is returned.
+//! - A panic ends only its job. A job that must not be left half done calls [`critical`](crate::critical).
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -19,7 +21,7 @@ use crate::work::{NextStep, Work, Worker};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The limit of this owner or of the pool is reached, or the pool is stopping.
+/// The owner's or the pool's limit is reached, or the pool is stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolFull;
 
@@ -28,15 +30,15 @@ pub struct PoolFull;
 pub struct PoolLimits {
     /// Threads.
     pub threads: usize,
-    /// Jobs that wait, of all owners together.
+    /// Queued jobs, of all owners together.
     pub jobs_max: usize,
-    /// Jobs that wait, of one owner.
+    /// Queued jobs per owner.
     pub jobs_per_owner_max: usize,
-    /// Bytes held by waiting jobs, of all owners together. The first waiting job is taken whatever its size.
+    /// Bytes held by all queued jobs. An empty queue accepts a job of any size.
     pub bytes_max: usize,
 }
 
-/// The pool.
+/// A thread pool with a bounded, fair queue.
 #[derive(Debug)]
 pub struct BlockingPool {
     shared: Arc<PoolState>,
@@ -51,7 +53,7 @@ struct PoolState {
 
 #[derive(Default)]
 struct JobQueue {
-    /// The owner whose turn is next; an owner is here once while it has jobs.
+    /// The owners that have jobs, in round-robin order.
     turns: VecDeque<u64>,
     jobs: HashMap<u64, VecDeque<(usize, Job)>>,
     queued: usize,
@@ -80,7 +82,7 @@ impl BlockingPool {
         Ok(Self { shared, workers })
     }
 
-    /// Runs `work` with `what`, which holds this many bytes while it waits. Returns `what` when there is no room.
+    /// Queues `work(input)`, which holds `bytes` while queued. Returns `input` if the pool is full.
     pub fn try_submit<W: Send + 'static>(
         &self,
         owner: u64,

@@ -1,8 +1,8 @@
-//! A process of a simulation. All machines of a simulation share one thread; this knows which tasks are whose, so that the end of
-//! one process ends its tasks and no others.
+//! Simulated processes. All machines of a simulation share one thread; this module tracks which process owns each task,
+//! so that killing a process ends only its tasks.
 //!
-//! Always true: what a task of a process starts through [`in_current_process`] belongs to the same process; once a process has ended none
-//! of its tasks takes another step. Outside a simulation there is no `SimulatedProcess`, and `in_current_process` changes nothing.
+//! Invariant: a task spawned through [`in_current_process`] belongs to the spawning task's process, and no task of an
+//! ended process is polled again. Outside a simulation, `in_current_process` has no effect.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use pin_project_lite::pin_project;
 use tokio::task::JoinHandle;
 
 thread_local! {
-    /// Whose task this thread runs.
+    /// The process whose task this thread is running.
     static CURRENT: RefCell<Option<SimulatedProcess>> = const { RefCell::new(None) };
 }
 
-/// A simulated process. Clones are the same one.
+/// A simulated process. Clones share their state.
 #[derive(Clone)]
 pub struct SimulatedProcess(Arc<Mutex<ProcessState>>);
 
@@ -33,13 +33,13 @@ struct ProcessState {
     /// Why it ended, once it has.
     end: Option<String>,
     is_paused: bool,
-    /// What wakes its tasks, by their numbers.
+    /// The wakers of its tasks, by task number.
     tasks: BTreeMap<u64, Waker>,
     next_task_number: u64,
     on_end: Option<OnEnd>,
 }
 
-/// What unwinds a task of an ended process.
+/// The panic payload that unwinds a task of an ended process.
 struct ProcessEnded;
 
 impl fmt::Debug for SimulatedProcess {
@@ -66,14 +66,14 @@ impl SimulatedProcess {
         })))
     }
 
-    /// Its name.
+    /// The name of the process.
     pub fn name(&self) -> String {
         self.0.lock().name.clone()
     }
 
-    /// The process whose task calls this, if it is one of a simulation.
+    /// The simulated process of the calling task, if any.
     pub fn current() -> Option<Self> {
-        // A thread that ends has no variables any more.
+        // An exiting thread may have dropped its thread-locals.
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
@@ -98,8 +98,8 @@ impl SimulatedProcess {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Ends the process whose task calls this, and does not return then. Returns when there is no simulated process, and to a task
-    /// that unwinds already.
+    /// Ends the calling task's process, and unwinds the task. Returns only outside a simulation, or if the task is
+    /// already unwinding.
     pub fn exit_simulated(reason: &str) {
         if let Some(process) = Self::current() {
             process.end(reason);
@@ -119,7 +119,7 @@ impl SimulatedProcess {
         self.0.lock().end.is_some()
     }
 
-    /// Holds all tasks, or lets them go on: time passes meanwhile, and what arrives waits.
+    /// Pauses or resumes all tasks, like `SIGSTOP` and `SIGCONT`.
     pub fn pause(&self, is_paused: bool) {
         let wakers = {
             let mut state = self.0.lock();
@@ -129,7 +129,7 @@ impl SimulatedProcess {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// How many tasks it has. Those of an ended process go when they are next scheduled.
+    /// The number of tasks. An ended process's tasks are dropped when they are next scheduled.
     pub fn tasks(&self) -> usize {
         self.0.lock().tasks.len()
     }
@@ -183,7 +183,7 @@ pin_project! {
     /// A task that ends with its process.
     pub struct ProcessTask<F> {
         process: Option<SimulatedProcess>,
-        // Under which the process knows it; not before its first step.
+        // The task's number in its process, assigned at the first poll.
         number: Option<u64>,
         #[pin]
         work: Option<F>,
@@ -215,7 +215,7 @@ impl<F: Future> Future for ProcessTask<F> {
             PollDecision::Later => return Poll::Pending,
             PollDecision::Never => {
                 process.enter(|| this.work.set(None));
-                // Ends the task for good: there is no result that it could return.
+                // Unwind, because the task has no result to return.
                 resume_unwind(Box::new(ProcessEnded));
             }
         }
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(seconds.load(Ordering::SeqCst), 5);
         process.pause(false);
         tokio::time::sleep(Duration::from_secs(3)).await;
-        // The second in which the process was stopped is over at once.
+        // The sleep that expired during the pause completes at once.
         assert_eq!(seconds.load(Ordering::SeqCst), 8);
     }
 

@@ -26,7 +26,7 @@ struct Simulation {
     clock: Arc<SimulatedClock>,
     grid: TickGrid,
     random: AtomicU64,
-    /// Milliseconds that each piece of work waits before a step.
+    /// Milliseconds that each worker waits before a step.
     step_delay_ms: Arc<AtomicU64>,
 }
 
@@ -37,7 +37,7 @@ impl Default for Runtime {
 }
 
 impl Runtime {
-    /// The machine's clocks, a thread for each piece of work, true random numbers.
+    /// The system's clocks and random numbers, and a thread for each worker.
     pub fn system() -> Self {
         Self { clock: Arc::new(SystemClock), simulation: None }
     }
@@ -47,8 +47,8 @@ impl Runtime {
         Self { clock, simulation: None }
     }
 
-    /// Everything on the calling thread, which must run a tokio runtime of one thread whose time is paused. The same `seed`
-    /// gives the same random numbers; the wall clock begins at `unix_ms`.
+    /// A simulation on the calling thread, which must run a single-threaded tokio runtime with paused time. The same
+    /// `seed` gives the same random numbers; the wall clock starts at `unix_ms`.
     pub fn simulated(seed: u64, unix_ms: i64) -> Self {
         let clock = Arc::new(SimulatedClock::new(unix_ms));
         let (random, step_delay_ms) = (AtomicU64::new(seed), Arc::default());
@@ -57,12 +57,12 @@ impl Runtime {
         Self { clock, simulation: Some(Arc::new(simulation)) }
     }
 
-    /// The same threads and random numbers with a clock that is derived from this one's.
+    /// A copy of this runtime with another clock, derived from its own.
     pub fn with_derived_clock(&self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, simulation: self.simulation.clone() }
     }
 
-    /// Whether this is a simulation: code that starts a thread for another reason than [`Work`] must do without it there.
+    /// Whether this is a simulation, where code must not start threads of its own.
     pub fn is_simulated(&self) -> bool {
         self.simulation.is_some()
     }
@@ -77,7 +77,7 @@ impl Runtime {
         self.clock.now()
     }
 
-    /// The seconds on which slow periodic work falls.
+    /// The one-second grid to which slow periodic work is aligned.
     pub fn grid(&self) -> TickGrid {
         self.simulation.as_ref().map_or_else(|| *GRID, |simulation| simulation.grid)
     }
@@ -93,15 +93,15 @@ impl Runtime {
         simulation.clock.set_forward(ms);
     }
 
-    /// Has each piece of work of a simulation wait so long before a step from now on, as when its disk takes its time. Work has a
-    /// thread in production: whatever else the server does goes on.
+    /// Delays every step of a simulation's workers, to simulate a slow disk. The rest of the server continues, as in
+    /// production, where workers have threads.
     pub fn delay_steps(&self, delay: Duration) {
         let simulation = self.simulation.as_ref().expect("only a simulation can be slowed down");
         let ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         simulation.step_delay_ms.store(ms, Ordering::SeqCst);
     }
 
-    /// Whether [`Self::delay_steps`] is in effect: disk work must then be left to a piece of work, where the delay applies.
+    /// Whether [`Self::delay_steps`] is in effect. Disk I/O must then be left to a worker, where the delay applies.
     pub fn are_steps_delayed(&self) -> bool {
         self.simulation.as_ref().is_some_and(|simulation| simulation.step_delay_ms.load(Ordering::SeqCst) > 0)
     }
@@ -114,7 +114,7 @@ impl Runtime {
         }
     }
 
-    /// Starts a piece of work; `wake` wakes it from then on.
+    /// Starts a worker, which `wake` wakes from then on.
     pub fn spawn(&self, name: &str, wake: &Wake, work: impl Work) -> io::Result<Worker> {
         let clock = self.clock.clone();
         match &self.simulation {
@@ -128,8 +128,8 @@ impl Runtime {
 }
 
 impl Runtime {
-    /// Runs work that waits for a disk on another thread than those that serve the network; a simulation runs it at once.
-    /// For rare work only: frequent work goes through a [`BlockingPool`](crate::BlockingPool), which has limits.
+    /// Runs blocking work off the network threads; a simulation runs it inline. For rare work only: frequent work uses
+    /// a [`BlockingPool`](crate::BlockingPool), which has limits.
     pub async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         if self.is_simulated() {
             return work();
@@ -138,7 +138,7 @@ impl Runtime {
             Ok(result) => result,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                // The tokio runtime ends, and this task with it.
+                // The tokio runtime is shutting down, and will drop this task.
                 Err(_) => std::future::pending().await,
             },
         }

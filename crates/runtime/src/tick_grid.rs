@@ -1,4 +1,4 @@
-//! The whole seconds on which slow periodic work falls, so that one wake-up of a thread serves all of it.
+//! Aligns slow periodic work to whole seconds, so that one wake-up of a thread serves all of it.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
-//! Wakes a piece of work before its time.
+//! Wakes a worker before its next step is due.
 //!
-//! Always true: a step that begins after `wake` has returned sees everything that the caller did before it. Waking work
-//! that is awake already costs one atomic exchange and no system call.
+//! Invariant: a step that starts after `wake` has returned sees everything that the caller did before. Waking a worker
+//! that is already woken costs one atomic swap and no system call.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use std::thread::Thread;
 
 use tokio::sync::Notify;
 
-/// Wakes one piece of work. Clones wake the same one. It can be handed out before the work is spawned.
+/// Wakes one worker; clones wake the same worker. It can be handed out before the worker is spawned.
 #[derive(Clone, Default)]
 pub struct Wake {
     signal: Arc<Signal>,
@@ -28,7 +28,7 @@ pub(crate) enum Sleeper {
 }
 
 impl Wake {
-    /// Has the work take another step soon.
+    /// Requests another step soon.
     pub fn wake(&self) {
         if !self.signal.is_woken.swap(true, Ordering::SeqCst)
             && let Some(sleeper) = self.signal.sleeper.get()
@@ -40,7 +40,7 @@ impl Wake {
         }
     }
 
-    /// Sets the thread or task that sleeps between steps; once for each piece of work.
+    /// Sets the thread or task to wake; only once.
     pub(crate) fn attach(&self, sleeper: Sleeper) {
         let is_first = self.signal.sleeper.set(sleeper).is_ok();
         assert!(is_first, "one Wake wakes one piece of work");
@@ -51,7 +51,7 @@ impl Wake {
         self.signal.is_woken.swap(false, Ordering::SeqCst);
     }
 
-    /// Whether a wake has asked for another step, which has not begun.
+    /// Whether a requested step has not started yet.
     pub fn is_woken(&self) -> bool {
         self.signal.is_woken.load(Ordering::SeqCst)
     }

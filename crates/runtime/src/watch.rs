@@ -1,7 +1,8 @@
-//! A value that others follow: like tokio's `watch`, except that waiting receivers are woken in the order in which they came.
-//! tokio wakes them in random order, and a simulation could not be repeated.
+//! A deterministic `watch` channel. It wakes waiting receivers in FIFO order; tokio's random order would make
+//! simulations unrepeatable.
 //!
-//! Always true: a change after a receiver's last look ends its wait. Changes in between may be missed, the last one never is.
+//! Invariant: a receiver's wait ends on any change since it last saw the value. It may miss intermediate values, but
+//! never the latest.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub struct Closed;
 /// Changes the value.
 pub struct Sender<T>(Arc<Channel<T>>);
 
-/// Follows the value.
+/// Watches the value.
 pub struct Receiver<T> {
     shared: Arc<Channel<T>>,
     /// The version that was seen last.
@@ -28,7 +29,7 @@ pub struct Receiver<T> {
 }
 
 struct Channel<T> {
-    /// A thread that has borrowed the value may borrow it again. With an ordinary lock, it would wait for a sender that waits for it.
+    /// Recursive, because a thread that borrows the value twice would otherwise deadlock with a waiting sender.
     value: RecursiveRwLock<T>,
     /// Counts the changes. Only written while the value is locked.
     version: AtomicU64,
@@ -37,7 +38,7 @@ struct Channel<T> {
     receivers: AtomicUsize,
 }
 
-/// Creates a value that can be followed.
+/// Creates a watch channel.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Channel {
         value: RecursiveRwLock::new(value),
@@ -50,7 +51,7 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
-    /// A value without receivers.
+    /// Creates a channel without receivers.
     pub fn new(value: T) -> Self {
         channel(value).0
     }
@@ -98,12 +99,12 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The value. If it has changed, it still counts as not seen.
+    /// The value, without marking it as seen.
     pub fn borrow(&self) -> Ref<'_, T> {
         self.shared.value.read()
     }
 
-    /// The value, which counts as seen.
+    /// The value, which is marked as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let value = self.shared.value.read();
         self.seen = self.shared.version.load(Ordering::SeqCst);
@@ -113,7 +114,7 @@ impl<T> Receiver<T> {
     /// Waits until the value has changed since it was last seen; it counts as seen then.
     pub async fn changed(&mut self) -> Result<(), Closed> {
         loop {
-            // Created before the version is read: it ends with any change from here on.
+            // Register before reading the version, so that no later change is missed.
             let changed = self.shared.changed.notified();
             let version = self.shared.version.load(Ordering::SeqCst);
             if version != self.seen {

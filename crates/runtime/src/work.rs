@@ -1,7 +1,7 @@
-//! Background work as a step, and its drivers: a thread, or a task of a simulation.
+//! Background work as a step function, and its drivers: a thread, or a task in a simulation.
 //!
-//! Always true: steps of one piece of work never overlap, and none begins after [`Worker::stop`] has returned. A panic in a
-//! step ends the process (see [`critical`]).
+//! Invariant: the steps of one worker never overlap, and none starts after [`Worker::stop`] has returned. A panic in a
+//! step aborts the process (see `critical`).
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::critical::critical;
 use crate::process::{SimulatedProcess, in_current_process};
 use crate::wake::{Sleeper, Wake};
 
-/// A piece of background work.
+/// Background work, done in steps.
 pub trait Work: Send + 'static {
-    /// Does what is due at `now`, and returns when to be called again. It may be called earlier than that: then nothing is
-    /// due. It must not wait for another piece of work, because a simulation runs all of them on one thread.
+    /// Does what is due at `now`, and returns when to run again; it may also be called early. It must not block on
+    /// another worker, because a simulation runs all of them on one thread.
     fn step(&mut self, now: Instant) -> NextStep;
 }
 
-/// When a piece of work takes its next step.
+/// When a worker takes its next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NextStep {
     /// At once: there is more to do.
@@ -51,7 +51,7 @@ enum Driver {
 }
 
 impl Worker {
-    /// Has the work take a step soon.
+    /// Requests a step soon.
     pub fn wake(&self) {
         self.wake.wake();
     }
@@ -147,7 +147,7 @@ fn drive(mut work: impl Work, wake: &Wake, is_stopping: &AtomicBool, clock: &dyn
 /// How often a delayed step checks whether its delay is over.
 const DELAY_POLL_MS: u64 = 100;
 
-/// Waits as long as a test puts steps off, and looks now and then whether it still does.
+/// Waits for the step delay that a test has set, and polls for changes of that delay.
 pub(crate) async fn wait_for_delay(delay_ms: &AtomicU64) {
     let mut waited_ms = 0;
     loop {
@@ -166,7 +166,7 @@ struct SimulatedWork {
     name: String,
     work: Mutex<Option<Box<dyn Work>>>,
     is_stopping: AtomicBool,
-    /// How long each step is put off; a test sets it.
+    /// The delay before each step; a test sets it.
     delay_ms: Arc<AtomicU64>,
     notify: Arc<Notify>,
 }
@@ -272,7 +272,7 @@ mod tests {
         for _ in 0..10_000 {
             left.fetch_add(1, Ordering::SeqCst);
             wake.wake();
-            // Blocks for ever if one wake is lost.
+            // Blocks forever if one wake is lost.
             receiver.recv().unwrap();
         }
         worker.stop();

@@ -1,6 +1,6 @@
 //! The store's configuration: every field names its RocketMQ key, unit and default.
 //!
-//! The broker binds the `.properties` keys to these fields; `validate` lists all that is wrong at once.
+//! The broker binds the `.properties` keys to these fields; `validate` reports all invalid values at once.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ pub const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m
 /// When an acknowledged message is on the disk (`flushDiskType`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlushDiskType {
-    /// A message is confirmed when it is in the page cache; a process may die, the machine may not.
+    /// A message is acknowledged once it is in the page cache. It survives a process crash, but not a power cut.
     Async,
-    /// A message is confirmed when it is on the disk.
+    /// A message is acknowledged once it is synced.
     Sync,
 }
 
@@ -36,8 +36,8 @@ pub struct ReadLimits {
     pub count_max: usize,
     /// `maxFilterMessageSize`, 16 000: bytes of consume-queue units that one read looks at.
     pub scan_bytes: usize,
-    /// Bytes behind the end of the log that still count as "in memory":
-    /// physical memory times `accessMessageInMemoryMaxRatio` (40 %).
+    /// How many bytes at the log's tail count as "in memory": physical memory times `accessMessageInMemoryMaxRatio` (40
+    /// %).
     pub memory_span: u64,
 }
 
@@ -76,12 +76,12 @@ pub struct StoreConfig {
     pub checkpoint_interval: Duration,
     /// At most this much log between two checkpoints, 128 MiB: it bounds what a recovery reads.
     pub checkpoint_bytes: u64,
-    /// `flushConsumeQueuesPerCheckpoint`, 256: a checkpoint writes the files of so many queues, or of a part of very many. It holds the
-    /// newest units of the others itself.
+    /// `flushConsumeQueuesPerCheckpoint`, 256: how many queues a checkpoint writes out (more if there are very many).
+    /// It buffers the other queues' newest units itself.
     pub checkpoint_queues: usize,
-    /// `syncFlushTimeout`, 5 s: then a SYNC_FLUSH put is answered FLUSH_DISK_TIMEOUT.
+    /// `syncFlushTimeout`, 5 s: after it a SYNC_FLUSH put gets FLUSH_DISK_TIMEOUT.
     pub sync_flush_timeout: Duration,
-    /// `slaveTimeout`, 3 s: then a SYNC_MASTER put is answered FLUSH_SLAVE_TIMEOUT.
+    /// `slaveTimeout`, 3 s: after it a SYNC_MASTER put gets FLUSH_SLAVE_TIMEOUT.
     pub slave_timeout: Duration,
     /// `maxAsyncPutMessageRequests`, 5000: puts that may wait to be appended.
     pub puts_max: usize,
@@ -95,8 +95,8 @@ pub struct StoreConfig {
     pub index_run_max: usize,
     /// Open files of consume queues, 512.
     pub queue_files_open_max: usize,
-    /// The descriptors that those files share with the connections of the process, unlimited. A file with a higher descriptor is
-    /// closed after each use.
+    /// File descriptors that queue files share with the process's connections, unlimited. A file with a higher
+    /// descriptor is closed after each use.
     pub descriptor_budget: u64,
     /// `messageDelayLevel`: the delay of level 1, 2, ….
     pub delay_levels: Vec<Duration>,
@@ -146,7 +146,7 @@ impl StoreConfig {
         self.commit_log.clone().unwrap_or_else(|| self.root.join("commitlog"))
     }
 
-    /// Everything that cannot be used; empty when all is well.
+    /// Returns all invalid values.
     pub fn validate(&self) -> Vec<ConfigViolation> {
         let mut violations = Vec::new();
         let mut require = |is_valid: bool, key: &'static str, value: u64, expected: &'static str| {
@@ -179,9 +179,9 @@ impl StoreConfig {
 pub struct ConfigViolation {
     /// The RocketMQ key.
     pub key: &'static str,
-    /// What it was set to.
+    /// The configured value.
     pub value: u64,
-    /// What it must be.
+    /// The valid range, in words.
     pub expected: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! The end of a download from tiered storage, for which a read waits.
+//! A handle for awaiting a download from tiered storage.
 
 use std::fmt::{self, Debug};
 use std::pin::Pin;
@@ -16,7 +16,7 @@ impl PendingDownload {
         Self(Arc::new(move || Box::pin(future.clone())))
     }
 
-    /// Waits for its end, which comes within a limited time. The next read finds the bytes, or the reason why there are none.
+    /// Waits, for a bounded time, until the download ends. The next read gets the bytes or the download's error.
     pub fn wait(&self) -> impl Future<Output = ()> + Send + use<> {
         (self.0)()
     }

@@ -1,4 +1,4 @@
-//! The store's errors, with the numbers that explain the case.
+//! The store's errors.
 
 use std::path::PathBuf;
 
@@ -8,32 +8,32 @@ use thiserror::Error;
 use crate::config::ConfigViolation;
 use crate::download::PendingDownload;
 
-/// Why the store did not do what the caller asked for.
+/// An error of a store operation.
 #[derive(Debug, Clone, Error)]
 pub enum StoreError {
-    /// Configured values that cannot be used, all of them.
+    /// All invalid configuration values.
     #[error("{} invalid settings: {}", .0.len(), join_violations(.0))]
     Config(Vec<ConfigViolation>),
     /// An operation on files failed.
     #[error(transparent)]
     Disk(#[from] std::sync::Arc<DiskError>),
-    /// Too much waits to be appended; nothing of this put was or will be stored.
+    /// The append queue is full; the put was not stored.
     #[error("the append queue is full: {puts} puts of {bytes} bytes")]
     Busy {
         /// Puts that wait.
         puts: usize,
-        /// Their bytes.
+        /// Total size of the queued puts.
         bytes: usize,
     },
-    /// A send has waited too long for the disk or the slave to catch up; nothing of it was or will be stored.
+    /// The send waited too long for the disk or the slave; it was not stored.
     #[error("the message was not stored, because it would not have been acknowledged in time")]
     Overloaded,
-    /// The disk is too full to take messages; nothing of this put was or will be stored.
+    /// The disk is too full; the put was not stored.
     #[error(
         "the disk is {used_percent} % full, messages are refused. The limit is diskSpaceWarningLevelRatio"
     )]
     DiskFull {
-        /// The used part of the disk when it was last looked at.
+        /// Disk usage at the last check.
         used_percent: u8,
     },
     /// The log may have messages of light queues that are not indexed; nothing was read or stored.
@@ -41,13 +41,13 @@ pub enum StoreError {
         "lite topics and light queues need one restart with enableLmq=true, because another release has written this store"
     )]
     LightUnindexed,
-    /// The store is closing, or closed; nothing of this put was or will be stored.
+    /// The store is closing or closed; the put was not stored.
     #[error("the store is closing")]
     ShuttingDown,
-    /// The disk failed, and what it kept is unknown: this put may appear or not.
+    /// The disk failed; the put may or may not be stored.
     #[error("the disk failed; the outcome is unknown")]
     Failed,
-    /// The put was written, and its group has not committed it yet: it may appear or not.
+    /// The put was written but not yet synced by group commit; it may or may not become visible.
     #[error("the message was written, but not flushed; the outcome is unknown")]
     Unconfirmed,
     /// The records of one put do not fit into one segment.
@@ -58,23 +58,23 @@ pub enum StoreError {
         /// The size of a segment.
         segment_bytes: u64,
     },
-    /// The bytes of a put are not whole records one after the other.
+    /// A put's bytes are not a sequence of complete records.
     #[error("byte {at} of {bytes} does not begin a whole record")]
     InvalidRecords {
         /// Where a record should begin.
         at: usize,
-        /// The size of the whole.
+        /// The size of the put.
         bytes: usize,
     },
-    /// The properties of a message look like what a power cut leaves; nothing of this put was or will be stored.
+    /// A message's properties have so many zeros that they look like a torn write; the put was not stored.
     #[error("the properties of the message at byte {at} of {bytes} hold hundreds of zero bytes in a row")]
     PropertiesHole {
-        /// Where its record begins.
+        /// Where the record begins.
         at: usize,
-        /// The size of the whole.
+        /// The size of the put.
         bytes: usize,
     },
-    /// The queue's topic was deleted while the put was on its way; nothing of it was or will be stored.
+    /// The topic was deleted while the put was in flight; it was not stored.
     #[error("queue {queue_id} of {topic} was deleted")]
     QueueDeleted {
         /// The topic.
@@ -97,7 +97,7 @@ pub enum StoreError {
          this slave with an empty store"
     )]
     SegmentSizeMismatch {
-        /// Where the difference shows.
+        /// Where the mismatch was detected.
         position: u64,
         /// The size of this log's segments.
         segment_bytes: u64,
@@ -108,7 +108,7 @@ pub enum StoreError {
         /// The record's physical offset.
         position: u64,
     },
-    /// A message is damaged on this disk, and other replicas have it.
+    /// A message is corrupt on this disk, and is being repaired from another replica.
     #[error(
         "the message at {position} is corrupt on this replica, and is being repaired from another one: try again"
     )]
@@ -116,31 +116,31 @@ pub enum StoreError {
         /// The record's physical offset.
         position: u64,
     },
-    /// The log holds something that is no part of a log.
+    /// The log holds bytes that are no record, filler or entry.
     #[error("the log cannot be read at {position}: magic {magic:#010x}, size {len}")]
     UnrecognizedRecord {
         /// Where it begins.
         position: u64,
-        /// Its second word.
+        /// The magic field.
         magic: u32,
-        /// Its first word.
+        /// The size field.
         len: u32,
     },
     /// The log holds less than the caller wanted to read.
     #[error("the log ends at {position}, before {expected}")]
     UnexpectedLogEnd {
-        /// Its end.
+        /// The log's end.
         position: u64,
         /// Up to where it was to be read.
         expected: u64,
     },
-    /// The commit log was written by a replica of a Raft group, and the broker was started as a single one.
+    /// A broker outside Raft mode was started on a Raft replica's commit log.
     #[error(
         "the commit log belongs to a replica of a Raft group (found at {position}): start this broker with \
          enableDLegerCommitLog=true, or give it another storePathRootDir"
     )]
     RaftOwnedLog {
-        /// Up to where, or from where on, the group wrote it.
+        /// A position at which the Raft group wrote the log.
         position: u64,
     },
     /// The store was opened on a log that its caller writes.
@@ -158,16 +158,16 @@ pub enum StoreError {
         /// The thread's name.
         name: &'static str,
     },
-    /// Files of a consume queue are missing, or contradict the log. They are built again from the log.
+    /// A consume queue's files are missing or contradict the log. They will be rebuilt.
     #[error("the consume queue at {} lacks files or contradicts the log; its old messages are served when it is rebuilt", path.display())]
     QueueCorrupt {
         /// The file, or the queue's directory.
         path: PathBuf,
     },
-    /// The read needs bytes from tiered storage, and can be repeated when their download has ended.
+    /// The read needs bytes from tiered storage; retry after the download.
     #[error("the messages are being read from the object store; try again")]
     Downloading(PendingDownload),
-    /// The store has objects, but no log.
+    /// Tiered storage has uploaded segments, but the local log is empty.
     #[error(
         "the commit log is empty, but {end} bytes of it were uploaded to the object store: mount its disk, or empty the store directory \
          and run mqbroker restore"
@@ -176,7 +176,7 @@ pub enum StoreError {
         /// Up to where the log was uploaded.
         end: u64,
     },
-    /// The store had objects, and has lost their list.
+    /// The catalog of uploaded segments is missing.
     #[error(
         "config/tiered.json is missing, so consumers would skip the messages in the object store: run mqbroker restore with another \
          storePathRootDir and copy that file from there, or give the messages up by removing {}",
@@ -186,7 +186,7 @@ pub enum StoreError {
         /// The directory that has the indexes of the objects.
         indexes: PathBuf,
     },
-    /// Tiered storage cannot give the messages now.
+    /// A read from tiered storage failed.
     #[error("cannot read old messages from the object store: {reason}")]
     Remote {
         /// What failed.
@@ -195,7 +195,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the disk is full: everything on it is still good, and the same operation may succeed later.
+    /// Whether the disk is full. Its data is intact, and a retry may succeed.
     pub fn is_full(&self) -> bool {
         match self {
             Self::DiskFull { .. } => true,
@@ -221,8 +221,8 @@ impl From<DiskError> for StoreError {
     }
 }
 
-/// Puts off an operation that failed because the disk is full: such a store still has to serve consumers and, above all,
-/// to delete old messages.
+/// Ignores a disk-full error, so that a full store keeps serving consumers and, above all, deleting old messages. The
+/// caller retries later.
 pub(crate) fn ignore_disk_full(result: Result<(), StoreError>, what: &'static str) -> Result<(), StoreError> {
     match result {
         Err(error) if error.is_full() => {

@@ -1,4 +1,4 @@
-//! What the caller gives to the store: a listener for new messages, a function that ends the process, time and threads.
+//! The store's dependencies: a listener for new messages, a fatal error handler, and the runtime.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,19 +14,19 @@ use crate::unread::UnreadMessages;
 /// One message that consumers can see from now on.
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival<'a> {
-    /// Its queue.
+    /// The message's queue.
     pub queue: &'a Arc<ConsumeQueue>,
-    /// Its queue offset; the queue's end is one more.
+    /// The message's queue offset; the queue's end is one more.
     pub queue_offset: u64,
-    /// Its tags code.
+    /// The message's tags code.
     pub tags_code: i64,
     /// When it was stored, in ms.
     pub store_timestamp: i64,
-    /// Where its record is.
+    /// The record's position in the log.
     pub physical_offset: u64,
     /// The record's size.
     pub bytes: u32,
-    /// Where the half message lies that this message commits, when it commits a transaction.
+    /// The position of the half message, if this message commits a transaction.
     pub committed_half_offset: Option<u64>,
 }
 
@@ -37,18 +37,18 @@ pub struct LightArrival<'a> {
     pub queue: &'a str,
     /// The message's offset there; the queue's end is one more.
     pub queue_offset: u64,
-    /// Its tags code.
+    /// The message's tags code.
     pub tags_code: i64,
 }
 
-/// Receives messages when they become visible, in the order of the log. The thread that makes them visible waits for it, so it
-/// takes note and returns. It may put and read, but not wait for the answer.
+/// Receives messages in log order as they become visible. It runs on the dispatching thread and must return quickly. It
+/// may put and read, but not wait for a put's result.
 pub trait ArrivalListener: Send + Sync + 'static {
     /// A message is visible. Not called for messages that a recovery finds.
     fn on_arrival(&self, arrival: &Arrival<'_>);
-    /// The same for each light queue of a message.
+    /// Called for each light queue of a newly visible message.
     fn on_light_arrival(&self, _arrival: &LightArrival<'_>) {}
-    /// Called after all messages that became visible together: the moment to wake the pulls that wait for them.
+    /// Called after each batch of arrivals: the time to wake held pulls.
     fn on_batch_end(&self) {}
 }
 
@@ -60,17 +60,17 @@ impl ArrivalListener for NoopListener {
     fn on_arrival(&self, _arrival: &Arrival<'_>) {}
 }
 
-/// Called when the disk failed and what it kept is unknown. It ends the process.
+/// Called after a disk failure that leaves its contents unknown. Must end the process.
 pub type FatalHandler = Arc<dyn Fn(&StoreError) + Send + Sync>;
 
-/// What the caller gives to the store.
+/// The callbacks and services that the caller provides.
 #[derive(Clone)]
 pub struct StoreHooks {
     /// Receives visible messages.
     pub listener: Arc<dyn ArrivalListener>,
     /// Ends the process.
     pub fatal: FatalHandler,
-    /// Gives time and threads.
+    /// The clock and threads.
     pub runtime: Runtime,
     /// Tiered storage.
     pub remote: Option<Arc<dyn RemoteLog>>,
@@ -81,7 +81,7 @@ pub struct StoreHooks {
 }
 
 impl StoreHooks {
-    /// Puts them together.
+    /// Hooks without tiered storage, pending or unread messages.
     pub fn new(listener: Arc<dyn ArrivalListener>, fatal: FatalHandler, runtime: Runtime) -> Self {
         Self { listener, fatal, runtime, remote: None, pending: None, unread: None }
     }

@@ -1,9 +1,9 @@
-//! Messages on one machine: commit log, consume queues, index, dispatch, checkpoint, retention. Knows no network, no Raft.
+//! Local message storage: commit log, consume queues, key index, checkpoints and retention. No networking and no Raft.
 //!
-//! A message takes three steps, each of which can stand alone: an append assigns its offsets and writes it, the flush
-//! confirms it, dispatch makes it visible in its queue. Messages that consumers saw never change, and an acknowledged message
-//! is kept as the flush mode promises. `broker` puts and reads; in Raft mode `raft-log` appends, and the store only
-//! dispatches.
+//! A message takes three independent steps: the append assigns its offsets and writes it, the flush confirms it, and
+//! dispatch makes it visible in its queue. Messages that consumers have seen never change, and an acknowledged message
+//! is as durable as the flush mode promises. `broker` puts and reads; in Raft mode `raft-log` appends, and the store
+//! only dispatches.
 
 mod commit_log;
 mod config;

@@ -1,6 +1,7 @@
-//! Messages that wait in the log, as the store sees them: retention deletes nothing from the first one on.
+//! The interface to pending messages (delayed, awaiting redelivery, or half), which pin the log: retention deletes
+//! nothing from the first one on.
 //!
-//! The store does not know which messages wait, nor how to move them. Its owner does.
+//! Only the store's owner knows which messages are pending and how to move them.
 
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ pub trait PendingMessages: Send + Sync + 'static {
     /// The position of the first one; `u64::MAX` without any, and 0 while that is not known.
     fn first_position(&self, queues: &dyn QueuePositions) -> u64;
 
-    /// Asks for them to be moved to the end of the log. Returns at once.
+    /// Requests that the pending messages be moved to the end of the log. Does not block.
     fn move_forward(&self, pinned: PinnedSegments);
 }
 
@@ -36,7 +37,7 @@ pub trait QueuePositions {
     fn is_tiered(&self) -> bool;
 }
 
-/// Segments that retention wants to delete, and that waiting messages pin.
+/// Segments that retention wants to delete, and that pending messages pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PinnedSegments {
     /// Retention wants to delete everything before this position now.
@@ -47,20 +48,20 @@ pub struct PinnedSegments {
     pub is_low_on_space: bool,
 }
 
-/// How full the disk may be for an append. Waiting messages can only free the log if they can leave it, so they may use the space
-/// that `diskSpaceWarningLevelRatio` keeps from producers.
+/// How full the disk may be for an append. Pending messages must be delivered or moved before their segments can be
+/// freed, so they may use the space above `diskSpaceWarningLevelRatio`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdmissionClass {
-    /// A new message: up to that ratio.
+    /// A new message: up to `diskSpaceWarningLevelRatio`.
     Send,
-    /// The end of a wait, or a consumer's retry or dead letter: up to half of the space above that ratio.
+    /// A pending message's delivery, a retry or a dead letter: up to half of the space above the limit for sends.
     Delivery,
-    /// A waiting message that moves, or a note about waiting messages: while the disk takes it.
+    /// A moved pending message, or a progress record about such messages: until the disk is full.
     Move,
 }
 
 impl AdmissionClass {
-    /// How much of the log's room an append of this kind leaves to the later kinds, and to changes of tables.
+    /// The log space that this class must leave to the later classes and to table changes.
     pub fn reserved_bytes(self, segment_bytes: u64) -> u64 {
         match self {
             Self::Send => segment_bytes / 2,

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Whether a message with this tags code is wanted.
+/// Whether a tags code matches the subscription.
 pub type TagsFilter<'a> = dyn Fn(i64) -> bool + 'a;
 
-/// Which messages are wanted, by their properties.
+/// A filter on message properties.
 pub trait PropertiesFilter: fmt::Debug + Send + Sync {
-    /// Whether a message with this properties text is wanted.
+    /// Whether a message with these encoded properties matches.
     fn matches(&self, properties: &[u8]) -> bool;
 
-    /// Names the filter, if the properties alone decide. The store shares the results among all filters of the same name, and
-    /// runs the filter on new messages when they arrive.
+    /// A cache key, if the result depends only on the properties. Filters of the same name share results, and run on
+    /// new messages as they arrive.
     fn name(&self) -> Option<&str>;
 }
 
@@ -31,9 +31,9 @@ pub struct ReadRequest<'a> {
     pub count_max: usize,
     /// How many bytes at most; the first message comes in any case.
     pub bytes_max: Option<usize>,
-    /// Whether a message with this tags code is wanted; absent: all are.
+    /// The filter on tags codes, if any.
     pub tags: Option<&'a TagsFilter<'a>>,
-    /// Which messages are wanted, by their properties; absent: all are.
+    /// The filter on properties, if any.
     pub properties: Option<&'a Arc<dyn PropertiesFilter>>,
 }
 
@@ -63,7 +63,7 @@ pub enum GetStatus {
     OffsetOverflowBadly,
     /// The offset is the end: the next message will have it.
     OffsetOverflowOne,
-    /// The offset is before the first kept message.
+    /// The offset is before the first retained message.
     OffsetTooSmall,
     /// There is no such queue.
     NoMatchedLogicQueue,
@@ -72,7 +72,7 @@ pub enum GetStatus {
 }
 
 impl GetStatus {
-    /// RocketMQ's name of it, which travels as the remark of a pull response.
+    /// RocketMQ's name for the status, sent as the remark of a pull response.
     pub fn name(self) -> &'static str {
         match self {
             Self::Found => "FOUND",
@@ -95,16 +95,16 @@ pub struct ReadResult {
     pub status: GetStatus,
     /// Where to read next.
     pub next_begin_offset: u64,
-    /// The first kept offset of the queue.
+    /// The queue's first retained offset.
     pub min_offset: u64,
     /// The offset that the next message will have.
     pub max_offset: u64,
-    /// The records, one after the other; neighbours in the log are one slice. The queue offset in each is its place in the
-    /// queue, where it can be read again.
+    /// The records; those adjacent in the log share a slice. Each carries its logical queue offset, at which it can be
+    /// read again.
     pub slices: Vec<Bytes>,
     /// How many records the slices hold.
     pub count: usize,
-    /// Their bytes.
+    /// The total size of the slices.
     pub bytes: usize,
     /// What is left to read is more than fits in memory: a slave should serve it (`suggestPullingFromSlave`).
     pub is_slow: bool,

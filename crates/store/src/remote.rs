@@ -1,7 +1,7 @@
-//! The part of the log that tiered storage keeps in an object store, as the store sees it.
+//! The store's interface to the part of the log that is in tiered storage.
 //!
-//! Always true: no call waits for the network. One that needs bytes which are not here starts their download, and fails with
-//! [`StoreError::Downloading`]; its caller waits for that, and calls again.
+//! Invariant: no call blocks on the network. A call that needs remote bytes starts their download and fails with
+//! [`StoreError::Downloading`]; the caller waits and retries.
 
 use std::fmt::Debug;
 
@@ -19,15 +19,14 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
     /// there on, also when its group has deleted that part.
     fn unread_from(&self) -> u64;
 
-    /// The first position that it has; `None` without objects. Reads only memory.
+    /// The first uploaded position; `None` without objects. No I/O.
     fn start(&self) -> Option<u64>;
 
-    /// The first offset that it has of a consume queue. Reads only memory.
+    /// A consume queue's first uploaded offset. No I/O.
     fn min_offset(&self, topic: &str, queue_id: u32) -> Option<u64>;
 
-    /// Gives `take` the next messages of a queue, until it returns false for one that it does not take. It may end sooner, but calls
-    /// `take` at least once if the queue has a message at `from` or later. `is_wanted` is a hint by tags code, `count` one for the
-    /// number of messages.
+    /// Passes a queue's messages from `from` on to `take`, until it declines one by returning false. May stop sooner,
+    /// but calls `take` at least once if there is such a message. `tags_filter` and `count` are hints.
     fn read(
         &self,
         queue: RemoteQueue<'_>,
@@ -38,7 +37,7 @@ pub trait RemoteLog: Debug + Send + Sync + 'static {
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError>;
 
-    /// The first offset of a queue whose store time is not before a time, which `is_before` tells.
+    /// A queue's first offset whose store time does not satisfy `is_before`.
     fn offset_by_time(
         &self,
         queue: RemoteQueue<'_>,
@@ -83,8 +82,8 @@ pub enum RemoteQueue<'a> {
 /// A message of a queue.
 #[derive(Debug, Clone)]
 pub struct RemoteMessage {
-    /// Its offset there.
+    /// The message's offset in the queue.
     pub offset: u64,
-    /// Its record; `None` if it has expired or is not wanted, and then so are all between the last message and this one.
+    /// The record; `None` if it and all messages since the previous one are expired or filtered out.
     pub record: Option<Bytes>,
 }

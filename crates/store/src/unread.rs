@@ -10,7 +10,7 @@ pub trait UnreadMessages: Send + Sync + 'static {
     /// A position in the first segment with such a message; `u64::MAX` without any, and 0 while that is not known.
     fn first_position(&self, log: &dyn LocalQueues) -> u64;
 
-    /// Reports that the log before this position is about to be deleted for a crowded disk, with its unread messages.
+    /// Reports that disk pressure is about to delete the log before `before`, including unread messages.
     fn will_delete(&self, log: &dyn LocalQueues, before: u64);
 }
 

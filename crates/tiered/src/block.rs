@@ -53,7 +53,7 @@ impl BlockWriter {
         self.add(key, &value);
     }
 
-    /// Returns the stored form of the block, which will begin at `at`, and begins the next one.
+    /// Returns the stored form of the block, to be written at `at`, and resets the writer.
     pub(crate) fn finish(&mut self, at: u64) -> (BlockHandle, Vec<u8>) {
         let stored = lz4_flex::block::compress(&self.raw);
         let (bytes, raw_bytes) = (stored.len() as u32, self.raw.len() as u32);
@@ -70,7 +70,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// `None` unless these are the bytes that were written.
+    /// `None` if the bytes are corrupt.
     pub(crate) fn decode(handle: BlockHandle, stored: &[u8]) -> Option<Self> {
         if stored.len() != handle.bytes as usize || crc32fast::hash(stored) != handle.crc {
             return None;
@@ -108,12 +108,12 @@ impl Block {
         self.starts.partition_point(|start| self.entry(*start).0 < key)
     }
 
-    /// Of a block of pointers: the one to the block in which a search for this key begins.
+    /// In a block of pointers: the index of the pointer to the block where a search for `key` starts.
     pub(crate) fn pointer_for(&self, key: &[u8]) -> usize {
         self.starts.partition_point(|start| self.entry(*start).0 <= key).saturating_sub(1)
     }
 
-    /// What `add_pointer` wrote.
+    /// Decodes an entry that `add_pointer` wrote.
     pub(crate) fn pointer(&self, nth: usize) -> (BlockHandle, i64) {
         let mut value = self.value(nth);
         let (at, bytes, raw_bytes, crc) =

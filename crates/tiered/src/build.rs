@@ -1,4 +1,4 @@
-//! Makes objects: of a segment, and of another object without what has expired.
+//! Builds objects: from a local segment, or by rewriting an object without its expired queues.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::layout::{
 use crate::object_store::ObjectStore;
 use crate::writer::{ObjectWriter, SectionWriter};
 
-/// So many keys are sorted together, and make one section.
+/// How many keys are sorted together into one section.
 const KEYS_PER_SECTION: usize = 4 << 20;
 
-/// Uploads the messages of a finished segment, and checks the object. `object` has the segment, the revision and the id.
+/// Uploads the messages of a finished segment, and verifies the object. `object` gives the segment, revision and id.
 pub async fn upload(
     objects: &ObjectStore,
     store: &Arc<MessageStore>,
@@ -52,15 +52,15 @@ struct WrittenMessage {
     address: MessageAddress,
 }
 
-/// Writes the messages of a segment queue by queue, and gathers their index.
+/// Writes the messages of a segment queue by queue, and collects their index.
 struct SegmentSorter<'a> {
     writer: ObjectWriter<'a>,
     has_keys: bool,
     messages: Vec<WrittenMessage>,
-    /// The hash of a key, and the number of its message.
+    /// A key's hash, and its message's index in `messages`.
     keys: Vec<(u64, u32)>,
     light_names: HashMap<Box<str>, u32>,
-    /// The number of a light queue's name, the number of a message, and its offset in that queue.
+    /// A light queue's number, a message's index in `messages`, and its offset in that queue.
     light: Vec<(u32, u32, u64)>,
 }
 
@@ -73,7 +73,7 @@ impl SegmentSorter<'_> {
             summaries
                 .extend((summary.count > 0).then(|| (summary_key(&range.topic, range.queue_id), summary)));
         }
-        // A read skips what is deleted.
+        // Reads silently skip deleted messages, so check that the segment still exists.
         if store.commit_log_min() > self.writer.object.segment {
             return Err(TieredError::Deleted { segment: self.writer.object.segment });
         }
@@ -126,7 +126,7 @@ impl SegmentSorter<'_> {
                     if record.queue_offset >= range.offsets.end {
                         break;
                     } else if !(segment..end).contains(&record.physical_offset) {
-                        // It is of the next topic of this name.
+                        // The topic was deleted and recreated, and this record belongs to the new one.
                         return Err(TieredError::Deleted { segment });
                     }
                     self.write_message(&record, section, summary).await?;
@@ -177,13 +177,13 @@ impl SegmentSorter<'_> {
         self.writer.end_section(section).await
     }
 
-    /// Writes the places of light queues, and returns their rows.
+    /// Writes the entries of light queues, and returns their summaries.
     async fn write_light(&mut self) -> Result<Vec<(Vec<u8>, QueueSummary)>, TieredError> {
         let (messages, mut light) = (&self.messages, std::mem::take(&mut self.light));
         light.sort_unstable_by_key(|(name, number, _)| (*name, messages[*number as usize].position));
         let (mut section, mut summaries) = (SectionWriter::new(Section::Light), Vec::new());
         for queue in light.chunk_by(|one, next| one.0 == next.0) {
-            // Where the offsets begin again the queue has expired, and with it the messages before.
+            // If the offsets restart, the queue expired there, so only the last run is live.
             let live = queue.chunk_by(|one, next| one.2 < next.2).next_back().unwrap_or_default();
             let mut summary = QueueSummary::new(queue[0].0);
             for (_, number, offset) in live {
@@ -204,7 +204,7 @@ impl SegmentSorter<'_> {
     }
 }
 
-/// Uploads a copy of an object with only the queues that still count, under a revision and an id.
+/// Uploads a copy of an object with only its live queues, under the catalog's revision and `id`.
 pub async fn rewrite(
     objects: &ObjectStore,
     catalog: &Catalog,
@@ -216,7 +216,7 @@ pub async fn rewrite(
     let live: HashSet<u32> = summaries.into_iter().map(|(.., summary)| summary.number).collect();
     let mut writer = ObjectWriter::new(objects, SegmentObject { revision: catalog.revision, id, ..*old });
     let mut live_light = HashSet::new();
-    // The store time of an entry that stays.
+    // The store time of an entry to retain; `None` drops the entry.
     let mut retained_time = |section, key: &[u8], value: &[u8]| match section {
         Section::Messages if live.contains(&queue_number_of(key)) => {
             Some(StoredRecord::parse(value).map_or(0, |record| record.store_timestamp))

@@ -1,7 +1,7 @@
-//! The blocks in memory, and the downloads that bring them there.
+//! The in-memory LRU cache of blocks, and the downloads that fill it.
 //!
-//! Always true: blocks and downloads together stay within the budget. A block is downloaded once, however many reads wait for it, and a
-//! failure is the answer to all reads for a moment, so that consumers which repeat theirs do not flood a store that is down.
+//! Invariant: cached blocks and downloads together stay within the budget. Concurrent reads of a block share one
+//! download. A failure is cached briefly, so that retrying consumers do not flood a store that is down.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::error::TieredError;
 use crate::executor::TieredExecutor;
 use crate::object_store::{ObjectStore, group_adjacent};
 
-/// For so long a failed download is not repeated.
+/// How long a failed download is not retried.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
-/// For so long operators see its reason.
+/// How long operators see the reason for a failed download.
 const FAILURE_REPORT_TTL: Duration = Duration::from_secs(60);
-/// The most bytes of blocks that one request brings. Several requests run at a time.
+/// The limit on block bytes per request.
 const REQUEST_BYTES: u64 = 2 << 20;
-/// The most requests at a time.
+/// The limit on concurrent requests.
 const REQUESTS_MAX: usize = 256;
 
 /// The id of an object, and a position in it.
@@ -81,7 +81,8 @@ impl BlockCache {
         Self { objects, executor, budget, runtime, state: Mutex::default() }
     }
 
-    /// A block from memory or the local disk; or else its download.
+    /// Returns a block from memory or the local disk. Otherwise starts its download, and returns
+    /// `StoreError::Downloading`.
     pub(crate) fn block(
         self: &Arc<Self>,
         object: &SegmentObject,
@@ -107,7 +108,7 @@ impl BlockCache {
         })
     }
 
-    /// Starts downloads of the blocks that are not here, as far as half of the limits go: the rest is for reads that wait.
+    /// Starts to download the missing blocks, using at most half of the limits: the rest is reserved for waiting reads.
     pub(crate) fn prefetch(
         self: &Arc<Self>,
         object: &SegmentObject,
@@ -120,7 +121,7 @@ impl BlockCache {
         }
     }
 
-    /// Frees the blocks that were not used for so long.
+    /// Evicts the blocks that were unused for `idle_timeout`.
     pub(crate) fn expire(&self, idle_timeout: Duration) {
         let (now, mut state) = (self.runtime.now(), self.state.lock());
         while let Some(id) = state.oldest().filter(|id| state.loaded[id].at + idle_timeout <= now) {
@@ -147,7 +148,7 @@ impl BlockCache {
         handles: Vec<BlockHandle>,
         purpose: DownloadPurpose,
     ) -> Option<PendingDownload> {
-        // A download holds the stored bytes too.
+        // A download also holds the compressed bytes.
         let bytes: u64 = handles.iter().map(|handle| memory_bytes(handle) + u64::from(handle.bytes)).sum();
         let fits = |bytes_max, requests_max| {
             state.loading_bytes + bytes <= bytes_max && state.requests < requests_max

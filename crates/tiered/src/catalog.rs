@@ -1,10 +1,10 @@
-//! The table that says which objects count, and what each queue has in them.
+//! The catalog: the replicated table of the live objects, and of each queue's span in them.
 //!
-//! Always true:
-//! - A change applies only at the revision for which it was made, and an object's name has that revision. So an object that a later
-//!   revision has not named is never named, whichever leader still tries.
-//! - What an object has of a consume queue counts only inside the queue's [`QueueSpan`]. That hides what has expired, and the
-//!   messages of a deleted topic from the next one of its name.
+//! Invariants:
+//! - A change applies only at the revision for which it was made, and an object's name contains that revision. So once
+//!   the revision has advanced, no leader can commit an object that was left out.
+//! - An object's messages of a consume queue are live only inside the queue's [`QueueSpan`]. That hides expired
+//!   messages, and hides those of a deleted topic from a new topic with the same name.
 
 use std::cmp::Ordering::{self, Greater, Less};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::retention::TieredRetention;
 
 /// The directory of the objects in a bucket.
 pub(crate) const SEGMENTS: &str = "segments";
-/// That of the pages.
+/// The directory of the list pages in a bucket.
 pub(crate) const PAGES: &str = "pages";
 
 /// The object of one segment.
@@ -26,20 +26,20 @@ pub(crate) const PAGES: &str = "pages";
 pub struct SegmentObject {
     /// Where the segment begins in the log.
     pub segment: u64,
-    /// Where it ends.
+    /// Where the segment ends.
     pub end: u64,
-    /// The revision of the catalog at which it was uploaded.
+    /// The catalog's revision at the upload.
     pub revision: u64,
     /// Random: no two uploads have the same name.
     pub id: u64,
     /// The object's size.
     pub bytes: u64,
-    /// Where its index begins.
+    /// The offset of the object's index.
     pub(crate) index_at: u64,
     pub(crate) footer: BlockHandle,
     /// The earliest store time of its messages; 0 without any.
     pub first_ms: i64,
-    /// The latest one.
+    /// The latest store time of its messages.
     pub last_ms: i64,
     /// Whether this stands for a [`ListPage`], whose only block is the footer.
     #[serde(skip)]
@@ -47,18 +47,18 @@ pub struct SegmentObject {
 }
 
 impl SegmentObject {
-    /// The name of an object that is yet to be written.
+    /// Describes an object that is yet to be written.
     pub fn new(segment: std::ops::Range<u64>, revision: u64, id: u64) -> Self {
         Self { segment: segment.start, end: segment.end, revision, id, ..Self::default() }
     }
 
-    /// Its key in the bucket.
+    /// The key in the bucket.
     pub fn key(&self) -> String {
         format!("{}/{}", if self.is_page { PAGES } else { SEGMENTS }, self.name())
     }
 
-    /// Whether both were made of the same messages. A rewritten object keeps its times; any other of the same segment is of a log that
-    /// has gone another way.
+    /// Whether both objects were built from the same messages. A rewrite keeps the times; an object of the same segment
+    /// with other times comes from a diverged log.
     pub fn is_version_of(&self, other: &Self) -> bool {
         (self.first_ms, self.last_ms) == (other.first_ms, other.last_ms)
     }
@@ -67,7 +67,7 @@ impl SegmentObject {
         format!("{:020}-{}-{:016x}", self.segment, self.revision, self.id)
     }
 
-    /// What a key says of its object or page.
+    /// Parses the key of an object or page.
     pub(crate) fn parse_key(key: &str) -> Option<Self> {
         let (directory, name) = key.split_once('/')?;
         let mut parts = name.splitn(3, '-');
@@ -81,21 +81,22 @@ impl SegmentObject {
 /// Where a consume queue begins and ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSpan {
-    /// Only the objects of segments from this position on count for it.
+    /// Only the objects of segments from this position on are live for the queue.
     pub since: u64,
-    /// Its first offset in these.
+    /// The queue's first offset in those objects.
     pub min: u64,
-    /// The offset behind its last uploaded message. A store that has lost the queue's files goes on there.
+    /// The offset after the last uploaded message. A store that has lost the queue's files resumes there.
     pub end: u64,
 }
 
-/// By topic and queue id.
+/// The spans of queues, by topic and queue id.
 pub type QueueSpans = BTreeMap<String, BTreeMap<u32, QueueSpan>>;
 
-/// The table.
+/// The replicated state of tiered storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
-    /// Names the owner of the prefix. Drawn with the first revision, and anew by a take-over; 0 in a store that only reads.
+    /// Identifies the owner of the prefix: random, chosen at the first revision and again at a take-over. 0 in a
+    /// read-only store.
     pub identity: u64,
     /// Grows with each change of the objects; 0 while tiered storage was never used.
     pub revision: u64,
@@ -105,12 +106,12 @@ pub struct Catalog {
     pub end: u64,
     /// The objects.
     pub objects: ObjectList,
-    /// The consume queues that have, or had, messages in them.
+    /// The consume queues that have, or had, messages in the objects.
     pub queues: QueueSpans,
-    /// The retention in force. Below group version 5 only the manifest had it.
+    /// The current retention. Below group version 5 only the manifest has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<TieredRetention>,
-    /// A recent value of the time that the retention goes by, if the broker has only one clock.
+    /// A recent reading of the retention clock, if the broker has only one clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<i64>,
 }
@@ -118,8 +119,8 @@ pub struct Catalog {
 /// A change of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogChange {
-    /// These queues have messages in the object that is chosen next. One that the catalog knows only gets its new end, unless it
-    /// begins again at 0: a crash may have kept the catalog from learning of its topic's deletion.
+    /// These queues have messages in the next object to be committed. A known queue only gets its new end, unless it
+    /// restarts at 0: a crash may have hidden its topic's deletion from the catalog.
     Extend {
         /// The revision at which this applies.
         at: u64,
@@ -130,14 +131,14 @@ pub enum CatalogChange {
     Expire {
         /// The revision at which this applies.
         at: u64,
-        /// Where they begin from now on.
+        /// The new starts of the queues.
         queues: QueueSpans,
     },
-    /// Expired messages of these queues count again.
+    /// Expired messages of these queues are live again.
     Revive {
         /// The revision at which this applies.
         at: u64,
-        /// Where they begin from now on.
+        /// The new starts of the queues.
         queues: QueueSpans,
     },
     /// Sets the retention.
@@ -149,28 +150,29 @@ pub enum CatalogChange {
         /// The topics whose hours change; `None` removes one.
         topics: BTreeMap<String, Option<u64>>,
     },
-    /// Records the time that the retention goes by.
+    /// Records a reading of the retention clock.
     Time {
         /// Milliseconds since 1970.
         ms: i64,
     },
-    /// Chooses and removes objects.
+    /// Adds and removes objects.
     Commit {
         /// The revision at which this applies.
         at: u64,
         /// The next revision.
         revision: u64,
-        /// Its token.
+        /// The next revision's token.
         token: u64,
-        /// Each replaces the object of its segment, if there is one.
+        /// The new objects. Each replaces the existing object of its segment, if any.
         chosen: Vec<SegmentObject>,
         /// The segments whose objects are removed.
         removed: Vec<u64>,
-        /// All pages, if they change. They take the place of the objects before their end.
+        /// All pages, if they change. They replace the tail's objects before their end.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pages: Option<Vec<ListPage>>,
     },
-    /// The segments from this position on are uploaded again: the log has lost its end, or the bucket their list.
+    /// The segments from this position on must be uploaded again: the log has lost its tail, or the bucket has lost
+    /// their list.
     Truncate {
         /// The beginning of a segment.
         end: u64,
@@ -217,7 +219,7 @@ impl Catalog {
                 apply_edit(tail, &chosen, &removed);
             }
             CatalogChange::Truncate { end } if end < self.end => {
-                // No manifest has this catalog.
+                // Change the token, because no manifest matches the truncated catalog.
                 (self.end, self.token) = (end, runtime::mix(self.token ^ end));
                 self.objects.truncate(end);
                 self.queues.values_mut().for_each(|starts| starts.retain(|_, start| start.since < end));
@@ -231,24 +233,24 @@ impl Catalog {
         self.queues.get(topic)?.get(&queue_id).copied()
     }
 
-    /// Whether an object's messages of this queue count.
+    /// Whether an object's messages of this queue are live.
     pub(crate) fn is_live(&self, topic: &str, queue_id: u32, object: &SegmentObject) -> bool {
         self.span_of(topic, queue_id).is_some_and(|start| start.since <= object.segment)
     }
 
-    /// Removes what it knows of a deleted topic. Returns whether that had messages.
+    /// Removes a deleted topic. Returns whether it had uploaded messages.
     pub fn remove_topic(&mut self, topic: &str) -> bool {
         self.retention.iter_mut().for_each(|retention| _ = retention.topics.remove(topic));
         self.queues.remove(topic).is_some()
     }
 
-    /// Whether its store was restored or copied, and has not taken the prefix over.
+    /// Whether this store was restored or copied, and has not taken over the prefix.
     pub fn is_read_only(&self) -> bool {
         self.identity == 0 && self.revision > 0
     }
 
-    /// The changes that give it another identity and revision, in one entry. They pass through revision 0, where every release takes
-    /// the token for the identity.
+    /// The changes, for one log entry, that set a new identity and revision. They pass through revision 0, where every
+    /// release adopts the token as the identity.
     pub fn identity_changes(&self, identity: u64, revision: u64) -> [CatalogChange; 2] {
         [(self.revision, 0), (0, revision)].map(|(at, revision)| {
             let (chosen, removed) = Default::default();
@@ -256,7 +258,7 @@ impl Catalog {
         })
     }
 
-    /// Lets queues begin elsewhere, but only in one direction.
+    /// Moves the starts of queues, but only in `direction`.
     fn move_starts(&mut self, queues: QueueSpans, direction: Ordering) {
         for (topic, queues) in queues {
             for (id, new) in queues {

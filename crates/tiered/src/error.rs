@@ -17,7 +17,7 @@ pub enum TieredError {
     /// The object store returned other bytes than were uploaded.
     #[error("{object} has wrong or missing bytes at {at}; check the object store")]
     Corrupt {
-        /// Its location and key.
+        /// The location and key.
         object: String,
         /// Where the block begins.
         at: u64,
@@ -25,27 +25,27 @@ pub enum TieredError {
     /// The segment or one of its queues changed while it was read.
     #[error("the segment at {segment} or one of its topics was deleted during its upload")]
     Deleted {
-        /// Where it begins.
+        /// The start of the segment.
         segment: u64,
     },
-    /// The index of an object could not be kept on the local disk.
+    /// The index of an object could not be written to the local disk.
     #[error("cannot write the index of an object to the local disk: {0}")]
     Disk(Arc<std::io::Error>),
-    /// A restore found nothing.
+    /// A restore found no manifest.
     #[error(
         "{location} has no manifest; check the bucket, objectStorePrefix, brokerClusterName and brokerName"
     )]
     NoManifest {
-        /// Where it looked.
+        /// The location of the bucket.
         location: String,
     },
-    /// A manifest is damaged, or of a later release.
+    /// A manifest is corrupt, or from a later release.
     #[error(
         "cannot read {object}: {reason}. If it is damaged, delete it; the one before it counts then. Copy the newest \
              objects first: those that only it lists get no grace period"
     )]
     Manifest {
-        /// Its location and key.
+        /// The location and key.
         object: String,
         /// What is wrong.
         reason: String,
@@ -53,7 +53,7 @@ pub enum TieredError {
 }
 
 impl TieredError {
-    /// Whether the bucket lacks an object.
+    /// Whether an object is missing from the bucket.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Bucket(BucketError::Missing { .. }))
     }

@@ -7,17 +7,17 @@ use runtime::{Runtime, in_current_process};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
 
-/// An upload may keep one of them busy.
+/// An upload may keep one thread busy.
 const THREADS: usize = 2;
 
-/// An event loop of its own; in a simulation that of the caller.
+/// A dedicated tokio runtime; in a simulation, the caller's.
 #[derive(Debug)]
 pub struct TieredExecutor {
     handle: Handle,
     owned_runtime: Option<tokio::runtime::Runtime>,
 }
 
-/// A task that ends when this is dropped.
+/// Aborts a task when dropped.
 struct AbortOnDrop<T>(JoinHandle<T>);
 
 impl TieredExecutor {
@@ -31,12 +31,12 @@ impl TieredExecutor {
         Ok(Self { handle: owned_runtime.handle().clone(), owned_runtime: Some(owned_runtime) })
     }
 
-    /// Starts work that ends by itself.
+    /// Spawns a detached task.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.handle.spawn(in_current_process(work));
     }
 
-    /// Starts work at once, and returns its end. Dropping that abandons the work.
+    /// Spawns `work` at once, and returns a future of its result. Dropping the future aborts the work.
     pub fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         work: F,
@@ -46,7 +46,7 @@ impl TieredExecutor {
             match (&mut task.0).await.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(result) => result,
                 Err(Ok(panic)) => resume_unwind(panic),
-                // The threads end, and their owner with them.
+                // The executor is shutting down, and its owner with it.
                 Err(Err(_)) => std::future::pending().await,
             }
         }

@@ -1,7 +1,7 @@
-//! Decides what expires in the objects.
+//! The expiry scan, which decides what expires in the bucket.
 //!
-//! Always true: the age of an object is that of the newest message in it or before it. So a queue expires from its beginning on, even
-//! after a clock was set back.
+//! Invariant: an object's age is that of the newest message in it or in any earlier object. So a queue always expires
+//! from its start, even after a clock rollback.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -16,33 +16,35 @@ use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
 /// A rewrite costs a download and an upload. It pays if half of the bytes are dead, and the rest stays for at least this long.
 const REWRITE_MIN_LIFETIME_MS: i64 = 24 * 3_600_000;
-/// A step of a review reads so many directories at most, so that uploads wait little.
+/// The limit on queue directories that one step reads, so that uploads are not delayed for long.
 const DIRECTORIES_PER_STEP: usize = 256;
 
-/// What a review goes by.
+/// The inputs of an [`ExpiryScan`].
 #[derive(Debug, Clone, Default)]
 pub struct ExpiryParams {
-    /// For each topic with messages. It is `i64::MAX` for one that the broker does not know: it may have lost its table of topics.
+    /// The retention of each topic with messages. `i64::MAX` for an unknown topic, because the broker may have lost its
+    /// topic table.
     pub retention_ms: HashMap<String, i64>,
     /// Grows with each deletion of a topic.
     pub deletions: u64,
     /// Nothing expires from this position on.
     pub before: u64,
-    /// The time.
+    /// The current time.
     pub now_ms: i64,
 }
 
-/// One walk over all objects, in steps. It reads the directories only of those whose fate may have changed since the previous one.
+/// One pass over all objects, in steps. It reads an object's queue directory only if the outcome may have changed since
+/// the previous scan.
 #[derive(Debug)]
 pub struct ExpiryScan {
     params: ExpiryParams,
     /// The values of `ExpiryParams::retention_ms`.
     retentions_ms: BTreeSet<i64>,
-    /// What the previous review has settled: the objects before a position as of a time, except for some positions.
+    /// What the previous scan settled: the objects before a position, as of a time, except for a range of positions.
     settled: (u64, i64, Range<u64>),
-    /// The positions of the objects that this one leaves to the next.
+    /// The positions of the objects that are deferred to the next scan.
     unsettled: Range<u64>,
-    /// Why one of them cannot be read.
+    /// Why a deferred object cannot be read.
     failure: Option<TieredError>,
     progress: ScanProgress,
 }
@@ -50,16 +52,16 @@ pub struct ExpiryScan {
 #[derive(Debug, Clone, Copy, Default)]
 struct ScanProgress {
     position: u64,
-    /// The latest store time before it.
+    /// The latest store time before `position`.
     newest_ms: i64,
 }
 
 /// What one step has found.
 #[derive(Debug, Default)]
 pub struct ExpiryBatch {
-    /// The queues that begin later from now on.
+    /// The queues whose start advances.
     pub queues: QueueSpans,
-    /// The objects that have nothing left, in rising order.
+    /// The objects without live messages, in ascending order.
     pub removed: Vec<SegmentObject>,
     /// The objects that are worth rewriting.
     pub to_rewrite: Vec<SegmentObject>,
@@ -69,7 +71,7 @@ pub struct ExpiryBatch {
 }
 
 impl ExpiryScan {
-    /// Begins a review behind another one.
+    /// Starts a scan, reusing what the previous scan settled.
     pub fn new(params: ExpiryParams, previous: Option<&Self>) -> Self {
         let is_no_shorter = |(topic, ms): (&String, &i64)| {
             previous.and_then(|previous| previous.params.retention_ms.get(topic)).is_none_or(|was| was <= ms)
@@ -91,22 +93,22 @@ impl ExpiryScan {
         }
     }
 
-    /// Begins one that looks only at objects in which something has expired.
+    /// Starts a scan of only the objects in which something has expired.
     pub fn for_expired_only(params: ExpiryParams) -> Self {
         Self { settled: (u64::MAX, i64::MIN, 0..0), ..Self::new(params, None) }
     }
 
-    /// Whether it has passed all objects, or was stopped.
+    /// Whether the scan has covered all objects, or was stopped.
     pub fn is_finished(&self) -> bool {
         self.progress.position >= self.params.before
     }
 
-    /// Leaves the remaining objects to the next review.
+    /// Leaves the remaining objects to the next scan.
     pub fn stop(&mut self) {
         self.params.before = self.params.before.min(self.progress.position);
     }
 
-    /// Looks at the next objects. The same ones come again unless `pass` is called.
+    /// Examines the next objects. Returns the same ones again until [`Self::advance`] is called.
     pub async fn step(&self, objects: &ObjectStore, catalog: &Catalog) -> Result<ExpiryBatch, TieredError> {
         let (due, progress) = self.next_due(objects, catalog).await?;
         let reads = stream::iter(due).map(|(object, newest_ms)| async move {
@@ -133,7 +135,7 @@ impl ExpiryScan {
         Ok(expiry)
     }
 
-    /// Goes on behind a step whose findings have taken effect.
+    /// Moves past a step whose results have been applied.
     pub fn advance(&mut self, expiry: &ExpiryBatch) {
         self.progress = expiry.progress;
         for (object, error) in &expiry.unreadable {
@@ -142,12 +144,12 @@ impl ExpiryScan {
         }
     }
 
-    /// Why an object that it has passed was left as it is.
+    /// Why a scanned object could not be read.
     pub fn failure(&self) -> Option<TieredError> {
         self.failure.clone()
     }
 
-    /// Has the next review look at an object again.
+    /// Makes the next scan examine an object again.
     pub fn defer(&mut self, object: &SegmentObject) {
         let Range { start, end } = self.unsettled;
         let start = if start < end { start.min(object.segment) } else { object.segment };
@@ -183,7 +185,7 @@ impl ExpiryScan {
         Ok((due, ScanProgress { position: before, newest_ms }))
     }
 
-    /// Whether objects of these positions, with store times between two, have something that is not settled.
+    /// Whether objects at these positions, with store times in `from_ms..=to_ms`, need to be examined.
     fn is_due(&self, positions: Range<u64>, from_ms: i64, to_ms: i64) -> bool {
         let (before, at_ms, open) = &self.settled;
         // The longest retention that may have ended is the last one to end.

@@ -1,7 +1,8 @@
-//! The grace period: before objects are removed, the catalog that names them is saved under `removed/`, and stays there for that long.
+//! Garbage collection of objects, with a grace period. Before objects are removed, the catalog that lists them is saved
+//! under `removed/`, where it stays for that period.
 //!
-//! Always true: an object is deleted only when neither the catalog nor a saved one names it, and the collection before has found the
-//! same. By then the entry that removed it is on the disks, and no read uses it.
+//! Invariant: an object is deleted only if neither the catalog nor a saved catalog lists it, in two successive
+//! collections. By then the entry that removed it is durable, and no read uses it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -25,7 +26,7 @@ pub async fn save_for_grace(
     let key = format!("{REMOVED}/{now_ms:020}-{}", ManifestName::for_catalog(&manifest.catalog));
     let written = manifest.write_as(objects, &key).await;
     if written.is_err() {
-        // One that cannot be read would hold up all deletions.
+        // An unreadable saved catalog would block all deletions.
         let _reported_by_the_next_collection = objects.delete(&key).await;
     }
     written.map(drop)
@@ -40,7 +41,7 @@ async fn list_saved(objects: &ObjectStore) -> Result<Vec<(i64, String)>, TieredE
     Ok(objects.list(REMOVED).await?.into_iter().filter_map(parse).collect())
 }
 
-/// The objects before a position that the saved catalogs name, by segment. Those of the newest catalog come first.
+/// The objects before a position that the saved catalogs list, by segment, newest catalog first.
 pub(crate) async fn retained_objects(
     objects: &ObjectStore,
     before: u64,
@@ -63,15 +64,15 @@ pub(crate) async fn retained_objects(
     Ok(versions)
 }
 
-/// What the last collection has found.
+/// Holds the garbage that the last collection found.
 #[derive(Debug, Clone, Default)]
 pub struct GarbageCollector {
     names: BTreeSet<ObjectId>,
 }
 
 impl GarbageCollector {
-    /// Deletes the catalogs that were saved up to a time, and what this collection and the last one find to be garbage. An object or
-    /// a page that was replaced stays until a manifest, of the revision `published`, names its successor.
+    /// Deletes the catalogs saved up to `saved_until_ms`, and whatever both this collection and the last found to be
+    /// garbage. A replaced object or page stays until a manifest, whose revision is `published`, lists its successor.
     pub async fn collect(
         &self,
         objects: &ObjectStore,
@@ -81,7 +82,7 @@ impl GarbageCollector {
     ) -> Result<Self, TieredError> {
         let (expired, retained): (Vec<_>, Vec<_>) =
             list_saved(objects).await?.into_iter().partition(|(ms, _)| *ms <= saved_until_ms);
-        // Also if the catalog is unchanged: an upload that was given up may have ended since.
+        // List even if the catalog is unchanged: an abandoned upload may have completed since.
         let mut names = unreferenced(objects, catalog, published, &retained).await?;
         for (_, key) in &expired {
             objects.delete(key).await?;
@@ -111,7 +112,7 @@ pub async fn count_expiring(
     Ok(names.iter().filter(|(.., is_page)| !is_page).count())
 }
 
-/// What the bucket has beside a catalog and some saved ones.
+/// The objects and pages in the bucket that neither the catalog nor a `retained` catalog lists.
 async fn unreferenced(
     objects: &ObjectStore,
     catalog: &Catalog,
@@ -122,7 +123,7 @@ async fn unreferenced(
     for directory in [SEGMENTS, PAGES].into_iter().take(1 + usize::from(published == catalog.revision)) {
         let found =
             objects.list(directory).await?.into_iter().filter_map(|key| SegmentObject::parse_key(&key));
-        // The entry that chooses a later one may still come.
+        // An object of the current or a later revision may still be committed.
         names.extend(found.filter(|object| object.revision < catalog.revision).map(|one| id_of(&one)));
     }
     let mut read = HashSet::new();
@@ -136,8 +137,8 @@ async fn unreferenced(
     Ok(names)
 }
 
-/// Takes what a list names out of `names`, and the predecessors of its objects from the revision `published` on. `read` has the pages
-/// that were dealt with.
+/// Removes from `names` whatever `list` references, and the predecessors of its objects from revision `published` on.
+/// `read` holds the pages already processed.
 async fn exclude_referenced(
     objects: &ObjectStore,
     list: &ObjectList,

@@ -97,7 +97,7 @@ impl Fixture {
         TieredManifest::new(SEGMENT, &TieredRetention::default(), self.catalog.clone(), BTreeMap::new())
     }
 
-    /// Removes the objects before this number, at that time.
+    /// Expires the objects before this number, with the same number as the time.
     async fn expire(&mut self, before: u64, previous: Option<&ExpiryScan>) -> ExpiryScan {
         let params = ExpiryParams {
             retention_ms: [("T".to_owned(), 0)].into(),
@@ -309,7 +309,8 @@ async fn the_cost_of_a_lookup_in_a_sparse_queue_does_not_grow_with_the_archive()
 
 const SPARSE_QUEUE: RemoteQueue<'static> = RemoteQueue::Consume { topic: "U", queue_id: 0 };
 
-/// The store time of message 1 of U, for a request that finds the cache empty and waits for so many downloads.
+/// The store time of message 1 of U, for a request that starts with an empty cache and waits for at most `downloads`
+/// downloads.
 async fn second_time(reader: &TieredReader, downloads: usize) -> Option<i64> {
     reader.expire();
     assert_eq!(reader.cache_bytes(), 0);

@@ -1,8 +1,9 @@
-//! What an object holds. This is a stored format: it must never change.
+//! The format of an object. It is persisted, so it must never change.
 //!
-//! An object is a sequence of [blocks](crate::block). The entries of each section are sorted across its blocks. One block of pointers for
-//! each section has the first key of each of its blocks, and the footer has a pointer to each of these. The catalog has the footer's
-//! handle. The two directories, the pointers and the footer come last, and are the object's *index*. Numbers are big-endian.
+//! An object is a sequence of [blocks](crate::block), grouped into sections whose entries are sorted by key. Each
+//! section has a pointer block with the first key of each of its blocks. The footer points to the pointer blocks, and
+//! the catalog has the footer's handle. The two queue directories, the pointer blocks and the footer come last, and
+//! form the object's *index*. Numbers are big-endian.
 
 use bytes::{Buf, BufMut};
 
@@ -10,17 +11,18 @@ use bytes::{Buf, BufMut};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub(crate) enum Section {
-    /// [`MessageAddress`] → the record, which bears its queue offset.
+    /// [`MessageAddress`] → the record, which contains its queue offset.
     Messages = 1,
-    /// Hash of topic and key 8, position 8 → the message's [`MessageAddress`]. An object may have several of these.
+    /// Hash of topic and key (`u64`), position (`u64`) → the message's [`MessageAddress`]. An object may have several
+    /// such sections.
     Keys = 2,
-    /// Position 8 → the message's [`MessageAddress`].
+    /// Position (`u64`) → the message's [`MessageAddress`].
     Positions = 3,
-    /// [`MessageAddress`] in a light queue → the message's [`MessageAddress`], and its store time 8.
+    /// [`MessageAddress`] in a light queue → the message's [`MessageAddress`], store time (`i64`).
     Light = 4,
     /// The directory of consume queues: [`summary_key`] → [`QueueSummary`].
     Queues = 5,
-    /// That of light queues.
+    /// The directory of light queues.
     LightQueues = 6,
 }
 
@@ -28,7 +30,8 @@ impl Section {
     pub(crate) const ALL: [Self; 6] =
         [Self::Messages, Self::Keys, Self::Positions, Self::Light, Self::Queues, Self::LightQueues];
 
-    /// A block ends with the entry that gives it this size. Messages are read in a row, everything else is searched.
+    /// The target size of a block. Messages are read sequentially, so theirs are larger; the other sections are
+    /// searched.
     pub(crate) fn block_bytes(self) -> usize {
         match self {
             Self::Messages => 256 << 10,
@@ -38,10 +41,10 @@ impl Section {
     }
 }
 
-/// The number of a queue's row 4, and an offset in that queue 8.
+/// A queue's number in the object (`u32`), and an offset in that queue (`u64`).
 pub(crate) type MessageAddress = [u8; 12];
 
-/// The places of one queue share so many bytes.
+/// The length of the prefix that the addresses of one queue share.
 pub(crate) const QUEUE_NUMBER_BYTES: usize = 4;
 
 pub(crate) fn message_address(summary: u32, offset: u64) -> MessageAddress {
@@ -51,7 +54,7 @@ pub(crate) fn message_address(summary: u32, offset: u64) -> MessageAddress {
     address
 }
 
-/// The row of the place with which these bytes begin.
+/// The queue number of the address at the start of these bytes.
 pub(crate) fn queue_number_of(mut address: &[u8]) -> u32 {
     address.get_u32()
 }
@@ -65,7 +68,7 @@ pub(crate) fn light_time(value: &[u8]) -> i64 {
     (&value[size_of::<MessageAddress>()..]).get_i64()
 }
 
-/// The name, a zero, and the queue id 4.
+/// The name, a zero byte, and the queue id (`u32`).
 pub(crate) fn summary_key(name: &str, queue_id: u32) -> Vec<u8> {
     [name.as_bytes(), &[0], &queue_id.to_be_bytes()].concat()
 }
@@ -75,25 +78,25 @@ pub(crate) fn parse_summary_key(summary_key: &[u8]) -> (&str, u32) {
     (std::str::from_utf8(&name[..name.len() - 1]).unwrap_or_default(), id.get_u32())
 }
 
-/// A row names at most so many tags.
+/// The limit on tags in a summary.
 const TAGS_MAX: usize = 8;
 
-/// What an object has of one queue.
+/// A summary of one queue's messages in an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueSummary {
-    /// Unique in the object.
+    /// The queue's number, unique in the object.
     pub(crate) number: u32,
     /// The offset of the first message.
     pub first: u64,
-    /// The offset behind the last one.
+    /// The offset after the last message.
     pub end: u64,
     /// The number of messages. Some offsets may have none.
     pub(crate) count: u64,
-    /// Their size.
+    /// The total size of the messages.
     pub(crate) bytes: u64,
-    /// Where the first one began in the log.
+    /// The log position of the first message.
     pub first_position: u64,
-    /// Where the last one did.
+    /// The log position of the last message.
     pub last_position: u64,
     /// The store time of the first message.
     pub first_ms: i64,
@@ -117,7 +120,7 @@ impl QueueSummary {
         self.count += 1;
     }
 
-    /// Notes the size and the tags of the message that was counted last.
+    /// Records the size and tag of the message that was added last.
     pub(crate) fn record_size_and_tag(&mut self, bytes: usize, tags_code: i64) {
         self.bytes += bytes as u64;
         if (self.count == 1 || !self.tags.is_empty()) && !self.tags.contains(&tags_code) {
@@ -132,7 +135,7 @@ impl QueueSummary {
         self.tags.is_empty() || self.tags.iter().any(|code| tag_filter(*code))
     }
 
-    /// The number 4, and 8 for each other field and each tag, in the order above.
+    /// Encodes the fields in declaration order: 4 bytes for `number`, and 8 for each other field and each tag.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let counts = [self.first, self.end, self.count, self.bytes, self.first_position, self.last_position];
         let mut value = self.number.to_be_bytes().to_vec();

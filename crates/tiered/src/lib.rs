@@ -1,7 +1,8 @@
 //! Tiered storage: finished segments of the log as objects in a bucket (docs/design/retention.md#tiered-storage).
 //!
-//! An object has the messages of one segment, sorted by queue, and an index at its end. The [`Catalog`], a table of the broker's log,
-//! says which objects count. Every byte that is read from a bucket is checked against a checksum that goes back to the catalog.
+//! An object has the messages of one segment, sorted by queue, and an index at its end. The [`Catalog`], which is
+//! replicated through the broker's log, lists the live objects. Every byte read from a bucket is verified by a chain of
+//! checksums that starts in the catalog.
 
 mod block;
 mod build;

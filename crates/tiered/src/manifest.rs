@@ -1,5 +1,5 @@
-//! Manifests: the catalog and the broker's other tables in the bucket. A restore begins with the newest one, and their names tell whose
-//! prefix it is.
+//! Manifests: snapshots of the catalog and the broker's other metadata, in the bucket. A restore starts from the newest
+//! one, and their names identify the owner of the prefix.
 //!
 //! ```text
 //! CRC-32 of the rest as 8 hex digits, a newline, JSON
@@ -20,7 +20,7 @@ const MANIFESTS: &str = "manifests";
 /// The format of a manifest whose catalog has pages; any other has format 1.
 const FORMAT: u32 = 2;
 
-/// The name of a manifest. Later revisions sort behind earlier ones.
+/// The name of a manifest. Names sort by revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ManifestName {
     /// The revision of its catalog.
@@ -37,7 +37,7 @@ impl ManifestName {
         Self { revision: catalog.revision, identity: catalog.identity, token: catalog.token }
     }
 
-    /// Its key in the bucket.
+    /// The key in the bucket.
     pub fn key(&self) -> String {
         format!("{MANIFESTS}/{self}")
     }
@@ -64,26 +64,26 @@ impl fmt::Display for ManifestName {
     }
 }
 
-/// A manifest.
+/// A snapshot of the catalog and the broker's other metadata.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TieredManifest {
     format: u32,
     /// The size of a segment.
     pub(crate) segment_bytes: u64,
-    /// For how long messages are kept unless their topic says otherwise; `u64::MAX` if none is deleted.
+    /// The default retention; `u64::MAX` for no limit.
     #[serde(default)]
     pub(crate) reserved_hours: u64,
-    /// The retention in force, if the catalog cannot record it. Release 0.3.0 writes only `reserved_hours`.
+    /// The current retention, if the catalog cannot record it. Release 0.3.0 writes only `reserved_hours`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retention: Option<TieredRetention>,
     /// The objects.
     pub catalog: Catalog,
-    /// The other tables, by the names of their files.
+    /// The other metadata tables, by file name.
     pub(crate) files: BTreeMap<String, String>,
 }
 
 impl TieredManifest {
-    /// Takes the texts of the tables by the names of their files.
+    /// Creates a manifest. `files` has the text of each metadata table, by file name.
     pub fn new(
         segment_bytes: u64,
         retention: &TieredRetention,
@@ -96,7 +96,7 @@ impl TieredManifest {
         Self { format, segment_bytes, reserved_hours, retention, catalog, files }
     }
 
-    /// The retention that its writer had. `wanted` stands in for what release 0.3.0 does not record.
+    /// The retention of the broker that wrote the manifest. `configured` supplies what release 0.3.0 does not record.
     pub fn retention(&self, configured: &TieredRetention) -> TieredRetention {
         self.catalog.retention.clone().or_else(|| self.retention.clone()).unwrap_or_else(|| {
             let topics =
@@ -105,13 +105,13 @@ impl TieredManifest {
         })
     }
 
-    /// Writes it, and reads it back. Returns its size.
+    /// Writes the manifest, verifies it by reading it back, and returns its size.
     pub async fn write(self, objects: &ObjectStore) -> Result<usize, TieredError> {
         let key = ManifestName::for_catalog(&self.catalog).key();
         self.write_as(objects, &key).await
     }
 
-    /// Reads one.
+    /// Reads a manifest.
     pub async fn read(objects: &ObjectStore, name: ManifestName) -> Result<Self, TieredError> {
         Self::read_as(objects, &name.key()).await
     }

@@ -1,7 +1,8 @@
-//! The catalog's list of objects. Only the newest ones are in it; it names the others by their *pages*, which are in the bucket.
+//! The catalog's list of objects. Only the newest objects, the *tail*, are inline. The others are listed in *pages*,
+//! which are stored in the bucket.
 //!
-//! Always true: a page never changes, and the list has its checksum. A list without pages is encoded as release 0.3.0 did. That release
-//! cannot decode one with pages, and so cannot take their objects for garbage.
+//! Invariant: a page never changes, and the list has its checksum. A list without pages is encoded as in release 0.3.0.
+//! That release cannot decode a list with pages, so it cannot mistake their objects for garbage.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,9 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::block::{Block, BlockHandle, BlockWriter};
 use crate::catalog::SegmentObject;
 
-/// A list with more objects of its own moves them to pages.
+/// A longer tail is moved to pages.
 pub(crate) const TAIL_MAX: usize = 1_280;
-/// So many stay then: most reads are for them.
+/// How many objects then stay in the tail: most reads are for the newest.
 pub(crate) const TAIL_RETAINED: usize = 256;
 /// The most objects of a page. With a million objects, pages and tail are at most 1,525 entries.
 pub(crate) const PAGE_OBJECTS: usize = 4_096;
@@ -26,7 +27,7 @@ pub(crate) const PAGE_OBJECTS: usize = 4_096;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectList {
     pub(crate) pages: Arc<Vec<ListPage>>,
-    /// The objects behind the last page.
+    /// The objects after the last page.
     pub(crate) tail: Arc<Vec<SegmentObject>>,
 }
 
@@ -35,7 +36,7 @@ pub struct ObjectList {
 pub struct ListPage {
     /// Where the segment of its first object begins.
     pub(crate) segment: u64,
-    /// Objects behind this position do not count.
+    /// Objects from this position on are ignored, because of a truncation.
     pub(crate) end: u64,
     pub(crate) revision: u64,
     pub(crate) id: u64,
@@ -43,7 +44,7 @@ pub struct ListPage {
     /// The number of its objects, and their size.
     count: u64,
     bytes: u64,
-    /// The earliest store time in them, and the latest one.
+    /// The earliest and latest store times in its objects.
     pub(crate) first_ms: i64,
     pub(crate) last_ms: i64,
 }
@@ -61,12 +62,12 @@ impl ObjectList {
         self.pages.iter().map(|page| page.count).sum::<u64>() + self.tail.len() as u64
     }
 
-    /// Their size.
+    /// The total size of the objects.
     pub fn bytes(&self) -> u64 {
         self.pages.iter().map(|page| page.bytes).chain(self.tail.iter().map(|object| object.bytes)).sum()
     }
 
-    /// Where the segment of the first one begins.
+    /// The log position of the first object.
     pub fn start(&self) -> Option<u64> {
         self.pages.first().map(|page| page.segment).or_else(|| Some(self.tail.first()?.segment))
     }
@@ -77,7 +78,7 @@ impl ObjectList {
         page_times.chain(self.tail.iter().map(|object| object.first_ms)).find(|first_ms| *first_ms > 0)
     }
 
-    /// The last object, or else the last page: a bucket that has it is this list's.
+    /// The last object, or else the last page. A bucket that contains it belongs to this list.
     pub fn last(&self) -> Option<SegmentObject> {
         self.tail.last().copied().or_else(|| self.pages.last().map(ListPage::object))
     }
@@ -92,7 +93,7 @@ impl ObjectList {
         self.tail.len() > TAIL_MAX
     }
 
-    /// The objects behind those of an earlier list; `None` if anything else has changed.
+    /// The objects appended since `earlier`; `None` if anything else has changed.
     pub(crate) fn added_since(&self, earlier: &Self) -> Option<&[SegmentObject]> {
         self.tail.strip_prefix(earlier.tail.as_slice()).filter(|_| self.pages == earlier.pages)
     }
@@ -118,7 +119,8 @@ impl ObjectList {
     }
 }
 
-/// Removes the objects of some segments from a sorted list, and puts others in. `removed` is sorted.
+/// Removes the `removed` segments from a sorted list, and inserts or replaces the `chosen` objects. `removed` must be
+/// sorted.
 pub(crate) fn apply_edit(objects: &mut Vec<SegmentObject>, chosen: &[SegmentObject], removed: &[u64]) {
     objects.retain(|object| removed.binary_search(&object.segment).is_err());
     for object in chosen {
@@ -130,7 +132,8 @@ pub(crate) fn apply_edit(objects: &mut Vec<SegmentObject>, chosen: &[SegmentObje
 }
 
 impl ListPage {
-    /// The page of some objects, and its bytes. An entry's key is the object's end 8; its value has the other fields in their order.
+    /// Encodes a page. An entry's key is the object's `end` (`u64`); its value has the other fields in declaration
+    /// order.
     pub(crate) fn encode(objects: &[SegmentObject], revision: u64, id: u64) -> (Self, Vec<u8>) {
         let (mut block, mut value) = (BlockWriter::default(), Vec::new());
         for object in objects {
@@ -159,13 +162,13 @@ impl ListPage {
         (page, stored)
     }
 
-    /// The page itself, for the functions that read blocks.
+    /// The page as a [`SegmentObject`], for the functions that read blocks.
     pub(crate) fn object(&self) -> SegmentObject {
         let named = SegmentObject::new(self.segment..self.end, self.revision, self.id);
         SegmentObject { is_page: true, footer: self.block, ..named }
     }
 
-    /// The objects in its block that end behind a position.
+    /// The objects in the page's block that end after the position `after`.
     pub(crate) fn objects<'a>(
         &self,
         block: &'a Block,

@@ -1,6 +1,7 @@
-//! Recognises consumers that read a queue in order, and decides how far to download ahead of each.
+//! Detects consumers that read a queue sequentially, and sizes each one's read-ahead window.
 //!
-//! A consumer's window doubles whenever it had to wait. So a fast one soon waits no more, and a slow one holds little memory.
+//! A consumer's window doubles whenever it had to wait. So a fast consumer soon stops waiting, and a slow one holds
+//! little memory.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -18,9 +19,9 @@ const CURSORS_MAX: usize = 1 << 16;
 pub(crate) struct ReadCursor {
     /// The segment of its last message.
     pub(crate) segment: u64,
-    /// So many bytes ahead of it are downloaded.
+    /// How many bytes are read ahead.
     pub(crate) window: u64,
-    /// It has read so many bytes since the last look ahead.
+    /// The bytes consumed since the last read-ahead.
     pub(crate) read_bytes: u64,
 }
 
@@ -29,7 +30,7 @@ pub(crate) struct ReadCursor {
 pub(crate) struct ReadCursors {
     cursors: HashMap<(u64, u64), (ReadCursor, Instant)>,
     hasher: RandomState,
-    /// The number of those that have a window.
+    /// How many cursors have a window.
     with_window: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Reads from a bucket what a broker needs to go on after all of its disks are lost.
+//! Reads from a bucket what a broker needs to resume after losing all its disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ const READ_CONCURRENCY: usize = 16;
 /// The state of a broker at the end of its last uploaded segment.
 #[derive(Debug, Default)]
 pub struct RestoredState {
-    /// The texts of the tables, the catalog included, by the names of their files. They may be newer than the messages.
+    /// The text of each metadata table, including the catalog, by file name. The tables may be newer than the messages.
     pub files: BTreeMap<String, Vec<u8>>,
-    /// Where the log goes on.
+    /// Where the log resumes.
     pub log_end: u64,
     /// The size of a segment.
     pub segment_bytes: u64,
-    /// For how long the broker kept messages by default; `u64::MAX` if it deleted none.
+    /// The broker's default retention; `u64::MAX` for no limit.
     pub reserved_hours: u64,
     /// The store time of the last message; 0 without any.
     pub last_stored_ms: i64,
@@ -36,22 +36,23 @@ pub struct RestoredState {
     pub queue_ends: BTreeMap<String, BTreeMap<u32, i64>>,
     /// The light queues, by name.
     pub light: BTreeMap<String, RestoredLightQueue>,
-    /// The keys of objects that the bucket has lost. The restored catalog has only those that are in its pages.
+    /// The keys of objects that the bucket has lost. The restored catalog drops them from its tail, but not from its
+    /// pages.
     pub lost: Vec<String>,
 }
 
 /// A light queue, as [`LightQueue`] describes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoredLightQueue {
-    /// The offset of its first message.
+    /// The offset of the first message.
     pub first: u64,
-    /// The offset of its next one.
+    /// The offset of the next message.
     pub end: u64,
-    /// The position of the first one.
+    /// The log position of the first message.
     pub start_position: u64,
-    /// The position of the last one.
+    /// The log position of the last message.
     pub last_position: u64,
-    /// Its store time.
+    /// The store time of the last message.
     pub last_time_ms: i64,
 }
 
@@ -66,7 +67,7 @@ impl RestoredLightQueue {
 }
 
 impl RestoredState {
-    /// Adds the light queues of these objects, and notes those that are lost.
+    /// Adds the light queues of these objects, and records the lost objects.
     pub async fn add_objects(&mut self, objects: &ObjectStore, list: &ObjectList) -> Result<(), TieredError> {
         self.add_with_progress(objects, list, |_, _| {}).await
     }
@@ -102,7 +103,7 @@ impl RestoredState {
         self.last_stored_ms = self.last_stored_ms.max(object.last_ms);
         for (name, new) in queues {
             let known = self.light.entry(name).or_insert(new);
-            // Offsets that begin again are those of the next queue of that name.
+            // If the offsets restart, this is a new queue with the same name.
             *known = if known.end <= new.first {
                 RestoredLightQueue { first: known.first, start_position: known.start_position, ..new }
             } else {
@@ -132,7 +133,7 @@ pub async fn read(bucket: &Arc<dyn Bucket>) -> Result<RestoredState, TieredError
     read_with_progress(bucket, |_, _| {}).await
 }
 
-/// The same. `progress` gets the number of objects that have been read, and that of all.
+/// Like [`read()`], and calls `progress` with the number of objects read and their total.
 pub async fn read_with_progress(
     bucket: &Arc<dyn Bucket>,
     progress: impl FnMut(u64, u64),
@@ -149,7 +150,7 @@ pub async fn read_with_progress(
         restored.queue_ends.insert(topic.clone(), ends.collect());
     }
     restored.add_with_progress(&objects, &catalog.objects, progress).await?;
-    // The lost broker may still run.
+    // Start read-only, because the lost broker may still be running.
     catalog.identity = 0;
     Arc::make_mut(&mut catalog.objects.tail).retain(|object| !restored.lost.contains(&object.key()));
     restored.files = files.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();

@@ -1,4 +1,4 @@
-//! For how long the bucket keeps messages and removed objects.
+//! How long the bucket retains messages and removed objects.
 
 use std::collections::BTreeMap;
 
@@ -6,34 +6,35 @@ use serde::{Deserialize, Serialize};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// The times that are in force, or those that the settings ask for. `u64::MAX` hours never end.
+/// Retention times, either current or configured. `u64::MAX` hours means no limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TieredRetention {
-    /// For the messages of most topics.
+    /// The default for messages.
     pub hours: u64,
-    /// For removed objects.
+    /// The grace period of removed objects.
     pub grace_hours: u64,
-    /// For the messages of the other topics.
+    /// Overrides of `hours`, by topic.
     pub topics: BTreeMap<String, u64>,
 }
 
 impl TieredRetention {
-    /// For how long a topic's messages are kept.
+    /// A topic's retention in hours.
     pub fn hours_of(&self, topic: &str) -> u64 {
         self.topics.get(topic).copied().unwrap_or(self.hours)
     }
 
-    /// The same in milliseconds.
+    /// A topic's retention in milliseconds.
     pub fn ms_of(&self, topic: &str) -> i64 {
         hours_to_ms(self.hours_of(topic))
     }
 
-    /// For how long removed objects stay.
+    /// The grace period in milliseconds.
     pub fn grace_ms(&self) -> i64 {
         hours_to_ms(self.grace_hours)
     }
 
-    /// The longer of each time here and in `wanted`. A topic without uploaded messages has nothing to lose, and gets the wanted one.
+    /// The maximum of each time here and in `configured`. A topic without uploaded messages has nothing to lose, so it
+    /// gets the configured time.
     pub fn raised_to(&self, configured: &Self, has_messages: impl Fn(&str) -> bool) -> Self {
         let hours = self.hours.max(configured.hours);
         let raised = |topic: &String| {
@@ -45,7 +46,7 @@ impl TieredRetention {
         Self { hours, grace_hours: self.grace_hours.max(configured.grace_hours), topics }
     }
 
-    /// The times that are shorter in `wanted`, for an operator.
+    /// Describes, for an operator, the times that are shorter in `configured`.
     pub fn shorter_in(&self, configured: &Self) -> Vec<String> {
         let mut topics: Vec<&String> = self.topics.keys().chain(configured.topics.keys()).collect();
         topics.sort_unstable();

@@ -1,7 +1,8 @@
-//! Finds removed messages: in the objects of the catalog, and in those that the [grace period](crate::grace) keeps.
+//! Finds expired and deleted messages: in the catalog's objects, and in those still in their [grace
+//! period](crate::grace).
 //!
-//! Always true: the offsets in the objects' directories decide which messages belong together. Those of a topic that was deleted and
-//! created again begin at 0 again, so no search passes from one to the other unnoticed.
+//! Invariant: the offsets in the objects' directories decide which messages belong together. A recreated topic restarts
+//! at offset 0, so a search always notices when it crosses into an earlier topic of the same name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -15,42 +16,43 @@ use crate::grace;
 use crate::layout::{QueueSummary, Section, queue_number_of};
 use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
-/// Expired messages that can come back.
+/// Expired messages that can be restored.
 #[derive(Debug, Default)]
 pub struct ExpiredMessages {
-    /// The objects that the catalog needs for them, in rising order.
+    /// The objects to put back into the catalog, in ascending order.
     pub chosen: Vec<SegmentObject>,
-    /// Where their queues begin then.
+    /// The new starts of the queues.
     pub queues: QueueSpans,
-    /// The topics with further ones that would expire again at once.
+    /// The topics with more messages, which would expire again at once.
     pub too_old: BTreeSet<String>,
 }
 
 /// The messages of the deleted topics of one name.
 #[derive(Debug, Default)]
 pub struct DeletedMessages {
-    /// Their objects, oldest first, each with the numbers of the topic's rows.
+    /// The objects, oldest first, each with the numbers of the topic's queues in it.
     pub objects: Vec<(SegmentObject, Vec<u32>)>,
-    /// Their number.
+    /// The number of messages.
     pub count: u64,
-    /// Their size.
+    /// The total size of the messages.
     pub bytes: u64,
-    /// The number of queues that they need.
+    /// The number of queues that the messages need.
     pub queues: u32,
-    /// The number of these topics.
+    /// How many deleted topics had this name.
     pub topics: u32,
-    /// Whether further ones are older than the search went.
+    /// Whether there are more messages, older than the search's limit.
     pub has_older: bool,
 }
 
-/// The directory of the fullest object that the bucket has of a segment.
+/// The queue directory of the largest object that the bucket has for a segment.
 struct ObjectDirectory {
     object: SegmentObject,
     is_chosen: bool,
     summaries: Vec<(String, u32, QueueSummary)>,
 }
 
-/// Finds the messages before the beginning of each queue. `oldest_ms` says for a topic after which store time they are wanted, if at all.
+/// Finds the expired messages before the start of each queue. `oldest_ms` gives the store time after which to restore a
+/// topic's messages, or `None` to skip the topic.
 pub async fn find_expired(
     objects: &ObjectStore,
     catalog: &Catalog,
@@ -92,15 +94,15 @@ pub async fn find_expired(
     Ok(found)
 }
 
-/// Finds the messages that a topic had before each of its deletions, as far as they were stored after a time. The last topic of the
-/// name may be only an attempt to bring an earlier one back.
+/// Finds the messages stored after `oldest_ms` in all deleted topics of this name. The last of these topics may be just
+/// an attempt to restore an earlier one.
 pub async fn find_deleted(
     objects: &ObjectStore,
     catalog: &Catalog,
     topic: &str,
     oldest_ms: i64,
 ) -> Result<DeletedMessages, TieredError> {
-    // Where each queue begins, as far as the search has come. It passes the present topic first.
+    // Where each queue starts, as far back as the search has come. It skips the current topic first.
     let mut starts = catalog.queues.get(topic).cloned().unwrap_or_default();
     let (mut directories, mut found) =
         (directories(objects, catalog, catalog.end).await?, DeletedMessages::default());
@@ -139,7 +141,7 @@ pub async fn find_deleted(
     Ok(found)
 }
 
-/// The records of some rows of an object, queue by queue and in their order, a few megabytes at a time.
+/// Streams the records of some queues of an object, queue by queue and in order, a few megabytes at a time.
 pub async fn records<'a>(
     objects: &'a ObjectStore,
     (object, summaries): &'a (SegmentObject, Vec<u32>),
@@ -170,7 +172,7 @@ async fn directories<'a>(
         grace::retained_objects(objects, before).await?.into_values().flatten().map(|object| (object, false));
     for (object, is_chosen) in chosen.chain(retained) {
         let known = versions.entry(object.segment).or_default();
-        // An earlier catalog may be of a log that has gone another way.
+        // An earlier catalog may come from a diverged log.
         if known.iter().all(|(later, _)| *later != object && later.is_version_of(&object)) {
             known.push((object, is_chosen));
         }

@@ -11,7 +11,7 @@ use crate::error::TieredError;
 use crate::layout::Section;
 use crate::object_store::{ObjectStore, RANGE_BYTES};
 
-/// So many ranges are read back at a time: one connection to S3 is slower than a broker.
+/// How many ranges are read back concurrently: one connection to S3 is slower than a broker.
 const READ_BACK_CONCURRENCY: usize = 8;
 
 /// A section that is being written.
@@ -36,7 +36,7 @@ pub(crate) struct ObjectWriter<'a> {
     objects: &'a ObjectStore,
     pub(crate) object: SegmentObject,
     unsent: BytesMut,
-    /// Begun when there is more than one part.
+    /// The multipart upload, started once there is more than one part.
     upload: Option<Box<dyn Upload>>,
     crc: crc32fast::Hasher,
     finished: Vec<SectionWriter>,
@@ -80,7 +80,7 @@ impl<'a> ObjectWriter<'a> {
         self.object.index_at = self.object.bytes;
     }
 
-    /// Completes the object if its sections were `written`, and frees its parts otherwise.
+    /// Completes and verifies the object if `written` is `Ok`, and aborts the upload otherwise.
     pub(crate) async fn finish(
         mut self,
         written: Result<(), TieredError>,
@@ -101,7 +101,7 @@ impl<'a> ObjectWriter<'a> {
         checked
     }
 
-    /// Not every server checks what it is given, and the local copy is deleted on the strength of this one.
+    /// Verifies the uploaded object. Not every server checks what it receives, and the local segment will be deleted.
     async fn read_back(self) -> Result<SegmentObject, TieredError> {
         let (object, mut crc) = (self.object, crc32fast::Hasher::new());
         let objects = self.objects;

@@ -1,5 +1,5 @@
-//! Ten million timers on a real disk: what they cost in memory, how long an open takes, how fast those of one second come.
-//! `cargo bench -p timer` runs it; a number as argument is another count.
+//! Ten million timers on a real disk: memory use, time to open, and the delivery rate of those due in one second. Run
+//! `cargo bench -p timer`, optionally with another count as argument.
 #![allow(missing_docs, clippy::print_stdout)]
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A file that only grows: the journal, and a run while it is written.
+//! A buffered append-only file: the journal, or a run while it is written.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use disk::{Disk, DiskError, DiskFile, OpenMode};
 /// So many bytes are collected before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Called before bytes are written: the system may make them durable at any time after that.
+/// A hook that runs before each write, because the kernel may persist the bytes at any time afterwards.
 #[derive(Clone)]
 pub(crate) struct BeforeWrite(pub(crate) Arc<dyn Fn() -> Result<(), DiskError> + Send + Sync>);
 
@@ -18,7 +18,7 @@ impl std::fmt::Debug for BeforeWrite {
     }
 }
 
-/// What is pushed is written when much has come together, or by `sync`.
+/// Pushed bytes are written when the buffer is full, or by `sync`.
 #[derive(Debug)]
 pub(crate) struct AppendFile {
     path: PathBuf,
@@ -31,15 +31,15 @@ pub(crate) struct AppendFile {
 }
 
 impl AppendFile {
-    /// Makes a file. Its name is durable after the directory was synced.
+    /// Creates a file. It survives a crash only after its directory is synced.
     pub(crate) fn create(disk: &dyn Disk, path: PathBuf) -> Result<Self, DiskError> {
         let file =
             disk.open(&path, OpenMode::CreateNew).map_err(|error| DiskError::io("create", &path, error))?;
         Ok(Self { path, file, written: 0, buffer: Vec::new(), is_synced: false, before_write: None })
     }
 
-    /// Goes on with a file of which the first `len` bytes count. The others go at once: a later crash must not find them
-    /// behind new ones.
+    /// Reopens a file and durably truncates it to `len`, so that a later crash cannot expose stale bytes after new
+    /// ones.
     pub(crate) fn reopen(disk: &dyn Disk, path: PathBuf, len: u64) -> Result<Self, DiskError> {
         let cut = || {
             let file = disk.open(&path, OpenMode::Write)?;
@@ -77,7 +77,7 @@ impl AppendFile {
         &self.path
     }
 
-    /// A write that failed is made again, at the same place, with the next one.
+    /// Writes the buffer. After a failure, the next call retries at the same offset.
     fn write(&mut self) -> Result<(), DiskError> {
         if !self.buffer.is_empty() {
             self.before_write.iter().try_for_each(|before| before.0())?;

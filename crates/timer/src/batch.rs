@@ -1,4 +1,4 @@
-//! What is due: the runs and the table read together, from their beginnings, in the order of due times.
+//! Collects due timers by merging the runs and the memtable in due-time order.
 
 use bytes::Bytes;
 
@@ -7,48 +7,48 @@ use crate::recalls::{Fingerprint, RecallFilter};
 use crate::record::{RecordKind, SortKey, TimerRecord};
 use crate::run::{MergeIter, SortedRun};
 
-/// A message whose time has come.
+/// A delayed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timer {
-    /// When it was due.
+    /// When the message is due.
     pub due_ms: i64,
-    /// The log's position that it was added with.
+    /// The log position with which it was added.
     pub position: u64,
-    /// Its key.
+    /// The key by which it can be recalled.
     pub key: Bytes,
-    /// What was to be kept.
+    /// The opaque message.
     pub message: Bytes,
 }
 
 /// Some timers that are due.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueBatch {
-    /// In the order of their due times. Empty when all that was due had been cancelled: forget that, and go on.
+    /// The timers, in due-time order. Empty if all were cancelled; the batch must still be removed.
     pub timers: Vec<Timer>,
     /// The argument for [`TimerStore::remove_delivered`](crate::TimerStore::remove_delivered) once they are delivered.
     pub delivered: DeliveredRange,
-    /// So many bytes of timers, in this batch or before it, were damaged on disk and are missing. The owner should
-    /// [`clear`](crate::TimerStore::clear) the store and read its log again before it delivers.
+    /// How many bytes of timers, in this batch or before it, were lost to corruption. The owner should
+    /// [`clear`](crate::TimerStore::clear) the store and replay its log before it delivers.
     pub corrupt_bytes: u64,
 }
 
 /// A set of timers: all that are due up to a time and were added up to a position of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveredRange {
-    /// The due time of the last one.
+    /// The due time of the last timer.
     pub due_ms: i64,
-    /// Its position; `u64::MAX` when all of that due time belong to the set.
+    /// The position of the last timer; `u64::MAX` if the set has all timers of that due time.
     pub position: u64,
-    /// Timers that were added behind this position do not belong to it.
+    /// Timers that were added after this position are not in the set.
     pub added_through: u64,
 }
 
 /// When a batch is full.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchLimit {
-    /// The most timers.
+    /// The limit on timers.
     pub count: usize,
-    /// No timer is added once the messages have so many bytes.
+    /// No timer is added once the messages have this many bytes.
     pub bytes: usize,
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn spent_recalls(
     recalls.into_spent()
 }
 
-/// Collects the first timers that are due. `seen` is the position of the newest timer.
+/// Collects the first timers that are due. `added_through` is the position of the newest timer.
 pub(crate) fn first_due(
     runs: &[SortedRun],
     table: &MemTable,

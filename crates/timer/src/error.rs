@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use disk::DiskError;
 use thiserror::Error;
 
-/// A timer store could not do what it was asked for.
+/// Why an operation of a timer store failed.
 #[derive(Debug, Error)]
 pub enum TimerError {
-    /// The disk failed. After a failed sync the store must be opened anew.
+    /// The disk failed. After a failed sync the store must be reopened.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// There are timers, but the file that says which of them count is gone.
+    /// There are timer files, but no manifest.
     #[error("{} holds timers, but no manifest", directory.display())]
     ManifestMissing {
         /// The store's directory.
@@ -28,12 +28,12 @@ pub enum TimerError {
 }
 
 impl TimerError {
-    /// Whether the disk is full: nothing was lost, and the call can be made again when there is room.
+    /// Whether the disk is full. Nothing was lost, and the call can be retried when there is free space.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Disk(error) if error.is_full())
     }
 
-    /// Whether the file that says which timers count is lost or damaged: only the log can tell what was there.
+    /// Whether the manifest is missing or corrupt, so that the store must be rebuilt from the log.
     pub fn is_manifest_lost(&self) -> bool {
         matches!(self, Self::ManifestMissing { .. } | Self::Disk(DiskError::BothCopiesCorrupt { .. }))
     }

@@ -1,4 +1,4 @@
-//! Finds and reads a journal: the calls since the manifest was written.
+//! Reads the journal: the write-ahead log of all calls since the manifest was written.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::record::{RecordKind, TimerRecord};
 
-/// The records of a journal up to the first that is not whole, and where that begins.
+/// The records of a journal up to the first torn or corrupt one, and that record's offset.
 pub(crate) fn intact_records(journal: &Bytes) -> (Vec<TimerRecord>, usize) {
     let mut records = Vec::new();
     let mut at = 0;
@@ -17,8 +17,9 @@ pub(crate) fn intact_records(journal: &Bytes) -> (Vec<TimerRecord>, usize) {
     (records, at)
 }
 
-/// How many bytes a journal lacks that were durable before its manifest, which covers the log up to `position`: the first record,
-/// and what that announces. Journals of the first release begin with the timers themselves.
+/// How many bytes are missing from the part of a journal that was synced before its manifest: the header, and the
+/// timers that it announces. The manifest covers the log up to `position`. Journals of the first release have no
+/// header.
 pub(crate) fn missing_in_journal(journal: &Bytes, records: &[TimerRecord], position: u64) -> u64 {
     let intact_bytes: u64 = records.iter().map(|record| record.bytes().len() as u64).sum();
     let torn = journal.len() as u64 - intact_bytes;

@@ -1,4 +1,5 @@
-//! The manifest: which files count. It is replaced whole, so that a crash leaves the files of before or those of after.
+//! The manifest, which lists the live files. It is replaced atomically, so a crash leaves the old set of files or the
+//! new.
 
 use std::path::{Path, PathBuf};
 
@@ -12,11 +13,10 @@ const VERSION: u64 = u64::from_le_bytes(*b"timers\x01\0");
 /// The manifest's content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// The log's position behind the last call that the runs hold; the journal may know later ones.
+    /// The log position after the last call that the manifest covers; the journal may have later calls.
     pub(crate) position: u64,
-    /// What is known of the log besides.
     pub(crate) range: LogRange,
-    /// The number of the journal that goes on from here.
+    /// The number of the current journal.
     pub(crate) journal: u64,
     pub(crate) runs: Vec<RunEntry>,
 }
@@ -28,14 +28,14 @@ pub(crate) struct RunEntry {
     pub(crate) len: u64,
     /// How many bytes were delivered.
     pub(crate) read_bytes: u64,
-    /// How many records are left behind them.
+    /// How many records remain after `read_bytes`.
     pub(crate) records_left: u64,
-    /// How many bytes were damaged and passed over, here or in the runs that it was merged from.
+    /// How many corrupt bytes were skipped, in this run or in those that it was merged from.
     pub(crate) corrupt_bytes: u64,
 }
 
 impl Manifest {
-    /// Words of eight bytes: version, position, the log's range, journal, five a run, and a checksum.
+    /// Encodes 8-byte words: version, position, log range, journal, five per run, and a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let LogRange { filled_from, complete_from } = self.range;
         let mut words = vec![VERSION, self.position, filled_from, complete_from, self.journal];
@@ -70,7 +70,6 @@ impl Manifest {
     }
 }
 
-/// Where the manifest lies.
 pub(crate) fn path(directory: &Path) -> PathBuf {
     directory.join("manifest")
 }

@@ -1,7 +1,9 @@
-//! The records in memory, in the order of delivery.
+//! The memtable: the records in memory, in delivery order.
 //!
-//! The recalls of a due time stay here until its last timer is delivered, which may take many batches. A batch therefore looks them
-//! up, and never visits all of them. Always true: the index has exactly the recalls among the records.
+//! The recalls of a due time stay here until its last timer is delivered, which may take many batches. So a batch looks
+//! recalls up in an index instead of scanning them.
+//!
+//! Invariant: the index has exactly the recalls among the records.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -31,7 +33,8 @@ impl MemTable {
         self.bytes
     }
 
-    /// All timers, and the first recall of each due time. That recall makes a time due that has no timers, so that it is forgotten.
+    /// All timers, and only the first recall of each due time. That recall makes a time without timers due, so that its
+    /// recalls get removed.
     pub(crate) fn skipping_recalls(&self) -> impl Iterator<Item = (SortKey, TimerRecord)> {
         let mut rest = self.records.range::<SortKey, _>(..);
         std::iter::from_fn(move || {
@@ -54,7 +57,7 @@ impl MemTable {
         }
     }
 
-    /// Removes the records in this range that were added up to the position `seen`.
+    /// Removes the records in this range that were added up to the position `added_through`.
     pub(crate) fn remove(&mut self, range: impl RangeBounds<SortKey>, added_through: u64) {
         let is_seen = |sort_key: &SortKey, _: &mut TimerRecord| {
             count_visit();

@@ -1,4 +1,4 @@
-//! Several runs become one, a piece at a time, while deliveries go on.
+//! Compaction: merges several runs into one, in chunks, while deliveries continue.
 
 use std::iter::{Empty, empty};
 use std::path::Path;
@@ -11,28 +11,28 @@ use crate::manifest::RunEntry;
 use crate::record::{SortKey, TimerRecord};
 use crate::run::{self, MergeIter, SortedRun};
 
-/// So many runs of about one size are merged.
+/// How many runs of similar size are merged.
 const FAN_IN: usize = 8;
 
-/// Sizes of runs: each level's are eight times as large as those of the one below. The last holds all that 64 bits can count.
+/// The number of size levels that cover a `u64`. Each level's runs are eight times as large as those below.
 const LEVELS: u32 = u64::BITS / FAN_IN.ilog2() + 1;
 
-/// So many bytes are copied and synced at a time.
+/// How many bytes one step copies and syncs.
 const CHUNK_BYTES: u64 = 4 << 20;
 
-/// So many delivered records are skipped at a time.
+/// How many delivered records one step skips.
 const CHUNK_RECORDS: usize = 50_000;
 
-/// A merge under way.
+/// A merge in progress.
 #[derive(Debug)]
 pub(crate) struct Merge {
-    /// Readers of their own: the store delivers from its runs meanwhile.
+    /// Separate cursors, because the store delivers from the same runs meanwhile.
     inputs: MergeIter<Empty<(SortKey, TimerRecord)>>,
     number: u64,
     output: AppendFile,
     /// How many records were copied.
     copied: u64,
-    /// The furthest place that was delivered since the merge began: the copies up to there are of no use.
+    /// The highest sort key delivered since the merge started. Records up to it are obsolete.
     delivered: Option<SortKey>,
     /// The new run, once it is written.
     merged: Option<SortedRun>,
@@ -51,17 +51,17 @@ impl Merge {
         Ok(Self { inputs, number, output, copied: 0, delivered: None, merged: None })
     }
 
-    /// Notes that everything up to this place has left the runs.
+    /// Records that everything up to this sort key has left the runs.
     pub(crate) fn record_delivered(&mut self, through: SortKey) {
         self.delivered = self.delivered.max(Some(through));
     }
 
-    /// Does a piece of the work; returns whether there is more. First everything is copied, then what was delivered meanwhile
-    /// is skipped in the copy.
+    /// Does one step, and returns whether there is more. It first copies all records, then skips in the copy what was
+    /// delivered meanwhile.
     pub(crate) fn step(&mut self, disk: &dyn Disk, directory: &Path) -> Result<bool, TimerError> {
         let Some(merged) = &mut self.merged else {
             let has_more = self.copy()?;
-            // In pieces, because one sync of gigabytes takes seconds.
+            // Sync each chunk, because one sync of gigabytes takes seconds.
             self.output.sync()?;
             if !has_more {
                 let entry = RunEntry {
@@ -106,14 +106,14 @@ impl Merge {
         self.inputs.runs.iter().any(|input| input.number == run.number)
     }
 
-    /// The new run, read as far as the old ones, when `step` has no more to do.
+    /// The new run, positioned after the delivered records. Call this when `step` has no more to do.
     pub(crate) fn finish(self) -> Option<SortedRun> {
         self.merged
     }
 }
 
-/// The runs to merge next: enough of one size, or one that is mostly delivered and holds its room for little.
-/// `unit` is the size of the smallest runs.
+/// The runs to merge next: `FAN_IN` of one level, or a single run that is mostly delivered and wastes space. `unit` is
+/// the size of the smallest runs.
 pub(crate) fn choose(runs: &[SortedRun], unit: u64) -> Option<Vec<SortedRun>> {
     let size = |run: &SortedRun| (run.remaining_bytes() / unit).max(1).ilog(FAN_IN as u64);
     for level in 0..LEVELS {

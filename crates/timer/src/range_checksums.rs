@@ -1,30 +1,30 @@
-//! Checksums of any parts of a file, at a small cost for each, however long it is.
+//! Cheap CRCs of arbitrary ranges of a file, derived from cached prefix CRCs.
 //!
-//! Behind damage a record may begin at any byte, and what stands there may claim any length. A checksum over each such claim
-//! would read the rest of the file again and again.
+//! After corruption, a record may start at any byte, and each candidate header may claim any length. Computing each
+//! candidate's CRC directly would take quadratic time.
 
 use crc32fast::Hasher;
 
-/// The distance between two places up to which the checksum is known.
+/// The distance between cached prefix CRCs.
 const STEP_BYTES: usize = 1024;
 
-/// What is known of a file from one place on.
+/// The prefix CRCs of a file, from `start` on.
 #[derive(Debug, Clone)]
 pub(crate) struct RangeChecksums {
     start: usize,
-    /// The checksums from `start` on, of no step, of one, of two, ….
+    /// The CRC of the first n steps from `start`, at index n.
     steps: Vec<u32>,
 }
 
 impl RangeChecksums {
-    /// Parts before `start` cannot be asked for.
+    /// Ranges must not begin before `start`.
     pub(crate) fn new(start: usize) -> Self {
         Self { start, steps: vec![0] }
     }
 
     /// The CRC-32 of `bytes[from..to]`. These must always be the same bytes.
     pub(crate) fn crc_of(&mut self, bytes: &[u8], from: usize, to: usize) -> u32 {
-        // A checksum is the sum of that of the beginning, followed by zeros, and that of the rest.
+        // CRCs are linear: that of the whole is the XOR of the prefix's, shifted past the range, and the range's.
         let mut prefix = Hasher::new_with_initial(self.prefix_crc(bytes, from));
         prefix.combine(&Hasher::new_with_initial_len(0, (to - from) as u64));
         self.prefix_crc(bytes, to) ^ prefix.finalize()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::record::{RecordKind, SortKey, TimerRecord};
 
-/// Computes a few bytes that tell a message from others. The result is never empty.
+/// Computes a few bytes that identify a message. The result is never empty.
 pub type Fingerprint = fn(&[u8]) -> Vec<u8>;
 
 /// The timers that a recall names.
@@ -27,7 +27,7 @@ pub(crate) struct RecallIndex(BTreeSet<(RecallTarget, u64)>);
 pub(crate) struct RecallFilter {
     /// The due time of the last record. The next two fields are about this time only.
     due_ms: i64,
-    /// The recalls among the records.
+    /// The recalls read so far.
     read: RecallIndex,
     /// The ascending positions of the recalls that have cancelled their one timer.
     spent: BTreeMap<RecallTarget, Vec<u64>>,
@@ -57,7 +57,7 @@ impl RecallIndex {
         (found == target).then_some(*position)
     }
 
-    /// Whether a recall names the due time and key of `whole_key` with a fingerprint.
+    /// Whether a recall with a fingerprint has the due time and key of `key_only`.
     fn has_fingerprints(&self, key_only: &RecallTarget) -> bool {
         let next = self.0.range((key_only.clone(), u64::MAX)..).next();
         next.is_some_and(|(found, _)| found.due_ms == key_only.due_ms && found.key == key_only.key)
@@ -69,8 +69,8 @@ impl RecallFilter {
         Self { due_ms: 0, read: RecallIndex::default(), spent: BTreeMap::new(), added_through, fingerprint }
     }
 
-    /// Looks at the next record, and returns whether it is a timer that no recall cancels. `skipped` has the recalls that are not
-    /// among the records.
+    /// Processes the next record, and returns whether it is a timer that no recall cancels. `skipped` has the recalls
+    /// that the record stream leaves out.
     pub(crate) fn admit(&mut self, sort_key: SortKey, record: &TimerRecord, skipped: &RecallIndex) -> bool {
         count_visit();
         if self.due_ms != sort_key.due_ms {

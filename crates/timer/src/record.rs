@@ -17,17 +17,19 @@ pub(crate) const CRC_BYTES: usize = 4;
 /// The kinds of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RecordKind {
-    /// Timers of this due time with this key, added before, are cancelled. With a body, only one with that fingerprint.
+    /// A recall: cancels the earlier timers with this due time and key. With a body, it cancels only one, with that
+    /// fingerprint.
     Cancel = 0,
     /// A message to be delivered.
     Timer = 1,
-    /// Only in the journal: timers up to this place were delivered. The body has `seen`, and the positions of spent recalls.
+    /// Journal only: timers up to this sort key were delivered. The body has `added_through`, and the positions of
+    /// spent recalls.
     Delivered = 2,
-    /// Only in the journal: the log was read up to this position, and what the owner knows of it.
+    /// Journal only: the log was read up to this position. The body has the `LogRange`.
     Checkpoint = 3,
 }
 
-/// Where a record stands in the order of delivery: by due time, cancellations first, then as the log had them.
+/// The delivery order: by due time, then recalls first, then by log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SortKey {
     pub(crate) due_ms: i64,
@@ -58,7 +60,7 @@ impl TimerRecord {
         Ok(Self(out.into()))
     }
 
-    /// The record that begins at `at`, as far as its header can tell; see [`TimerRecord::is_intact`].
+    /// The record at `at`, without checking its CRC; see [`TimerRecord::is_intact`].
     pub(crate) fn read(bytes: &Bytes, at: usize) -> Option<Self> {
         let (_, len) = parse_header(bytes, at)?;
         Some(Self(bytes.slice(at..at + len)))
@@ -69,7 +71,7 @@ impl TimerRecord {
         crc32fast::hash(&self.0[CRC_BYTES..]) == self.crc()
     }
 
-    /// The checksum that it bears.
+    /// The stored checksum.
     pub(crate) fn crc(&self) -> u32 {
         u32::from_le_bytes([self.0[0], self.0[1], self.0[2], self.0[3]])
     }
@@ -95,7 +97,7 @@ impl TimerRecord {
     }
 }
 
-/// The place and the whole length of the record that begins at `at`; `None` when no record can begin there.
+/// The sort key and total length of the record at `at`; `None` if the header is implausible.
 pub(crate) fn parse_header(bytes: &[u8], at: usize) -> Option<(SortKey, usize)> {
     let rest = bytes.get(at..)?;
     let (header, _) = rest.split_first_chunk::<HEADER_BYTES>()?;

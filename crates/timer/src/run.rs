@@ -1,6 +1,6 @@
-//! A run: a file of records in the order of delivery, written once, read from its beginning to its end.
+//! A run: an immutable file of records in delivery order, which is read sequentially.
 //!
-//! What cannot be read any more is passed over and counted: one damaged sector must not keep all later timers back.
+//! Corrupt bytes are skipped and counted, so that one bad sector does not block all later timers.
 
 use std::io::ErrorKind;
 use std::iter::Peekable;
@@ -14,10 +14,10 @@ use crate::manifest::RunEntry;
 use crate::range_checksums::RangeChecksums;
 use crate::record::{CRC_BYTES, HEADER_BYTES, SortKey, TimerRecord};
 
-/// The checksum of a record up to this length is cheaper by itself than with [`RangeChecksums`].
+/// Up to this record length, a direct CRC is cheaper than [`RangeChecksums`].
 const SHORT_BYTES: usize = 2048;
 
-/// A run, and how far it was read. Clones read on by themselves.
+/// A run and its read cursor. Each clone has its own cursor.
 #[derive(Debug, Clone)]
 pub(crate) struct SortedRun {
     pub(crate) number: u64,
@@ -26,20 +26,20 @@ pub(crate) struct SortedRun {
     at: usize,
     /// How many records are left.
     records_left: u64,
-    /// How many bytes were damaged and passed over.
+    /// How many corrupt bytes were skipped.
     corrupt_bytes: u64,
     /// The record at `at`; `None` at the end.
     head: Option<(SortKey, TimerRecord)>,
-    /// Since damage was found.
+    /// Created at the first corruption.
     checksums: Option<Arc<RangeChecksums>>,
 }
 
 impl SortedRun {
-    /// Opens a run as a manifest describes it. What the file lacks counts as damaged.
+    /// Opens a run as a manifest describes it. Missing bytes count as corrupt.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path, entry: RunEntry) -> Result<Self, DiskError> {
         let RunEntry { number, len, read_bytes: read, records_left: left, corrupt_bytes: corrupt } = entry;
         let path = path(directory, number);
-        // What the disk cannot read is damaged, and no more than that.
+        // Salvage, so that an unreadable sector loses only its own records.
         let map = || {
             let file = disk.open(&path, OpenMode::Read)?;
             disk::salvage(&*file, 0, len.min(file.len()?) as usize)
@@ -66,12 +66,11 @@ impl SortedRun {
         Ok(run)
     }
 
-    /// Whether the store needs it still: for its records, or for its count of damaged bytes.
+    /// Whether the store still needs the run, for its records or for its count of corrupt bytes.
     pub(crate) fn is_needed(&self) -> bool {
         self.head.is_some() || self.corrupt_bytes > 0
     }
 
-    /// The place of the next record.
     pub(crate) fn next_sort_key(&self) -> Option<SortKey> {
         self.head.as_ref().map(|(sort_key, _)| *sort_key)
     }
@@ -90,7 +89,7 @@ impl SortedRun {
         (self.bytes.len() - self.at) as u64
     }
 
-    /// What a manifest says of it.
+    /// The run's entry in a manifest.
     pub(crate) fn entry(&self) -> RunEntry {
         let (len, read) = (self.bytes.len() as u64, self.at as u64);
         RunEntry {
@@ -102,7 +101,7 @@ impl SortedRun {
         }
     }
 
-    /// Finds the next whole record.
+    /// Advances to the next intact record.
     fn seek_intact(&mut self) {
         let from = self.at;
         while self.at < self.bytes.len() {
@@ -113,7 +112,7 @@ impl SortedRun {
             self.at = possible_start(&self.bytes, self.at + 1);
         }
         if self.head.is_none() {
-            // Damaged records were counted, too.
+            // The count included the corrupt records.
             self.records_left = 0;
         }
         if self.at > from {
@@ -141,18 +140,18 @@ impl SortedRun {
     }
 }
 
-/// The first place from `at` on where a record can begin: its header is never all zeros, as are areas that cannot be read.
+/// The first offset from `at` on where a record can start. Skips runs of zeros, because a header is never all zeros.
 fn possible_start(bytes: &[u8], at: usize) -> usize {
     let zeros = bytes[at..].iter().position(|byte| *byte != 0);
     zeros.map_or(bytes.len(), |zeros| at + zeros.saturating_sub(HEADER_BYTES - 1))
 }
 
-/// Several runs and a table, read together in the order of delivery.
+/// Merges several runs and a memtable in delivery order.
 #[derive(Debug)]
 pub(crate) struct MergeIter<T: Iterator<Item = (SortKey, TimerRecord)>> {
     pub(crate) runs: Vec<SortedRun>,
     table: Peekable<T>,
-    /// The place of the record that was taken last.
+    /// The sort key of the last record taken.
     last: Option<SortKey>,
 }
 
@@ -161,7 +160,7 @@ impl<T: Iterator<Item = (SortKey, TimerRecord)>> MergeIter<T> {
         Self { runs, table: table.peekable(), last: None }
     }
 
-    /// Takes the next record, if it is due at this time. One that was added twice comes once.
+    /// Takes the next record, if it is due at `now_ms`. Skips duplicates.
     pub(crate) fn next_due(&mut self, now_ms: i64) -> Option<(SortKey, TimerRecord)> {
         loop {
             let taken = self.take_due(now_ms)?;
@@ -192,7 +191,6 @@ pub(crate) fn corrupt_bytes(runs: &[SortedRun]) -> u64 {
     runs.iter().map(|run| run.corrupt_bytes).sum()
 }
 
-/// Where a run lies.
 pub(crate) fn path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:010}.run"))
 }

@@ -1,7 +1,7 @@
-//! All timers of one moment, one after the other, while the store goes on.
+//! An iterator over all timers at one point in time, while the store keeps running.
 //!
-//! The owner copies them into its log again before the log forgets its beginning, so that a replica that reads it from there
-//! finds every timer that waits.
+//! The owner copies them into its log before the log's oldest segments are deleted, so that a replica that reads the
+//! remaining log finds every pending timer.
 
 use std::collections::{BTreeMap, btree_map};
 
@@ -10,7 +10,7 @@ use crate::recalls::{RecallFilter, RecallIndex};
 use crate::record::{SortKey, TimerRecord};
 use crate::run::{MergeIter, SortedRun};
 
-/// The timers of a store as they were when it was taken, whatever the store does since.
+/// A store's timers at one point in time, unaffected by later changes.
 #[derive(Debug)]
 pub struct TimerSnapshot {
     records: MergeIter<btree_map::IntoIter<SortKey, TimerRecord>>,
@@ -28,12 +28,12 @@ impl TimerSnapshot {
         Self { records: MergeIter::new(runs, table.into_iter()), recalls, position }
     }
 
-    /// The log's position at that moment.
+    /// The store's log position when the snapshot was taken.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// How many bytes of timers were found damaged so far, and are missing.
+    /// How many bytes of timers were found corrupt so far, and skipped.
     pub fn corrupt_bytes(&self) -> u64 {
         self.records.corrupt_bytes()
     }

@@ -1,7 +1,7 @@
-//! The store: what is called from outside, and how journal, table and runs work together.
+//! The public API of the timer store, which ties together journal, memtable and runs.
 //!
-//! Always true: manifest, runs and journal together hold exactly what the calls so far have made, but for what the journal
-//! has not synced yet, and what the disk has damaged. A file is removed only after a manifest that does not need it is durable.
+//! Invariant: manifest, runs and journal together reflect exactly the calls so far, except for the journal's unsynced
+//! tail and any corruption. A file is removed only after a manifest that does not need it is durable.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,18 +21,19 @@ use crate::record::{RecordKind, SortKey, TimerRecord};
 use crate::run::{self, SortedRun};
 use crate::snapshot::TimerSnapshot;
 
-/// After so many delivered bytes the manifest says how far the runs were read, so that an open has little to skip.
+/// After this many delivered bytes the manifest is rewritten with the runs' cursors, so that an open has little to
+/// skip.
 const DELIVERED_BYTES_MAX: u64 = 64 << 20;
-/// A new journal is not worth its syncs for less.
+/// Reclaiming less is not worth the syncs of a new journal.
 const WASTED_BYTES_MIN: u64 = 256 << 10;
 
 /// What a store knows of its log besides the position up to which it was read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogRange {
-    /// Where the log began when the store was filled from it; of what came before, the store has only copies. 0 when it lacks
-    /// nothing.
+    /// Where the log started when the store was rebuilt from it; earlier timers are known only from copies. 0 if none
+    /// is missing.
     pub filled_from: u64,
-    /// From here on the log holds every timer that waits, itself or as a copy.
+    /// From this position on, the log holds every pending timer or a copy of it.
     pub complete_from: u64,
 }
 
@@ -44,7 +45,7 @@ pub struct TimerStore {
     journal_bytes: u64,
     position: u64,
     range: LogRange,
-    /// What came since the newest run was written.
+    /// The memtable: the records that are in no run.
     table: MemTable,
     runs: Vec<SortedRun>,
     journal: AppendFile,
@@ -53,23 +54,23 @@ pub struct TimerStore {
     delivered_bytes: u64,
     /// The number of the next file.
     next_number: u64,
-    /// Runs that the next manifest will not name.
+    /// Merged runs that the current manifest still lists.
     obsolete: Vec<SortedRun>,
-    /// Runs that no manifest names.
+    /// Runs that no manifest lists, and that can be deleted.
     removable: Vec<SortedRun>,
-    /// So many bytes were missing at the journal's beginning, where it holds timers that the log's position covers.
+    /// Bytes missing from the journal's start, whose timers a log replay from `position` does not restore.
     journal_corrupt_bytes: u64,
     fingerprint: Fingerprint,
 }
 
 impl TimerStore {
-    /// A good size for a journal: memory for twice as much is used, and an open reads as much.
+    /// A good journal size. The store uses twice as much memory, and an open reads this much.
     pub const JOURNAL_BYTES: u64 = 16 << 20;
 
-    /// Opens the timers of a directory, or makes the directory.
+    /// Opens the timer store in a directory, or creates it.
     ///
     /// # Errors
-    /// When the disk fails, or what must be there is missing or damaged.
+    /// When the disk fails, or a required file is missing or corrupt.
     pub fn open(disk: Arc<dyn Disk>, directory: PathBuf, journal_bytes: u64) -> Result<Self, TimerError> {
         create_and_sync_dir(&*disk, &directory)?;
         let numbers = numbered_files(&*disk, &directory)?;
@@ -102,6 +103,7 @@ impl TimerStore {
         } else if whole < journal.len() {
             tracing::info!(whole, bytes = journal.len(), "ignoring the unsynced end of the timer journal");
         }
+        // Truncate the torn tail, so that new records follow the last intact one.
         let journal = AppendFile::reopen(&*disk, path, whole as u64)?;
         let mut store = Self {
             disk,
@@ -128,19 +130,19 @@ impl TimerStore {
         Ok(store)
     }
 
-    /// Calls `sync_log` before anything is written, so that the files are never ahead of a log that can lose its end.
+    /// Has `sync_log` called before each write, so that the files are never ahead of the durable part of the log.
     pub fn set_before_write(&mut self, sync_log: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static) {
         self.journal.before_write = Some(BeforeWrite(Arc::new(sync_log)));
     }
 
-    /// The log's position behind the last timer or recall that is held. A log that is read again begins here; if its
-    /// beginning was removed up to a later one, timers are lost.
+    /// The log position after the last timer or recall in the store. A replay starts here; if the log starts later,
+    /// timers are lost.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// Keeps a message until `due_ms`. `position` is where the log goes on behind it; positions grow, and a call with one
-    /// that is held already does nothing.
+    /// Stores a message until `due_ms`. `position` is the log position after the message. A call that does not increase
+    /// the store's position does nothing.
     ///
     /// # Errors
     /// When key or message are too long, or the disk fails.
@@ -148,8 +150,8 @@ impl TimerStore {
         self.append(SortKey { due_ms, kind: RecordKind::Timer, position }, key, message)
     }
 
-    /// Keeps a message that the log holds again, although this store may know it already. `origin` is the position that it was
-    /// first added with: recalls and deliveries between the two count.
+    /// Stores a copy of a timer that this store may already have. `origin` is the position with which it was first
+    /// added, so that later recalls and deliveries apply.
     ///
     /// # Errors
     /// As [`TimerStore::add`].
@@ -167,7 +169,7 @@ impl TimerStore {
         Ok(())
     }
 
-    /// The log was read up to this position, and this is known of it.
+    /// Records that the log was read up to `position`, and its range.
     ///
     /// # Errors
     /// When the disk fails.
@@ -186,17 +188,18 @@ impl TimerStore {
         self.range
     }
 
-    /// How many bytes of timers were found damaged or missing on the disk. While it is not 0, the owner should
-    /// [`clear`](TimerStore::clear) the store and read its log again, if that still holds every timer that waits.
+    /// How many bytes of timers were found corrupt or missing. If it is not 0, the owner should
+    /// [`clear`](TimerStore::clear) the store and replay its log, provided that the log still holds every pending
+    /// timer.
     pub fn corrupt_bytes(&self) -> u64 {
         self.journal_corrupt_bytes + run::corrupt_bytes(&self.runs)
     }
 
-    /// Forgets everything, durably, and begins to be filled from a log that begins at this position.
+    /// Durably removes all timers, to rebuild the store from a log that starts at `position`.
     ///
     /// # Errors
-    /// When the disk fails. A full disk has changed nothing; after other errors the store must be opened anew, and holds what it
-    /// held.
+    /// When the disk fails. A full disk changes nothing; after other errors the store must be reopened, and has its old
+    /// content.
     pub fn clear(&mut self, position: u64, range: LogRange) -> Result<(), TimerError> {
         if let Some(merge) = self.merge.take() {
             self.remove_file(merge.path());
@@ -251,18 +254,18 @@ impl TimerStore {
             .map(|sort_key| sort_key.due_ms)
     }
 
-    /// How many timers wait. Recalls count too until their time has come.
+    /// How many timers are pending. Recalls count too, until their due time.
     pub fn pending_count(&self) -> u64 {
         self.table.records().len() as u64 + self.runs.iter().map(|run| run.entry().records_left).sum::<u64>()
     }
 
-    /// The first timers that are due at `now_ms`; `None` when there are none. The same ones come again until they are
-    /// forgotten.
+    /// The first timers that are due at `now_ms`, if any. They are returned again until
+    /// [`TimerStore::remove_delivered`] removes them.
     pub fn due(&self, now_ms: i64, limit: BatchLimit) -> Option<DueBatch> {
         batch::first_due(&self.runs, &self.table, self.position, now_ms, limit, self.fingerprint)
     }
 
-    /// Forgets a batch that was delivered.
+    /// Removes a batch that was delivered.
     ///
     /// # Errors
     /// When the disk fails.
@@ -286,26 +289,26 @@ impl TimerStore {
     /// Makes all calls so far durable.
     ///
     /// # Errors
-    /// When the disk fails. It is then unknown what the disk kept: the store must be opened anew.
+    /// When the disk fails. It is then unknown what was persisted, so the store must be reopened.
     pub fn sync(&mut self) -> Result<(), TimerError> {
         Ok(self.journal.sync()?)
     }
 
-    /// Does a piece of the work that keeps memory and files small, a few MiB at most; returns whether there is more. Call it
-    /// after each round of other calls, and again while there is nothing else to do. It postpones files that the disk has no
-    /// room for.
+    /// Does one step of compaction, a few MiB at most, and returns whether there is more. Call it after each round of
+    /// other calls, and while idle. It postpones files that do not fit on the disk.
     ///
     /// # Errors
-    /// When the disk fails. A full disk can be tried again.
+    /// When the disk fails. After a full disk it can be retried.
     pub fn maintain(&mut self) -> Result<bool, TimerError> {
-        // A new journal writes out the recalls in the table, and the next batch reads them back. Deliveries must outweigh that.
+        // A rotation writes out the memtable's recalls, and the next batch reads them back, so deliveries must outweigh
+        // that cost.
         let delivered_max = DELIVERED_BYTES_MAX.max(4 * self.table.bytes());
         let is_due = self.journal.len() >= self.journal_bytes || self.delivered_bytes >= delivered_max;
         if (is_due || self.wastes_scarce_space()) && self.has_space_for(self.table.bytes()) {
             self.rotate_journal()?;
             return Ok(true);
         }
-        // One at a time: to free a large file takes the kernel a while.
+        // One per step, because freeing a large file is slow.
         if let Some(run) = self.removable.pop() {
             self.remove_file(&run::path(&self.directory, run.number));
             return Ok(true);
@@ -332,12 +335,12 @@ impl TimerStore {
         Ok(true)
     }
 
-    /// Half of the free space stays for the log: if each attempt filled the disk, no timer could be delivered.
+    /// Leaves half of the free space to the log: on a full disk no timer could be delivered.
     fn has_space_for(&self, bytes: u64) -> bool {
         self.disk.space(&self.directory).ok().is_none_or(|space| bytes <= space.available / 2)
     }
 
-    /// Whether the journal is mostly delivered timers, on a disk that would notice their space.
+    /// Whether the journal is mostly delivered timers, on a disk that is short of space.
     fn wastes_scarce_space(&self) -> bool {
         let wasted = self.journal.len().saturating_sub(self.table.bytes());
         wasted > self.table.bytes() + WASTED_BYTES_MIN && !self.has_space_for(wasted * 4)
@@ -353,7 +356,7 @@ impl TimerStore {
         Ok(())
     }
 
-    /// What a record of the journal does, when it is written and when it is read again.
+    /// Applies a journal record, both when it is written and when it is replayed.
     fn apply(&mut self, record: TimerRecord) {
         let Some(sort_key) = record.sort_key() else { return };
         if sort_key.kind == RecordKind::Delivered {
@@ -379,9 +382,9 @@ impl TimerStore {
         self.table.insert(sort_key, record);
     }
 
-    /// Takes delivered timers out. Each run is read on behind the last of them. What lies before that and does not belong
-    /// to them moves into the table: timers that were added while the batch was under way, and recalls that are still
-    /// needed because other timers of their due time wait.
+    /// Removes delivered timers, by advancing each run past them. Skipped records that were not delivered move into the
+    /// memtable: timers added while the batch was in flight, and recalls that other timers of their due time still
+    /// need.
     fn remove(&mut self, delivered: DeliveredRange, spent: &[u64]) {
         let through =
             SortKey { due_ms: delivered.due_ms, kind: RecordKind::Timer, position: delivered.position };
@@ -414,8 +417,8 @@ impl TimerStore {
         others.into_iter().for_each(|(sort_key, record)| self.table.insert(sort_key, record));
     }
 
-    /// Begins a new journal and replaces the manifest. The table becomes a run, or, when it holds little, the beginning of
-    /// the new journal.
+    /// Starts a new journal and replaces the manifest. The memtable becomes a run or, if it is small, the start of the
+    /// new journal.
     fn rotate_journal(&mut self) -> Result<(), TimerError> {
         let is_run = self.table.bytes() > self.journal_bytes / 4;
         let (run_number, number) = (self.take_number(), self.take_number());
@@ -445,6 +448,7 @@ impl TimerStore {
             journal: number,
             runs: runs.iter().map(SortedRun::entry).collect(),
         };
+        // This is the commit point: the new files are already durable, and the old ones are needed until it returns.
         replace_file(&*self.disk, &manifest::path(&self.directory), &manifest.encode())?;
         let old = std::mem::replace(&mut self.journal, journal);
         self.remove_file(old.path());
@@ -458,10 +462,10 @@ impl TimerStore {
         Ok(())
     }
 
-    /// Writes the table into a run, if there shall be one, else into the new journal. Both are durable then.
+    /// Durably writes the memtable into `run` if given, or else into the new journal.
     fn write_table(&self, run: Option<&PathBuf>, journal: &Path) -> Result<(AppendFile, u64), TimerError> {
         let mut journal = AppendFile::create(&*self.disk, journal.to_path_buf())?;
-        // A run counts only after the journal that begins with it was written.
+        // The run needs no hook, because it is not live before the new journal is written.
         journal.before_write.clone_from(&self.journal.before_write);
         let mut run = run.map(|path| AppendFile::create(&*self.disk, path.clone())).transpose()?;
         let carried = if run.is_some() { 0 } else { self.table.bytes() };
@@ -478,8 +482,8 @@ impl TimerStore {
         Ok((journal, run_bytes))
     }
 
-    /// A journal's first record: it says again what the manifest says, and besides how many bytes of timers follow that no later
-    /// part of the log brings back.
+    /// A journal's first record. It repeats the manifest's position and range, and gives the size of the `carried`
+    /// timers that follow, which a log replay cannot restore.
     fn journal_header(&self, carried: u64) -> Result<TimerRecord, TimerError> {
         let LogRange { filled_from, complete_from } = self.range;
         let body = [filled_from.to_le_bytes(), complete_from.to_le_bytes()].concat();
@@ -504,7 +508,7 @@ impl TimerStore {
         found.iter().filter(|(_, path)| !is_needed(path)).for_each(|(_, path)| self.remove_file(path));
     }
 
-    /// Removes a file that is not needed. If that fails, it goes with the next open.
+    /// Removes an obsolete file. If that fails, the next open removes it.
     fn remove_file(&self, path: &Path) {
         if self.disk.exists(path)
             && let Err(error) = self.disk.remove(path)

@@ -1,4 +1,4 @@
-//! What a damaged disk costs.
+//! Tests of a timer store with corrupt files.
 
 use super::*;
 
@@ -39,12 +39,12 @@ fn an_unreadable_range_loses_only_its_own_timers() {
     assert_eq!((batch.timers.len(), batch.corrupt_bytes), (154, 46 * 91));
 }
 
-/// A run of one message of `len` bytes that is damaged and looks like the beginning of a long record at every eighth byte, and one
-/// sound timer behind it. Returns the disk and the run's path.
+/// A run with a message of `len` bytes that looks like the header of a long record at every eighth byte, followed by an
+/// ordinary timer. Returns the disk and the run's path.
 fn misleading_run(len: usize) -> (MemDisk, PathBuf) {
     let disk = MemDisk::new();
     let mut store = open(&disk, 1_000);
-    // Times in milliseconds, as an application may store them. As a record's length, such a number is any number.
+    // Timestamps, as an application may store them. Read as record lengths, they are arbitrary.
     let message: Vec<u8> = (0..len as u64 / 8)
         .flat_map(|nth| ((0x18B << 32) + nth % 256 * (len as u64 / 256) + (nth % 7)).to_le_bytes())
         .collect();
@@ -93,7 +93,7 @@ enum Corruption {
     Removed,
     Emptied,
     Halved,
-    /// A bit, so many 64ths from the beginning.
+    /// One bit is flipped, this many 64ths into the file.
     Flipped(u64),
 }
 
@@ -117,7 +117,7 @@ fn a_corrupt_file_is_reported_or_refilled_from_the_log() {
     let flips = (0..64).step_by(3).map(Corruption::Flipped);
     let corruptions: Vec<_> =
         [Corruption::Removed, Corruption::Emptied, Corruption::Halved].into_iter().chain(flips).collect();
-    // Most timers lie in runs, in the journal's beginning, or behind it.
+    // Most timers are in runs, carried over into the journal, or appended to it.
     for journal_bytes in [1_000, 100_000, 1_000_000] {
         let make = || {
             let disk = MemDisk::new();
@@ -144,7 +144,7 @@ fn a_corrupt_file_is_reported_or_refilled_from_the_log() {
             match TimerStore::open(Arc::new(disk.clone()), PathBuf::from("/timers"), journal_bytes) {
                 Err(error) => assert!(error.is_manifest_lost(), "{what}: {error}"),
                 Ok(mut store) => {
-                    // The log is read on from here.
+                    // Replay the log.
                     fill(&mut store);
                     let batch = store.due(7, ALL);
                     let found = batch.as_ref().map_or(0, |batch| batch.timers.len() as u64);

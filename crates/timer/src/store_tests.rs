@@ -1,4 +1,4 @@
-//! What the store promises, against a model that keeps everything in a list.
+//! Tests of `TimerStore`, also against a model that keeps all timers in a list.
 
 use doubles::MemDisk;
 use fastrand::Rng;
@@ -16,7 +16,7 @@ fn open(disk: &MemDisk, journal_bytes: u64) -> TimerStore {
     TimerStore::open(Arc::new(disk.clone()), PathBuf::from("/timers"), journal_bytes).unwrap()
 }
 
-/// Every timer that waits, in its order.
+/// All pending timers, in delivery order.
 fn content(store: &TimerStore) -> Vec<Timer> {
     store.due(i64::MAX, ALL).map_or_else(Vec::new, |batch| batch.timers)
 }
@@ -140,12 +140,12 @@ enum Call {
         due_ms: i64,
         key: u8,
     },
-    /// Asks for a batch.
+    /// Fetches a batch.
     Due {
         now_ms: i64,
         count: usize,
     },
-    /// Forgets the batch that was asked for.
+    /// Removes the fetched batch.
     RemoveDelivered,
     Sync,
     Maintain,
@@ -254,7 +254,7 @@ fn a_power_cut_at_any_write_leaves_what_some_call_since_the_last_sync_had_made()
             let mut store = open(&disk, 300);
             disk.power_off_after(changes);
             let mut runner = ModelRunner::default();
-            // What the store may be found to hold: everything since the last sync that returned.
+            // The states that recovery may find: all since the last successful sync.
             let mut possible = vec![runner.model.clone()];
             let failed = calls.iter().any(|call| {
                 let result = runner.call(call, &mut [&mut store]);
@@ -268,7 +268,7 @@ fn a_power_cut_at_any_write_leaves_what_some_call_since_the_last_sync_had_made()
             let mut store = open(&disk, 300);
             let found = Model { position: store.position(), timers: content(&store) };
             assert!(possible.contains(&found), "seed {seed}, cut after {changes} changes: {found:?}");
-            // It goes on from there.
+            // The recovered store keeps working.
             store.add(found.position + 1, 7, b"", b"next").unwrap();
             store.sync().unwrap();
             while store.maintain().unwrap() {}
@@ -296,7 +296,8 @@ fn a_store_that_is_filled_from_copies_holds_the_same_timers_without_the_recalled
     let mut second = open(&disk, 300);
     second.add(1, 5, b"", b"of another log").unwrap();
     second.clear(snapshot.position(), range).unwrap();
-    // Both go on while the copies are made, and some copies come twice. What is copied is not due for long.
+    // Both stores take more calls while the copies are added, some of them twice. No copied timer is delivered
+    // meanwhile.
     let later = calls(&mut random, 400).into_iter().filter(|call| !matches!(call, Call::RemoveDelivered));
     later.for_each(|call| runner.call(&call, &mut [&mut first, &mut second]).unwrap());
     for copy in snapshot.collect::<Vec<_>>().iter().rev() {

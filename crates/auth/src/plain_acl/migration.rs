@@ -1,7 +1,7 @@
-//! An account of RocketMQ 4 as a user of RocketMQ 5 with policies.
+//! Converts a RocketMQ 4 account to a RocketMQ 5 user with policies.
 //!
-//! Always true: a user who is no administrator may send and consume exactly where its account could. RocketMQ's `AuthMigrator`
-//! only copies the words `PUB` and `SUB`, which mean something else in a policy.
+//! Invariant: a non-admin user may send and consume exactly where its account could. RocketMQ's `AuthMigrator` only
+//! copies the words `PUB` and `SUB`, which mean something else in a policy.
 
 use protocol::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use protocol::topic;
@@ -44,7 +44,8 @@ impl Account {
             // In an account, a name with `*` matches nothing. In a policy it would be a prefix.
             for (name, &perm) in named.iter().filter(|(name, _)| !name.contains('*')) {
                 custom.push(policy_entry(kind, name, perm));
-                // An account's right replaces its default. An `Allow` leaves the other actions to the defaults.
+                // In an account, a named permission replaces the default. An `Allow` entry would fall through to the
+                // defaults, so deny the rest.
                 if perm != AccountPermission::default()
                     && default.is_some_and(|default| allows_more(default, perm))
                 {
@@ -68,7 +69,8 @@ fn allows_more(perm: AccountPermission, other: AccountPermission) -> bool {
     (perm.can_publish && !other.can_publish) || (perm.can_subscribe && !other.can_subscribe)
 }
 
-/// A consumer needs `Get` to ask where a queue begins and ends. `Get` also shows messages, so `PUB` does not include it.
+/// A consumer needs `Get` to query a queue's min and max offsets. `Get` also reads messages, so `PUB` does not include
+/// it.
 fn policy_entry(kind: &str, name: &str, perm: AccountPermission) -> PolicyEntryInfo {
     let (actions, decision): (&[&str], _) = match (perm.can_publish, perm.can_subscribe) {
         (true, true) => (&["Pub", "Sub", "Get"], "Allow"),

@@ -1,4 +1,4 @@
-//! The accounts of RocketMQ 4, as in `plain_acl.yml`, and their decisions.
+//! RocketMQ 4 accounts (`plain_acl.yml`) and their access checks.
 
 mod migration;
 
@@ -17,13 +17,13 @@ use crate::resource_access::{ResourceAccess, required_accesses};
 use crate::signature::{ACCESS_KEY, Proof, SigningKey};
 use crate::yaml::YamlNode;
 
-/// The longest length that is too short for names and secrets. Source: RocketMQ `AclConstants.ACCESS_KEY_MIN_LENGTH`.
+/// Access keys and secrets must be longer than this. Source: RocketMQ `AclConstants.ACCESS_KEY_MIN_LENGTH`.
 const KEY_LENGTH_MIN: usize = 6;
 
 const INVALID_PERM_MESSAGE: &str = "a permission is written as name=PUB, name=SUB, name=PUB|SUB or name=DENY";
 const INVALID_DEFAULT_MESSAGE: &str = "a default permission is PUB, SUB, PUB|SUB or DENY";
 
-/// What an account may do with a topic or a group; neither is `DENY`.
+/// What an account may do with a topic or a group. With both flags false it is `DENY`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AccountPermission {
     /// `PUB`
@@ -33,7 +33,8 @@ pub struct AccountPermission {
 }
 
 impl AccountPermission {
-    /// Parses a word that RocketMQ knows. Source: RocketMQ 4.9.7 `Permission.parsePermFromString`, which takes any other for `DENY`.
+    /// Parses a permission; `None` if unknown. Source: RocketMQ 4.9.7 `Permission.parsePermFromString`, which treats
+    /// unknown text as `DENY`.
     pub fn parse(text: &str) -> Option<Self> {
         match text.trim() {
             "DENY" => Some(Self::default()),
@@ -45,7 +46,7 @@ impl AccountPermission {
     }
 }
 
-/// One account, ready to decide.
+/// A validated account with parsed permissions.
 #[derive(Debug, Clone)]
 pub struct Account {
     config: PlainAccessConfig,
@@ -56,7 +57,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// Checks an account from a file or a request.
+    /// Validates an account from a file or a request.
     pub fn new(config: PlainAccessConfig) -> Result<Self, AuthError> {
         let is_short = |text: &str| text.chars().count() <= KEY_LENGTH_MIN;
         if is_short(&config.access_key) || is_short(config.secret_key.reveal()) {
@@ -81,7 +82,7 @@ impl Account {
         Ok(Self { config, key, hosts, topics, groups })
     }
 
-    /// The account in the form of files and tools.
+    /// The account as files and tools represent it.
     pub fn config(&self) -> &PlainAccessConfig {
         &self.config
     }
@@ -99,7 +100,7 @@ impl Account {
             let access_key = self.config.access_key.clone();
             return Err(AuthError::NotAdmin { code: request.code, access_key });
         }
-        // RocketMQ 4 needs no right for these, so an account without `SUB` may send them too.
+        // RocketMQ 4 needs no permission for these, so an account without `SUB` may send them too.
         let is_offset_query = matches!(
             request.request_code(),
             Some(
@@ -116,7 +117,7 @@ impl Account {
         self.config.admin && self.topics.is_empty() && self.groups.is_empty()
     }
 
-    /// Every account may read a topic or a group.
+    /// Read-only access to a topic or a group is always allowed.
     fn check_perm(&self, access: &ResourceAccess<'_>) -> Result<(), AuthError> {
         let (perms, default, kind) = match access.kind {
             ResourceType::Topic => (&self.topics, &self.config.default_topic_perm, "topic"),
@@ -147,12 +148,12 @@ fn check_default(word: Option<&str>) -> Result<(), AuthError> {
     if is_known { Ok(()) } else { Err(AuthError::Illegal(INVALID_DEFAULT_MESSAGE)) }
 }
 
-/// One file of accounts, or several together.
+/// The accounts and white list of one or more merged files.
 #[derive(Debug, Clone, Default)]
 pub struct PlainAcl {
     white_list: Vec<(String, HostPattern)>,
     accounts: BTreeMap<String, Account>,
-    /// Grows each time a tool changes the file.
+    /// Incremented each time a tool changes the file.
     pub version: DataVersion,
 }
 
@@ -207,7 +208,7 @@ impl PlainAcl {
         self.white_list.iter().map(|(text, _)| text.clone()).collect()
     }
 
-    /// Replaces them.
+    /// Replaces the white list.
     pub fn set_white_list(&mut self, hosts: &[String]) -> Result<(), AuthError> {
         let parse = |host: &String| Ok((host.clone(), HostPattern::parse(host)?));
         self.white_list = hosts.iter().map(parse).collect::<Result<_, AuthError>>()?;
@@ -224,12 +225,12 @@ impl PlainAcl {
         self.accounts.remove(access_key).is_some()
     }
 
-    /// Lets a request pass, or returns why not.
+    /// Authenticates and authorizes a request.
     pub fn check(&self, code: RequestCode, request: &RemotingCommand, host: IpAddr) -> Result<(), AuthError> {
         self.check_proof(code, request, Proof::Request(request), host)
     }
 
-    /// The same for a request of which something else proves who has sent it.
+    /// Like [`Self::check`], but authenticates with `proof` instead of the request's signature.
     pub fn check_proof(
         &self,
         code: RequestCode,
@@ -274,7 +275,7 @@ impl PlainAcl {
         }
     }
 
-    /// The text of the file, written as a whole after a tool's change.
+    /// Serializes the whole file as YAML.
     pub fn to_text(&self) -> String {
         let mut text = String::from("globalWhiteRemoteAddresses:");
         push_list(&mut text, "", self.white_list.iter().map(|(host, _)| host.as_str()));
@@ -324,13 +325,13 @@ fn push_list<'a>(text: &mut String, indent: &str, lines: impl Iterator<Item = &'
     text.extend(lines);
 }
 
-/// JSON's texts are valid YAML.
+/// A JSON string is valid YAML.
 fn quoted(text: &str) -> String {
     let json = protocol::json::Json::to_json(&text.to_owned());
     String::from_utf8_lossy(&json).into_owned()
 }
 
-/// Adds the line to an error.
+/// Adds the node's line number to an error.
 fn with_line<T>(node: &YamlNode, read: Result<T, AuthError>) -> Result<T, AuthError> {
     read.map_err(|error| match error {
         AuthError::File { .. } => error,
@@ -338,9 +339,9 @@ fn with_line<T>(node: &YamlNode, read: Result<T, AuthError>) -> Result<T, AuthEr
     })
 }
 
-/// A misspelt key would drop every permission under it.
+/// An unknown key is an error, because ignoring a misspelt key would drop every permission under it.
 fn unknown_key(name: &str, value: &YamlNode) -> AuthError {
-    // A password may follow where a blank is missing.
+    // If the space after a colon is missing, the key includes a password. Cut that off.
     let name: String = name
         .chars()
         .take_while(|character| character.is_alphanumeric() || "_-.".contains(*character))

@@ -1,6 +1,7 @@
 //! The credentials that sign requests.
 //!
-//! `object_store` asks the instance metadata service whenever it has no provider. It gets one unless the settings ask for a role.
+//! Without a credential provider, `object_store` queries the instance metadata service. So it always gets a provider,
+//! unless the settings enable the instance role.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,6 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
 const NO_CREDENTIALS: &str = "no credentials: set objectStoreAccessKey and objectStoreSecretKey, objectStoreCredentialsFile, the \
                     variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or objectStoreInstanceRole=true";
 
-/// Gives the builder its credentials.
 pub(super) fn with_credentials(
     builder: AmazonS3Builder,
     source: &Credentials,
@@ -60,13 +60,13 @@ pub(super) fn with_credentials(
     Ok(builder.with_credentials(Arc::new(StaticCredentialProvider::new(fixed))))
 }
 
-/// A secret that was made from a file often ends with a line break.
+/// Reads a variable and trims it: a secret that comes from a file often ends with a newline.
 fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 fn credential(id: &str, secret: &str, token: Option<&str>) -> Result<AwsCredential, String> {
-    // The library panics at a value that no header can hold.
+    // `object_store` panics on an invalid header value.
     if !id.bytes().chain(token.unwrap_or_default().bytes()).all(|byte| byte.is_ascii_graphic()) {
         return Err("the access key ID and the session token must be ASCII without blanks".to_owned());
     }
@@ -93,11 +93,12 @@ fn read(path: &Path, profile: &str) -> Result<AwsCredential, String> {
     }
 }
 
-/// Follows a file. While another program rewrites it, the last complete credentials stay in use.
+/// Reloads a credentials file for each request. While the file is being rewritten, the last valid credentials stay in
+/// use.
 struct FileProvider {
     path: PathBuf,
     profile: String,
-    /// With whether the file has been unusable since.
+    /// The last valid credentials, and whether a later read has failed.
     last: Mutex<(Arc<AwsCredential>, bool)>,
 }
 

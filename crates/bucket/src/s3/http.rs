@@ -1,7 +1,7 @@
-//! HTTP/1.1 for `object_store`, with connections that are kept for the next request.
+//! A pooled HTTP/1.1 transport for `object_store`.
 //!
-//! A connection has no task: the request that uses it drives it, so dropping a request closes its connection. A response is
-//! returned only when it is whole and a success; everything else is a [`RequestError`].
+//! A connection has no task: the request that uses it drives it, so dropping a request closes its connection. Only a
+//! complete, successful response is returned; everything else is a `RequestError`.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -32,7 +32,7 @@ use tokio_rustls::TlsConnector;
 
 use super::request_error::{RequestError, error_chain};
 
-/// For TCP and TLS together. The first lookup of the name may take longer.
+/// Covers the TCP and TLS handshakes, but not the first DNS lookup.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Amazon closes a connection that is idle for about 20 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -41,16 +41,16 @@ const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// Carries requests. Clones share their connections.
+/// Sends requests. Clones share the connection pool.
 #[derive(Clone)]
 pub(super) struct HttpTransport {
     tls: Option<TlsConnector>,
     idle: Arc<Mutex<Vec<Connection>>>,
-    /// A request fails when no byte moves for so long.
+    /// A request fails when no byte is transferred for this long.
     stall_timeout: Duration,
 }
 
-/// What a request and a connection must have in common.
+/// A request may reuse a connection only if their keys are equal.
 #[derive(Clone, PartialEq, Eq)]
 struct PoolKey {
     host: String,
@@ -64,7 +64,7 @@ type Driver = http1::Connection<TokioIo<ProgressStream>, HttpRequestBody>;
 struct Connection {
     pool_key: PoolKey,
     sender: http1::SendRequest<HttpRequestBody>,
-    /// `None` once it has closed. Only dropping it fails a request that it has not taken yet.
+    /// `None` once the connection has closed. A queued request fails only when the driver is dropped.
     driver: Option<Pin<Box<Driver>>>,
     has_progress: Arc<AtomicBool>,
     last_used: Instant,
@@ -84,7 +84,7 @@ impl HttpTransport {
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         if let Some(pooled) = self.take_idle(&pool_key) {
             match self.exchange(pooled, &request).await {
-                // The server may have closed it while it was idle.
+                // The server may have closed the idle connection: retry on a new one.
                 Err(RequestError::Broken { .. }) => {}
                 outcome => return outcome,
             }
@@ -167,7 +167,7 @@ impl HttpTransport {
             never = drive => match never {},
             response = respond => response?,
             () = wait_for_stall(has_progress, self.stall_timeout) => {
-                // What cut this connection off has probably cut off the others.
+                // The pooled connections have probably stalled too.
                 self.idle.lock().clear();
                 return Err(RequestError::Stalled { host: host.to_owned(), waited: self.stall_timeout });
             }
@@ -215,7 +215,8 @@ async fn read_response(
     Ok(Response::from_parts(head, bytes.into()))
 }
 
-/// Ends when no byte has moved for `stall_timeout`. Time in which this thread did not run counts as one check.
+/// Completes when no byte was transferred for `stall_timeout`. A pause of this thread counts as only one check
+/// interval.
 async fn wait_for_stall(has_progress: &AtomicBool, stall_timeout: Duration) {
     let mut idle_time = Duration::ZERO;
     while idle_time < stall_timeout {
@@ -251,7 +252,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A stream that notes its progress.
+/// A stream that sets a flag whenever it makes progress.
 struct ProgressStream {
     stream: Box<dyn Stream>,
     has_progress: Arc<AtomicBool>,

@@ -1,4 +1,4 @@
-//! S3: `object_store` signs, retries and parses, and this folder carries its requests.
+//! The S3 backend: `object_store` signs, retries and parses, and `http` is its transport.
 
 mod credentials;
 mod http;

@@ -1,7 +1,7 @@
 //! Why a request failed, in words for an operator.
 //!
-//! The body of an error response goes no further than this file: that for a wrong signature repeats the access key ID and the
-//! session token.
+//! The body of an error response never leaves this file, because the response to a wrong signature echoes the access
+//! key ID and the session token.
 
 use std::error::Error;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
-    /// Reads an error response to a request with these headers.
+    /// Parses an error response, and masks the secrets from the `request` headers.
     pub(super) fn from_response(status: StatusCode, body: &[u8], request: &HeaderMap) -> Self {
         let header = |name: &str| request.get(name)?.to_str().ok();
         let id = header(AUTHORIZATION.as_str()).and_then(|value| between(value, "Credential=", "/"));
@@ -42,7 +42,7 @@ impl RequestError {
         Self::Refused { status, code: quote(code.unwrap_or_default()), message: quote(&message) }
     }
 
-    /// The fault behind an error of the library.
+    /// Finds the `RequestError` that caused an `object_store` error.
     pub(super) fn find_in(error: &object_store::Error) -> Option<&Self> {
         error_chain(error).find_map(|cause| cause.downcast_ref())
     }
@@ -52,13 +52,13 @@ impl RequestError {
         matches!(self, Self::Refused { status, code, message } if is_unknown_header(*status, code, message))
     }
 
-    /// Whether the store refused with this one of S3's error codes.
+    /// Whether the store responded with this S3 error code.
     pub(super) fn has_code(&self, expected: &str) -> bool {
         matches!(self, Self::Refused { code, .. } if code == expected)
     }
 }
 
-/// The kind tells the library whether to try again. Every request of a bucket may be repeated.
+/// The error kind tells `object_store` whether to retry. All bucket requests are safe to retry.
 impl From<RequestError> for HttpError {
     fn from(error: RequestError) -> Self {
         let is_retryable = match &error {
@@ -72,7 +72,7 @@ impl From<RequestError> for HttpError {
     }
 }
 
-/// An error, and those that led to it.
+/// An error and its sources.
 pub(super) fn error_chain<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
@@ -84,7 +84,7 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
 }
 
 fn is_unknown_header(status: StatusCode, code: &str, message: &str) -> bool {
-    // Amazon names the header too when the bytes do not match it, or when Object Lock misses it.
+    // Amazon also mentions the header on a checksum mismatch, and when Object Lock requires it.
     let mentions_header =
         message.to_ascii_lowercase().contains("x-amz-checksum") && !message.contains("Object Lock");
     status == StatusCode::NOT_IMPLEMENTED
@@ -92,7 +92,7 @@ fn is_unknown_header(status: StatusCode, code: &str, message: &str) -> bool {
         || (mentions_header && !["BadDigest", "XAmzContentChecksumMismatch"].contains(&code))
 }
 
-/// The store's own words, and what to do.
+/// The store's message, followed by advice.
 fn explanation(status: StatusCode, code: &str, message: &str) -> String {
     let advice = match (status.as_u16(), code) {
         (_, "NoSuchBucket") => "the bucket does not exist: create it, or check objectStoreBucket",

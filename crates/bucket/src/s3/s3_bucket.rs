@@ -19,16 +19,16 @@ use super::{credentials, tls};
 use crate::settings::check_key;
 use crate::{Bucket, BucketError, BucketFuture, S3Settings, Upload, is_endpoint};
 
-/// A consumer waits for a read: two attempts at a silent store end within 10 s.
+/// A consumer is waiting for the read, so two attempts at an unresponsive store end within 10 s.
 const READ_POLICY: RetryPolicy =
     RetryPolicy { stall_timeout: Duration::from_secs(4), retries: 2, retry_timeout: Duration::from_secs(5) };
-/// A store may be silent while it syncs, joins parts or lists. A part that fails for good costs the whole object.
+/// A store may stall while it syncs, joins parts or lists. One part that exhausts its retries fails the whole object.
 const DEFAULT_POLICY: RetryPolicy = RetryPolicy {
     stall_timeout: Duration::from_secs(30),
     retries: 3,
     retry_timeout: Duration::from_secs(45),
 };
-/// The limit for a store that never stalls, but only trickles.
+/// The overall timeout, for a transfer that trickles and so never stalls.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 
@@ -41,8 +41,8 @@ struct RetryPolicy {
 pub(crate) struct S3Bucket {
     read_client: AmazonS3,
     default_client: AmazonS3,
-    /// The same with the checksum header, which a bucket with Object Lock requires of writes and other servers refuse. The signature
-    /// has the same hash.
+    /// Like `default_client`, plus the checksum header, which Object Lock requires on writes and some servers reject.
+    /// The signature contains the same hash.
     checksum_client: AmazonS3,
     sends_checksums: Arc<AtomicBool>,
     prefix: String,
@@ -53,7 +53,7 @@ struct S3Upload {
     object: String,
     upload: Box<dyn MultipartUpload>,
     sends_checksums: Arc<AtomicBool>,
-    /// Tasks, so that parts travel while the caller prepares the next one.
+    /// Parts upload in tasks while the caller prepares the next one.
     parts: JoinSet<Result<(), BucketError>>,
 }
 
@@ -176,7 +176,7 @@ impl Bucket for S3Bucket {
     }
 }
 
-/// The library's own output has the access key ID.
+/// Hides `object_store`'s debug output, which contains the access key ID.
 impl fmt::Debug for S3Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.location)
@@ -184,7 +184,7 @@ impl fmt::Debug for S3Bucket {
 }
 
 impl S3Upload {
-    /// Waits until at most so many parts are in flight.
+    /// Waits until at most `in_flight_max` parts are in flight.
     async fn drain(&mut self, in_flight_max: usize) -> Result<(), BucketError> {
         while self.parts.len() > in_flight_max
             && let Some(joined) = self.parts.join_next().await
@@ -199,7 +199,7 @@ impl S3Upload {
 impl Upload for S3Upload {
     fn put_part(&mut self, bytes: Bytes) -> BucketFuture<'_, ()> {
         Box::pin(async move {
-            // The library counts the part from here on, and completes no upload that lacks one.
+            // `object_store` registers the part here, and refuses to complete the upload without it.
             let (part, object) = (self.upload.put_part(bytes.into()), self.object.clone());
             self.drain(PARTS_IN_FLIGHT_MAX - 1).await?;
             let sends_checksums = Arc::clone(&self.sends_checksums);
@@ -215,7 +215,7 @@ impl Upload for S3Upload {
                 failed => failed,
             };
             if completed.is_err() {
-                // The caller no longer can. Aborting an upload that did complete leaves its object alone.
+                // The caller cannot abort any more. If the upload did complete, aborting leaves the object intact.
                 _ = self.abort().await;
             }
             completed
@@ -232,7 +232,7 @@ impl Upload for S3Upload {
     }
 }
 
-/// The URL that requests begin with, in the form that the signature has: lower case, and no default port.
+/// The base URL, normalized as the signature needs it: lower case, and no default port.
 fn endpoint(settings: &S3Settings) -> Result<String, String> {
     let server = settings.endpoint.clone().unwrap_or_else(|| aws_endpoint("s3", &settings.region));
     if !is_endpoint(&server) {
@@ -254,7 +254,7 @@ fn aws_endpoint(service: &str, region: &str) -> String {
     format!("https://{service}.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" })
 }
 
-/// Runs a write. If the store refuses its checksum header, later writes have none.
+/// Runs a write. If the store rejects the checksum header, later writes omit it.
 async fn write<T>(
     sends_checksums: &AtomicBool,
     object: &str,
@@ -272,7 +272,7 @@ async fn write<T>(
     run("write", object, async { operation.await.inspect_err(check_rejection) }).await
 }
 
-/// `None` if the store refuses with this error code.
+/// Maps the S3 error `code` to `None`.
 async fn ignore_code<T>(
     code: &str,
     operation: impl Future<Output = object_store::Result<T>>,

@@ -1,4 +1,4 @@
-//! The authorities that are trusted for `https`. Unlike between brokers, a certificate must name its server.
+//! The trusted CAs for `https`. Unlike between brokers, the server's host name is verified.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-/// Where Debian, Red Hat, SUSE, and Alpine and macOS keep the system's authorities.
+/// The system CA bundles of Debian, Red Hat, SUSE, and Alpine and macOS.
 const BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -16,7 +16,7 @@ const BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Trusts the authorities in this file, else those of the system.
+/// Trusts the CAs in `ca_file`, or else the system's.
 pub(super) fn connector(ca_file: Option<&Path>) -> Result<TlsConnector, String> {
     let path = ca_file
         .map(Path::to_owned)

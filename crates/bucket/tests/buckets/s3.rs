@@ -1,4 +1,4 @@
-//! An S3 bucket, against a server with faults. Every bucket here has keys of its own and a loopback endpoint.
+//! Tests of an S3 bucket against a faulty mock server. Every bucket has fixed keys and a loopback endpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

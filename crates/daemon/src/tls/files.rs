@@ -1,7 +1,7 @@
-//! The files that the keys name: read at the start, and again when they change.
+//! Loads the configured TLS files at startup, and reloads them when they change.
 //!
-//! Always true: a file that cannot be used ends the start with one line that names the file and the error. While a server runs,
-//! such a file changes nothing and is logged once. New certificates apply to new connections; open ones stay as they are.
+//! Invariant: an unusable file fails the start with one line that names the file and the error. At run time, it is
+//! logged once and changes nothing. New certificates apply only to new connections.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
@@ -25,10 +25,10 @@ use crate::tasks::Tasks;
 /// How often the files are checked. RocketMQ checks twice a second.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// In this many days before it expires, a certificate is named in the log once a day.
+/// A certificate is logged daily once it expires within this many days.
 const DAYS_LEFT_MIN: i64 = 14;
 
-/// The TLS of a server or a tool. Clones share it.
+/// The TLS configuration of a server or tool. Clones share it.
 #[derive(Debug, Clone)]
 pub struct TlsFiles {
     keys: Arc<TlsKeys>,
@@ -89,7 +89,7 @@ impl TlsFiles {
         Ok(Self { keys: Arc::new(keys.clone()), content_hash, status, general, members })
     }
 
-    /// The same network, with this TLS.
+    /// Returns `network` with this TLS configuration.
     pub fn apply_to(&self, network: &Network) -> Network {
         network.with_tls(self.general.clone(), self.members.clone())
     }

@@ -32,7 +32,7 @@ fn keys(directory: &Path) -> TlsKeys {
     }
 }
 
-/// Whether a client that trusts the authority written last accepts the server behind `listener`.
+/// Whether a client that trusts the newest CA accepts the server at `listener`.
 async fn is_trusted(directory: &Path, listener: &net::Listener) -> bool {
     let keys = TlsKeys {
         mode: TlsServerMode::Disabled,

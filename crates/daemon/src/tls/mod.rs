@@ -1,8 +1,7 @@
-//! TLS as RocketMQ's keys configure it, for servers and for tools.
+//! TLS configured by RocketMQ's keys, for servers and tools.
 //!
-//! [`TlsKeys`] is the section of a server's configuration, [`add_external_settings`] adds the keys that RocketMQ's users have in
-//! `tls.properties` and in Java's options, [`TlsFiles`] reads the certificates, puts them under a [`net::Network`], and watches for
-//! new ones.
+//! [`TlsKeys`] is the configuration section. [`add_external_settings`] adds keys from `tls.properties` and Java
+//! options. [`TlsFiles`] loads the certificates, applies them to a [`net::Network`], and watches for changes.
 
 mod files;
 mod keys;

@@ -1,6 +1,5 @@
-//! The places where RocketMQ's users keep their keys for TLS: `tls.properties`, and `-D` options of Java.
-//!
-//! They are read so that a cluster that moves to Trireme does not silently lose its encryption.
+//! Reads TLS settings from `tls.properties` and Java's `-D` options, so that a cluster migrating from RocketMQ does not
+//! silently lose its encryption.
 
 use std::path::Path;
 
@@ -20,11 +19,11 @@ const READ_DEFAULT_FILE: &str = "trireme.tls.readDefaultFile";
 /// The old name of `tls.server.mode`, which RocketMQ's documentation still uses for brokers.
 const OLD_MODE: &str = "org.apache.rocketmq.remoting.ssl.mode";
 const MODE: &str = "tls.server.mode";
-/// How RocketMQ's other options begin.
+/// The prefixes of RocketMQ's other Java options.
 const ROCKETMQ_PREFIXES: [&str; 3] = ["rocketmq.", "com.rocketmq.", "org.apache.rocketmq."];
 
-/// Adds the keys for TLS from other places. The given ones have precedence over those of the file that `tls.config.file` names,
-/// and these over Java's options. Returns the options that have no effect, for [`crate::BindReport::replaced`].
+/// Adds TLS settings from other sources. Precedence: `properties`, the file in `tls.config.file`, then Java options.
+/// Returns the options without effect, for [`crate::BindReport::replaced`].
 pub fn add_external_settings(
     properties: &mut Properties,
 ) -> Result<Vec<(String, &'static str)>, DaemonError> {
@@ -66,7 +65,8 @@ fn add_external_settings_from(
     Ok(())
 }
 
-/// RocketMQ's options whose values are not in force, each with its warning. A value may be a password, and is left out.
+/// RocketMQ's Java options that are not applied, each with its warning. Values are omitted, since they may be
+/// passwords.
 fn ignored_options(
     properties: &Properties,
     java: &Properties,
@@ -97,7 +97,7 @@ fn ignored_options(
     warnings
 }
 
-/// For tools: TLS if one of these places asks for it, by `tls.enable` or because servers accept nothing else.
+/// The TLS client for tools, if the external settings set `tls.enable` or make servers enforce TLS.
 pub fn client_from_environment() -> Result<Option<ClientTls>, DaemonError> {
     let mut properties = Properties::new();
     add_external_settings(&mut properties)?;

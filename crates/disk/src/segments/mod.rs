@@ -1,9 +1,11 @@
-//! A log's bytes on disk: a directory of files of one size, each named by its start offset in 20 digits, as RocketMQ names them.
+//! A log on disk: a directory of equally sized segment files, each named by its start offset in 20 digits, as in
+//! RocketMQ. `store` uses it for the commit log, and `raft-log` for the replicated log.
 //!
-//! Always true: the segments are contiguous, and each has its full size. A segment's name is durable before its first byte is
-//! written. Bytes that were handed out stay readable after their segment was dropped or repaired, and only damaged ones can
-//! change. One thread writes (the owner of the log ensures that), any thread reads or syncs. `store` keeps the commit log in
-//! these, `raft-log` the replicated log.
+//! Invariants:
+//! - The segments are contiguous, and each has its full size.
+//! - A segment's directory entry is durable before its first byte is written.
+//! - Bytes that a reader holds stay readable after their segment is dropped or repaired. Only corrupt bytes can change.
+//! - Only one thread writes, which the log's owner ensures. Any thread may read or sync.
 
 mod prefill;
 mod prepend;
@@ -56,20 +58,20 @@ pub struct Segments {
     /// No replica has the bytes of these segments.
     is_only_copy: bool,
     segment_list: RwLock<SegmentList>,
-    /// Held while segments are created or removed, so that `prepare_next` on another thread cannot cross `write_at` or `truncate`.
-    /// It has the file of a segment that could be neither completed nor removed.
+    /// Held while segments are created or removed, so that `prepare_next` cannot race with `write_at` or `truncate`.
+    /// Contains the path of a segment that could be neither completed nor removed.
     directory_lock: Mutex<Option<PathBuf>>,
     /// Held by the thread that repairs a segment.
     repair_lock: Mutex<()>,
-    /// The positions written while a segment is copied. Locked while the copy replaces the segment: bytes written to the old file
-    /// then would be lost.
+    /// The range written while a repair copies a segment. Write-locked while the copy replaces the segment, because
+    /// writes to the old file would then be lost.
     writes_during_copy: RwLock<Option<DirtyRange>>,
-    /// A sync failed. The kernel reports that once, to the next sync, and what the disk kept is unknown.
+    /// Set after a failed sync. The kernel reports the error only once, and it is unknown what was persisted.
     is_sync_failed: AtomicBool,
     /// A position that the disk could not read; `u64::MAX` when there is none.
     unreadable: AtomicU64,
     repairs: Mutex<RepairRequests>,
-    /// Absent unless the room of dropped segments is released in steps.
+    /// `None` unless a worker frees dropped segments in steps.
     dropped: Mutex<Option<DroppedSegments>>,
 }
 
@@ -88,14 +90,14 @@ struct Segment {
 }
 
 impl Segments {
-    /// Opens a directory of segments whose bytes must survive: commit logs. Creates the directory when it is missing. A last
-    /// segment that was cut short gets its size back: a log that is opened this way repairs its losses from elsewhere.
+    /// Opens, or creates, the directory of a log that can be repaired from another copy. A short last segment is
+    /// extended to its full size.
     pub fn open(disk: Arc<dyn Disk>, directory: PathBuf, segment_bytes: u64) -> Result<Self, DiskError> {
         Self::open_inner(disk, directory, segment_bytes, false)
     }
 
-    /// The same, for a log without another copy. A last segment that is short and not empty was cut by damage, or belongs to a log
-    /// with smaller segments; neither may be touched.
+    /// Like [`Self::open`], for a log without another copy. A short, non-empty last segment is an error and stays
+    /// untouched: it is corrupt, or belongs to a log with smaller segments.
     pub fn open_only_copy(
         disk: Arc<dyn Disk>,
         directory: PathBuf,
@@ -140,7 +142,7 @@ impl Segments {
                 allocated => allocated?,
             }
         }
-        // After a sync that failed, the directory may show names here that the disk does not have.
+        // After a failed sync, the directory may list entries that are not on the disk.
         disk.sync_dir(&directory).map_err(|error| DiskError::io("sync", &directory, error))?;
         let list = RwLock::new(SegmentList { start, files });
         Ok(Self {
@@ -174,7 +176,7 @@ impl Segments {
         self.is_only_copy
     }
 
-    /// The position of the first kept byte.
+    /// The position of the first retained byte.
     pub fn start(&self) -> u64 {
         self.segment_list.read().start
     }
@@ -226,7 +228,7 @@ impl Segments {
         let segment = match self.segment_at(position) {
             Some(segment) => segment,
             None => {
-                // A repair blocks threads that create segments, and waits for threads that write.
+                // Avoid a deadlock: a repair takes `directory_lock`, and then waits for this lock.
                 drop(writes_during_copy);
                 self.create_segment(self.segment_start(position))?;
                 writes_during_copy = self.writes_during_copy.read();
@@ -240,7 +242,7 @@ impl Segments {
         written.map_err(|error| DiskError::io("write", &segment.path, error))
     }
 
-    /// Makes the bytes in `from..to` durable. Safe beside `write_at`; segments dropped meanwhile are skipped. After one failure
+    /// Makes `from..to` durable. May run concurrently with `write_at`, and skips dropped segments. After one failure
     /// all syncs fail, on every thread.
     pub fn sync(&self, from: u64, to: u64) -> Result<(), DiskError> {
         if self.is_sync_failed.load(Ordering::Acquire) {
@@ -253,18 +255,18 @@ impl Segments {
             }
             start += self.segment_bytes;
         }
-        // Another thread may have received the error for bytes that are among these.
+        // Another thread's sync may have consumed the error for these bytes.
         if self.is_sync_failed.load(Ordering::Acquire) { Err(DiskError::FlushFailed) } else { Ok(()) }
     }
 
-    /// Cuts everything from `position` on, durably: later segments are unlinked, newest first, and the rest of this one is zeroed.
-    /// Between the two a crash can leave stale bytes behind `position`, never a later segment.
+    /// Truncates the log at `position`, durably: unlinks later segments, newest first, then zeroes the rest of this
+    /// one. A crash in between can leave stale bytes after `position`, but never a later segment.
     pub fn truncate(&self, position: u64) -> Result<(), DiskError> {
         let _directory_lock = self.directory_lock.lock();
         self.truncate_locked(position)
     }
 
-    /// The same for a caller that holds `naming`.
+    /// Like `truncate`, for a caller that holds `directory_lock`.
     fn truncate_locked(&self, position: u64) -> Result<(), DiskError> {
         if position < self.start() {
             return Err(self.out_of_range(position, 0));
@@ -310,8 +312,8 @@ impl Segments {
         }
     }
 
-    /// Creates the segments for bytes from one position to another, so that a write finds room; callable from any thread. They
-    /// must continue the present segments.
+    /// Creates the segments for `from..to`, so that a write there cannot hit a full disk. They must continue the
+    /// existing segments. Callable from any thread.
     pub fn reserve(&self, from: u64, to: u64) -> Result<(), DiskError> {
         let mut start = self.segment_start(from);
         while start < to {
@@ -338,10 +340,9 @@ impl Segments {
         let created = self.disk.open(&segment.path, OpenMode::CreateNew);
         segment.file = created.map_err(|error| DiskError::io("create", &segment.path, error))?.into();
         let allocated = segment.preallocate(&*self.disk, self.segment_bytes);
-        // A new segment's name lives in its directory: without this sync a crash can lose the whole file, although its bytes
-        // were synced and acknowledged.
+        // Without the directory sync a crash can lose the whole file, although its bytes were synced and acknowledged.
         if let Err(error) = allocated.and_then(|()| self.sync_directory()) {
-            // This gives the room back, and a name that was not synced is created again later.
+            // Free the space; the segment is created again later.
             *unfinished = self.disk.remove(&segment.path).is_err().then_some(segment.path);
             return Err(error);
         }
@@ -353,8 +354,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Whether the disk has room for another segment. Without this check a file that does not fit would take all free space, for a
-    /// moment, from all other files of this disk.
+    /// Fails if another segment does not fit. A failing allocation would briefly take all free space from the disk's
+    /// other files.
     fn check_free_space(&self) -> Result<(), DiskError> {
         // Some file systems do not report their size.
         let is_too_small = |space: DiskSpace| space.total > 0 && space.available < self.segment_bytes;
@@ -416,7 +417,6 @@ impl Segment {
         Ok(head == [0; 8])
     }
 
-    /// Gives the file its full size.
     fn preallocate(&self, disk: &dyn Disk, segment_bytes: u64) -> Result<(), DiskError> {
         let file = self.file(disk)?;
         file.allocate(segment_bytes).map_err(|error| DiskError::io("allocate", &self.path, error))?;

@@ -1,39 +1,41 @@
-//! Writes zeros just ahead of a log that syncs small appends (docs/design/storage.md#the-commit-log). The first write to a block changes the file's metadata,
-//! which the sync has to store too. With the zeros, one sync does that for many appends.
+//! Writes zeros just ahead of a log that syncs small appends (docs/design/storage.md#the-commit-log). The first write
+//! to a block changes the file's metadata, which a sync must persist too. With the zeros, one sync pays that cost for
+//! many appends.
 //!
-//! Always true: only whole blocks behind the end of the log are written, and they were zeros before. So a repair that copies the
-//! segment meanwhile need not know of them.
+//! Invariant: only whole blocks after the end of the log are written, and they were zero before. So a concurrent repair
+//! can ignore these writes.
 
 use std::ops::Range;
 
 use super::Segments;
 
-/// The block of common file systems.
+/// The block size of common file systems.
 const BLOCK_BYTES: u64 = 4096;
-/// The append that enters a stretch of this size fills the rest of it.
+/// The append that enters a region of this size prefills the rest of it.
 const REGION_BYTES: u64 = 256 * 1024;
 /// Larger appends would save few changes of metadata, and the disk would write everything twice when it is busiest.
 const APPEND_BYTES_MAX: u64 = REGION_BYTES / 8;
-/// The stretches of successive replicas begin so far apart. The sync with the zeros is slow, and a majority must not have it at once.
+/// The offset between the regions of successive replicas. The sync after a prefill is slow, and must not hit a quorum
+/// at once.
 const STAGGER_BYTES: u64 = REGION_BYTES / 8 * 3;
 
 impl Segments {
-    /// Prepares the blocks behind an append, if that is due for the replica with this number. Only the thread that writes may call
-    /// this, with the last bytes of the log.
+    /// Prefills the blocks after an append, if that is due for this replica number. Only the writer may call this, with
+    /// the log's last append.
     pub fn prefill_after(&self, appended: Range<u64>, replica: u64) {
         let (at, len) = (appended.end % self.segment_bytes, appended.end - appended.start);
         let Some(bytes) = prefill_bytes(at, len, replica) else { return };
         let Some(segment) = self.segment_at(appended.end) else { return };
         let Some(file) = segment.file.get() else { return };
         let end = (at + bytes).min(self.segment_bytes);
-        // One large write would get a large page of the cache, and each sync would write all of it.
-        // The log needs none of these writes: a full or failing disk is reported by the next append or sync.
+        // Write block by block: one large write would get a large folio, which each sync would write in full. Ignore
+        // errors: the next append or sync reports them.
         let _ = (at.div_ceil(BLOCK_BYTES)..end / BLOCK_BYTES)
             .try_for_each(|block| file.write_at(block * BLOCK_BYTES, &[0; BLOCK_BYTES as usize]));
     }
 }
 
-/// The rest of the stretch that an append of `len` bytes has entered. The append ends at `at` in its segment.
+/// How many bytes to prefill, if an append of `len` bytes that ends at `at` in its segment has entered a new region.
 fn prefill_bytes(at: u64, len: u64, replica: u64) -> Option<u64> {
     let entered = at.wrapping_add(replica.wrapping_mul(STAGGER_BYTES)) % REGION_BYTES;
     (len <= APPEND_BYTES_MAX && at >= REGION_BYTES && entered < len).then_some(REGION_BYTES - entered)

@@ -1,6 +1,7 @@
-//! Puts segments in front of a log, for a replica that fetches back what it has lost.
+//! Prepends segments to a log, for a replica that fetches lost segments from a peer.
 //!
-//! Always true: a segment gets its name only when all of its bytes are durable. A start removes one that has not got it.
+//! Invariant: a segment gets its final name only when all its bytes are durable. Opening the log removes staged
+//! segments.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ impl StagedSegment {
         self.start
     }
 
-    /// Writes bytes at a position of the log, durably: many unsynced bytes would hold up the log's own syncs.
+    /// Writes at a log position and syncs at once, because many unsynced bytes would delay the log's own syncs.
     pub fn write_at(&self, position: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let written = self.file.write_at(position - self.start, bytes).and_then(|()| self.file.sync_data());
         written.map_err(|error| DiskError::io("write", &self.path, error))
@@ -42,7 +43,7 @@ impl Segments {
         Ok(StagedSegment { start, path, file })
     }
 
-    /// Removes the file of a segment that is no longer wanted.
+    /// Removes the file of a staged segment.
     pub fn discard(&self, staged: &StagedSegment) -> Result<(), DiskError> {
         self.disk.remove(&staged.path).map_err(|error| DiskError::io("remove", &staged.path, error))
     }

@@ -1,4 +1,4 @@
-//! Reads inside one segment. They differ in what else the disk reads, and in what stays in the page cache.
+//! Reads within one segment. The variants differ in read-ahead, and in what stays in the page cache.
 
 use std::io;
 
@@ -9,22 +9,22 @@ use crate::disk::DiskFile;
 use crate::error::DiskError;
 
 impl Segments {
-    /// Shares `len` bytes, without a copy on a real disk. The disk reads ahead.
+    /// Reads `len` bytes, with read-ahead; zero-copy on a real disk.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read_with(position, len, |file, at| file.read_bytes(at, len))
     }
 
-    /// The same without reading the disk: `None` unless these bytes and those around them are in the page cache.
+    /// Like [`Self::read`], but `None` unless these bytes and those around them are in the page cache.
     pub fn read_cached(&self, position: u64, len: usize) -> Result<Option<Bytes>, DiskError> {
         self.read_with(position, len, |file, at| file.read_cached(at, len))
     }
 
-    /// Copies `len` bytes. The disk reads only their pages.
+    /// Copies `len` bytes, without read-ahead.
     pub fn read_exact(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read_with(position, len, |file, at| copy(file, at, len))
     }
 
-    /// The same, but without a copy if the bytes are in the page cache.
+    /// Like [`Self::read_exact`], but zero-copy if the bytes are in the page cache.
     pub fn read_cached_or_exact(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         self.read_cached(position, len)?.map_or_else(|| self.read_exact(position, len), Ok)
     }
@@ -37,7 +37,7 @@ impl Segments {
         })
     }
 
-    /// Has the disk start to read these bytes, as far as their segment goes. The read that follows reports errors.
+    /// Prefetches these bytes, up to the end of their segment. The later read reports errors.
     pub fn advise_will_need(&self, position: u64, len: usize) {
         let len = len.min((self.segment_bytes - position % self.segment_bytes) as usize);
         let _ = self.read_with(position, len, |file, at| {
@@ -46,7 +46,7 @@ impl Segments {
         });
     }
 
-    /// Calls `read` with the file of these bytes, and their place in it.
+    /// Calls `read` with the segment's file and the offset in it.
     fn read_with<T: Default>(
         &self,
         position: u64,
@@ -60,7 +60,7 @@ impl Segments {
         if len == 0 {
             return Ok(T::default());
         }
-        // A slow disk must hold up neither the next segment nor the readers of others.
+        // Read without the list's lock, so that a slow disk blocks neither a new segment nor other readers.
         let segment = self.segment_at(position).ok_or_else(|| self.out_of_range(position, len as u64))?;
         let read = read(&**segment.file(&*self.disk)?, at);
         read.map_err(|error| self.record_read_error(position, DiskError::io("read", &segment.path, error)))

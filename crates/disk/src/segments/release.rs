@@ -1,8 +1,8 @@
-//! Drops the oldest segments, and gives their room back to the disk.
+//! Drops the oldest segments, and frees their disk space gradually.
 //!
-//! A file system frees a file when its last handle is closed. It frees all blocks at once, and syncs of other files wait meanwhile. So
-//! the segments of a commit log stay open when they lose their names, and a worker makes them shorter step by step. That also keeps a
-//! reader that holds the last bytes of a segment from paying for all of it.
+//! When the last handle of an unlinked file is closed, the file system frees all its blocks at once, which stalls syncs
+//! of other files. So dropped segments stay open, and a worker truncates them step by step. A reader that holds the
+//! last reference to a segment then does not pay for freeing it either.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,15 +17,15 @@ use crate::error::DiskError;
 
 /// How much one step releases.
 const STEP_BYTES: u64 = 4 << 20;
-/// The pause behind a step is so many times as long as the step took, up to this length.
+/// The pause after a step is this multiple of the step's duration, up to `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The pause behind a segment that a reader holds.
+/// The pause after finding a segment that a reader holds.
 const IN_USE_DELAY: Duration = Duration::from_millis(100);
-/// Each segment that waits is an open file. Further ones are released at once.
+/// Each pending segment is an open file. Segments beyond this limit are freed at once.
 const PENDING_MAX: usize = 256;
 
-/// Segments without a name that still take room.
+/// Unlinked segments that still take disk space.
 #[derive(Debug)]
 pub(super) struct DroppedSegments {
     pending: VecDeque<Arc<Segment>>,
@@ -53,7 +53,7 @@ impl Segments {
         if starts.is_empty() {
             return Ok(starts);
         }
-        // Before this sync a power cut could bring a name back, and its file must then be whole.
+        // Until this sync a power cut could bring a file back, so it must not be truncated yet.
         self.sync_directory()?;
         if let Some(dropped) = &mut *self.dropped.lock() {
             dropped.pending.extend(open);
@@ -62,22 +62,22 @@ impl Segments {
         Ok(starts)
     }
 
-    /// Starts the worker `name`. While it runs, segments that are dropped give their room back in small steps.
+    /// Starts the worker `name`, which frees dropped segments in small steps.
     pub fn spawn_releaser(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
         let work = ReleaseWork::new(self.clone(), runtime.clone());
         runtime.spawn(name, &work.wake.clone(), work)
     }
 
-    /// Gives the room of all dropped segments back at once, for a disk that needs it.
+    /// Frees all dropped segments at once, for a disk that needs the space.
     pub fn release_now(&self) {
-        // The files are closed under the lock, so that no other caller returns before the room is there.
+        // Close the files under the lock, so that no other caller returns before the space is free.
         if let Some(dropped) = &mut *self.dropped.lock() {
             dropped.pending.clear();
         }
     }
 
-    /// Where the log starts, and at most how many bytes of dropped segments have yet to be released. Waits for a running drop, so
-    /// that the two fit each other.
+    /// The start of the log, and an upper bound on the bytes of dropped segments that are not yet freed. Waits for a
+    /// running drop, so that the two are consistent.
     pub fn start_and_unreleased(&self) -> (u64, u64) {
         let _directory_lock = self.directory_lock.lock();
         let pending = self.dropped.lock().as_ref().map_or(0, |dropped| dropped.pending.len());
@@ -92,7 +92,7 @@ impl Segments {
         Some((start, first))
     }
 
-    /// Releases a part of one segment; `None` when none waits.
+    /// Frees a part of one segment; `None` if no segment is pending.
     fn release_part(&self) -> Option<ReleaseResult> {
         // Locked during the step, so that `release_now` misses no segment.
         let mut dropped = self.dropped.lock();
@@ -118,7 +118,7 @@ struct ReleaseWork {
     segments: Arc<Segments>,
     runtime: Runtime,
     wake: Wake,
-    /// When the pause behind the last step is over.
+    /// When the next step is due.
     due: Instant,
 }
 
@@ -169,7 +169,7 @@ mod tests {
         (Arc::new(open()), files.into())
     }
 
-    /// Takes the next step when it is due, and returns the sizes of the files in steps.
+    /// Runs the next step, and returns the file sizes in units of `STEP_BYTES`.
     fn step(work: &mut ReleaseWork, files: &[File]) -> Vec<u64> {
         work.step(work.due);
         files.iter().map(|file| file.metadata().unwrap().len() / STEP_BYTES).collect()

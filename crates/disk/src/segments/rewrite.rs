@@ -1,4 +1,4 @@
-//! Writes bytes again that the disk did not keep: after a sync that failed, and with the help of another replica.
+//! Rewrites bytes after a failed sync, and repairs corrupt bytes with data from another replica.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub(super) const REPAIRED_EXTENSION: &str = "repaired";
 /// How much of a segment is copied at once.
 const COPY_BYTES: usize = 1 << 20;
 
-/// The positions that the owner of the log writes while a segment is copied, from the first to the last.
+/// The smallest range that covers all writes made while a segment is copied.
 #[derive(Debug)]
 pub(super) struct DirtyRange {
     from: AtomicU64,
@@ -40,9 +40,9 @@ impl DirtyRange {
 }
 
 impl Segments {
-    /// Writes the bytes in `from..to` again, and syncs them. The recovery of a log that was not closed does so with everything
-    /// that may not be on the disk. After a failed sync, Linux marks the pages as written all the same: a later sync of them
-    /// succeeds, the next process reads them, and a power cut loses them.
+    /// Rewrites and syncs `from..to`. Crash recovery does this for everything that may not be on the disk, because
+    /// Linux marks pages as clean after a failed sync: a later sync succeeds, the next process reads the pages, and a
+    /// power cut loses them.
     pub fn rewrite(&self, from: u64, to: u64) -> Result<(), DiskError> {
         let mut start = self.segment_start(from).max(self.start());
         while start < to {
@@ -51,7 +51,7 @@ impl Segments {
                 let failed = |error| DiskError::io("write again", &segment.path, error);
                 let file = segment.file(&*self.disk)?;
                 let range = from.max(start) - start..to.min(end) - start;
-                // The last byte stands for the size of the file, which the same failed sync may have lost.
+                // Also rewrite the last byte, to persist the file size, which the failed sync may have lost.
                 for range in [range, self.segment_bytes - 1..self.segment_bytes] {
                     // Unreadable bytes stay as they are until a repair replaces them.
                     read_skipping_lost(&**file, range, &mut |at, bytes| file.write_at(at, bytes))
@@ -64,13 +64,13 @@ impl Segments {
         Ok(())
     }
 
-    /// Replaces bytes that the disk has damaged by `bytes`, durably. The segment is copied and the copy takes its name: readers
-    /// that hold bytes of the old file keep them unchanged.
+    /// Durably replaces corrupt bytes with `bytes`. A patched copy replaces the segment, so that bytes which readers
+    /// hold do not change.
     pub fn repair(&self, position: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.repair_parts(&[(position, bytes)])
     }
 
-    /// The same for several parts of one segment. They must cover everything that the disk cannot read there.
+    /// Like [`Self::repair`], for several ranges of one segment. They must cover all its unreadable bytes.
     pub fn repair_parts(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
         let _repair_lock = self.repair_lock.lock();
         let Some((position, _)) = parts.first() else { return Ok(()) };
@@ -89,7 +89,7 @@ impl Segments {
             .and_then(|copy| self.replace(&segment, &path, start, copy));
         *self.writes_during_copy.write() = None;
         if replaced.is_err() && self.disk.exists(&path) {
-            // This frees the room of the copy. The next repair creates it again.
+            // Free the space of the copy. The next repair creates it again.
             let _ = self.disk.remove(&path);
         }
         match replaced {
@@ -98,7 +98,8 @@ impl Segments {
         }
     }
 
-    /// Repairs a segment in place, on a disk without room for a copy. Only damaged bytes change, and no reader passes those on.
+    /// Repairs a segment in place, if a copy does not fit on the disk. Only corrupt bytes change, and readers reject
+    /// those.
     fn overwrite(&self, segment: &Segment, start: u64, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
         let file = segment.file(&*self.disk)?;
         let written = parts.iter().try_for_each(|(position, bytes)| file.write_at(position - start, bytes));
@@ -107,7 +108,7 @@ impl Segments {
         self.unreadable_ranges(start).map(drop)
     }
 
-    /// Copies a segment, with other bytes in some places. The owner of the log goes on writing.
+    /// Copies a segment and patches in `parts`. The writer continues meanwhile.
     fn copy_with(
         &self,
         segment: &Segment,
@@ -152,7 +153,7 @@ impl Segments {
         let _directory_lock = self.directory_lock.lock();
         let writes_during_copy = self.writes_during_copy.write();
         if self.segment_at(start).is_none_or(|current| !Arc::ptr_eq(&current, segment)) {
-            // The segment was dropped or cut off meanwhile.
+            // The segment was dropped or truncated away meanwhile.
             return Err(self.out_of_range(start, 0));
         }
         let written = writes_during_copy.as_ref().map_or(0..0, DirtyRange::range);
@@ -174,12 +175,12 @@ impl Segments {
     }
 }
 
-/// Writes bytes to a new file, which holds only zeros.
+/// Skips a write of zeros, which a new file already holds.
 fn write_unless_blank(copy: &dyn DiskFile, at: u64, bytes: &[u8]) -> io::Result<()> {
     if bytes.iter().all(|byte| *byte == 0) { Ok(()) } else { copy.write_at(at, bytes) }
 }
 
-/// Whether all of `range` is in one of these parts, or in several that touch.
+/// Whether the parts together cover `range`.
 fn is_covered(mut range: Range<u64>, parts: &[(u64, &[u8])]) -> bool {
     while range.start < range.end {
         let ranges = parts.iter().map(|(position, bytes)| *position..position + bytes.len() as u64);
@@ -206,7 +207,7 @@ fn copy_changes(old: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> i
     Ok(())
 }
 
-/// Removes copies that a crash kept from replacing their segments.
+/// Removes repaired copies and staged segments that a crash left behind.
 pub(super) fn remove_unfinished(
     disk: &dyn Disk,
     directory: &Path,

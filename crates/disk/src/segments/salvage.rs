@@ -1,4 +1,4 @@
-//! Handles a disk that cannot read what it stores: finds the unreadable parts, and returns as much as there is.
+//! Handles unreadable sectors: locates them, salvages the readable bytes, and tracks repair requests.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,35 +13,35 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::DiskError;
 use crate::planted::{Bug, planted};
 
-/// The least that a disk loses at once: the kernel reads no less.
+/// The smallest unit of loss: the kernel reads whole pages.
 const PAGE_BYTES: u64 = 4096;
 
 /// How much is read at once where nothing is lost.
 const READ_BYTES: u64 = 1 << 20;
 
-/// Replaces unreadable bytes: it begins no record and no entry, and does not look like the end of a log either.
+/// The filler for unreadable bytes. It looks like neither the start of a record or entry, nor the end of the log.
 const LOST_BYTE: u8 = 0xff;
 
-/// So many requests for a repair are kept. A reader whose request was not kept asks again.
+/// The limit on pending repair requests. A reader whose request was dropped repeats it.
 const REQUESTS_MAX: usize = 4096;
 
-/// A larger gap is not filled: the files before it belong to another log.
+/// The most missing segments that are recreated. Files before a larger gap belong to another log.
 const MISSING_MAX: u64 = 4096;
 
-/// What readers and the log's owner tell each other about damage.
+/// The repair state that readers share with the log's owner.
 #[derive(Debug, Default)]
 pub(super) struct RepairRequests {
-    /// The owner repairs damage from this position on.
+    /// The owner can repair corruption from this position on.
     offered_from: Option<u64>,
-    /// Where readers found other bytes than were written.
+    /// Where readers found corruption.
     requested: BTreeSet<u64>,
-    /// Where the owner has found no better copy.
+    /// Where the owner found no intact copy.
     refused: BTreeSet<u64>,
 }
 
 impl Segments {
-    /// Creates the segments that are missing between two others, and gives short ones their size, so that a log that repairs its
-    /// losses from elsewhere can be opened. Returns where these segments begin.
+    /// Creates the missing segments between existing ones, and extends short ones, so that the log can be opened and
+    /// repaired from another copy. Returns their start positions.
     pub fn fill_gaps(disk: &dyn Disk, directory: &Path, segment_bytes: u64) -> Result<Vec<u64>, DiskError> {
         let files = disk.list(directory).into_iter().flatten();
         let mut files: Vec<(u64, u64)> =
@@ -66,8 +66,7 @@ impl Segments {
         Ok(missing)
     }
 
-    /// The bytes of one segment, as far as the disk can read them. Unreadable ones are `FF`: a reader of the log finds
-    /// damage there, as where a bit has flipped.
+    /// Reads within one segment, and fills unreadable bytes with `FF`, which readers detect as ordinary corruption.
     pub fn salvage(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         let error = match self.read(position, len) {
             Err(error) if error.is_unreadable() && !planted(Bug::UnreadableEnds) => error,
@@ -101,12 +100,13 @@ impl Segments {
         (position != u64::MAX).then_some(position)
     }
 
-    /// Sets the position from which the log's owner can repair damage from another copy, if it can at all.
+    /// Sets the position from which the log's owner can repair corruption; `None` if it cannot.
     pub fn offer_repair(&self, from: Option<u64>) {
         self.repairs.lock().offered_from = from;
     }
 
-    /// Reports damaged bytes to the log's owner. Returns whether it can repair them: then a reader must not skip them.
+    /// Reports corruption to the log's owner. Returns whether it is repairable, in which case a reader must not skip
+    /// it.
     pub fn request_repair(&self, position: u64) -> bool {
         let mut repairs = self.repairs.lock();
         let is_repairable =
@@ -117,7 +117,7 @@ impl Segments {
         is_repairable
     }
 
-    /// Notes that the log's owner cannot repair the damage at this position.
+    /// Records that the log's owner cannot repair the corruption at this position.
     pub fn refuse_repair(&self, position: u64) {
         self.repairs.lock().refused.insert(position);
     }
@@ -137,7 +137,7 @@ impl Segments {
         std::mem::take(&mut self.repairs.lock().requested)
     }
 
-    /// Forgets the unreadable position in the segment that begins at `start`.
+    /// Clears the unreadable position, if it is in the segment at `start`.
     pub(super) fn clear_unreadable(&self, start: u64) {
         if let Some(position) = self.unreadable_position()
             && self.segment_start(position) == start
@@ -147,7 +147,7 @@ impl Segments {
         }
     }
 
-    /// Notes where a read failed, so that a repair finds the place.
+    /// Records where a read failed, so that a repair can find it.
     pub(super) fn record_read_error(&self, position: u64, error: DiskError) -> DiskError {
         if error.is_unreadable() {
             self.unreadable.fetch_min(position, Ordering::Relaxed);
@@ -171,7 +171,7 @@ pub fn salvage(file: &dyn DiskFile, position: u64, len: usize) -> io::Result<Byt
     Ok(bytes.into())
 }
 
-/// Reads a range of a file piece by piece, and returns the parts that cannot be read.
+/// Reads a range of a file in chunks, and returns the unreadable parts.
 pub(super) fn read_skipping_lost(
     file: &dyn DiskFile,
     range: Range<u64>,
@@ -181,7 +181,7 @@ pub(super) fn read_skipping_lost(
     let mut buffer = vec![0; READ_BYTES.min(range.end - range.start) as usize];
     let (mut at, mut step) = (range.start, READ_BYTES);
     while at < range.end {
-        // Steps end where pages do, so that no readable byte is given up.
+        // Align the steps to pages, so that no readable byte is discarded.
         let end = (at / step * step + step).min(range.end);
         let bytes = &mut buffer[..(end - at) as usize];
         match file.read_at(at, bytes) {
@@ -204,7 +204,7 @@ pub(super) fn read_skipping_lost(
     Ok(lost)
 }
 
-/// Whether the system returns this error for bytes that the disk has lost, or that another program has cut off.
+/// Whether the error means that the disk lost the bytes, or that another program truncated the file.
 pub(crate) fn is_data_loss(error: &io::Error) -> bool {
     use rustix::io::Errno;
     error.kind() == io::ErrorKind::UnexpectedEof

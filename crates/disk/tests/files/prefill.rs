@@ -11,7 +11,7 @@ use doubles::MemDisk;
 const BLOCK_BYTES: u64 = 4096;
 const REGION_BYTES: u64 = 256 * 1024;
 const APPEND_BYTES_MAX: u64 = REGION_BYTES / 8;
-/// It ends inside a stretch, and inside a block.
+/// A segment ends inside a region, and inside a block.
 const SEGMENT_BYTES: u64 = 2 * REGION_BYTES + 3 * BLOCK_BYTES + 100;
 
 fn open(disk: &MemDisk) -> Segments {

@@ -404,7 +404,7 @@ struct Model {
     start: u64,
     bytes: Vec<u8>,
     durable: u64,
-    /// A cut that was under way when the power went: it may have happened or not.
+    /// A truncation that was in flight at the power cut: it may or may not have happened.
     pending_truncation: Option<u64>,
 }
 
@@ -413,8 +413,7 @@ impl Model {
         self.bytes.len() as u64
     }
 
-    /// After a crash all durable bytes are there and the names are contiguous. The model goes on with what a log's owner
-    /// would keep.
+    /// Checks that all durable bytes survived a crash, then truncates log and model as a log's owner would.
     fn recover(&mut self, disk: &MemDisk) -> Segments {
         let segments = open(disk).unwrap();
         let keep = self.pending_truncation.take().map_or(self.durable, |cut| cut.min(self.durable));

@@ -1,16 +1,16 @@
-//! The buffers that a thread lends to the connection that it runs.
+//! A thread-local pool of connection buffers.
 //!
-//! A connection that sleeps has no buffers. A new one for each time that it wakes would lie in memory that the processor's caches do not
-//! hold, so the connections of a thread share a few.
+//! An idle connection has no buffers. Allocating on each wake-up would miss the CPU caches, so the connections of a
+//! thread share a few.
 //!
-//! Always true: a buffer for reads has exactly the size that was asked for, whether it is new or not. So a request that is kept pins no
-//! more than its own connection would, and a simulation reads the same parts in every run.
+//! Invariant: a read buffer has exactly the requested size, whether new or reused. So a retained request pins no more
+//! than its own connection would, and simulations are deterministic.
 
 use std::cell::RefCell;
 
 use bytes::BytesMut;
 
-/// The room for one read is a power of two between these.
+/// The size of a read buffer is a power of two between these.
 pub(super) const READ_BYTES_MIN: usize = 4 << 10;
 pub(super) const READ_BYTES_MAX: usize = 128 << 10;
 const READ_SIZES: usize = (READ_BYTES_MAX / READ_BYTES_MIN).ilog2() as usize + 1;
@@ -33,13 +33,13 @@ fn size_class(bytes: usize) -> usize {
     (bytes / READ_BYTES_MIN).ilog2() as usize
 }
 
-/// An empty buffer with room for so many bytes.
+/// An empty buffer with this capacity.
 pub(super) fn take_read_buffer(bytes: usize) -> BytesMut {
     let pooled = POOL.with_borrow_mut(|pooled| pooled.for_reads[size_class(bytes)].take());
     pooled.unwrap_or_else(|| BytesMut::with_capacity(bytes))
 }
 
-/// Takes back an empty buffer, if it has this size and no request still lies in it.
+/// Pools an empty buffer, if it has this size and no request still refers to it.
 pub(super) fn recycle_read_buffer(mut buffer: BytesMut, bytes: usize) {
     if buffer.try_reclaim(bytes) && buffer.capacity() == bytes {
         POOL.with_borrow_mut(|pool| pool.for_reads[size_class(bytes)] = Some(buffer));
@@ -51,7 +51,7 @@ pub(super) fn take_write_buffer() -> BytesMut {
     POOL.with_borrow_mut(|pool| std::mem::take(&mut pool.for_writes))
 }
 
-/// Takes back a buffer whose bytes have left.
+/// Pools a buffer whose bytes were written.
 pub(super) fn recycle_write_buffer(mut buffer: BytesMut) {
     // Asking for more than is left moves the buffer back to its start.
     let _ = buffer.try_reclaim(buffer.capacity() + 1);

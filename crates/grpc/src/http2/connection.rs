@@ -1,8 +1,7 @@
-//! The one task of a connection: it answers, writes, reads, and watches the time.
+//! The I/O loop of one connection, which runs as a single task.
 //!
-//! The task loops: it lets calls go on, writes all their answers at once, reads once, begins the calls that came, and starts again. When
-//! there is nothing left, it gives up its buffers and sleeps until the socket, a call or its timer wakes it. While the client leaves many
-//! bytes unread, nothing more is read from it.
+//! Each iteration polls the ready calls, writes all their responses at once, reads once, and starts the new calls. When
+//! idle, the task releases its buffers and sleeps until the socket, a call or the timer wakes it.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -21,7 +20,7 @@ use super::protocol::deadlines::SHORT_STALL_TIMEOUT;
 use crate::budget::MemoryReservation;
 use crate::connections::CallEnvironment;
 
-/// How often a silent client is asked whether it is there, and how long it has for the answer.
+/// The idle time before a keepalive PING, and the timeout for its ack.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -40,21 +39,19 @@ pub(crate) enum CloseReason {
     Socket(#[from] io::Error),
 }
 
-/// One connection.
 pub(crate) struct Connection {
     stream: PeekedStream,
     protocol: ConnectionState,
     incoming: BytesMut,
-    /// The room for one read: more while reads fill it.
+    /// The read size, which grows while reads fill it.
     read_bytes: usize,
-    /// The buffers that it keeps while it sleeps.
+    /// Covers the buffers retained while the task sleeps.
     reservation: MemoryReservation,
     timer: Pin<Box<Sleep>>,
-    /// When the client is pinged, or has to have answered.
+    /// When the next keepalive PING or its ack is due.
     ping_at: Instant,
-    /// When the client was last heard, or took bytes that had waited.
+    /// When the client last sent a frame, or read from a full socket.
     last_activity: Instant,
-    /// Whether the client was asked whether it is there.
     is_ping_sent: bool,
     is_socket_full: bool,
     /// Set when only the last frames are left to write.
@@ -79,7 +76,7 @@ impl Connection {
         }
     }
 
-    /// Asks the client to go. The connection ends when its calls are answered.
+    /// Starts a graceful shutdown. The connection ends when its calls have completed.
     pub(crate) fn stop(&mut self) {
         let now = Instant::now();
         if self.close_reason.is_some() {
@@ -97,6 +94,7 @@ impl Connection {
             if self.close_reason.is_some() {
                 return self.poll_close(cx);
             }
+            // Poll before writing, so that the responses of all ready calls share one write.
             self.protocol.poll_ready_calls();
             self.is_socket_full = match self.write(cx) {
                 Poll::Ready(Ok(())) => false,
@@ -110,6 +108,7 @@ impl Connection {
             if self.is_socket_full {
                 self.protocol.poll_calls_while_blocked();
             }
+            // Backpressure: read nothing more from a client that leaves many bytes unread.
             if !self.protocol.out.is_full() {
                 match self.read(cx) {
                     Poll::Ready(Ok(())) => continue,
@@ -125,6 +124,7 @@ impl Connection {
                 Poll::Ready(Err(close_reason)) => return Poll::Ready(close_reason),
                 Poll::Pending => {}
             }
+            // A call woken during this iteration has not woken the task, so check the wake queue before sleeping.
             if self.protocol.try_sleep(cx) {
                 self.release_buffers();
                 return Poll::Pending;
@@ -132,7 +132,7 @@ impl Connection {
         }
     }
 
-    /// Tells the client what it did wrong, if it is still there.
+    /// Starts closing, with a GOAWAY after a protocol violation.
     fn start_close(&mut self, close_reason: CloseReason) {
         if let CloseReason::Violation(ProtocolViolation::Connection(code, _)) = close_reason {
             self.protocol.send_go_away(code);
@@ -151,7 +151,7 @@ impl Connection {
         {
             ready!(self.timer.as_mut().poll(cx));
         }
-        // The connection closes with its halves, also when this fails.
+        // Dropping the stream closes it even if this fails.
         let _ = Pin::new(&mut self.stream).poll_shutdown(cx);
         Poll::Ready(self.close_reason.take().unwrap_or(CloseReason::Closed))
     }
@@ -172,7 +172,7 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads once, and begins the calls that came.
+    /// Reads once, and starts the new calls.
     fn read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         if self.incoming.capacity() == 0 {
             self.incoming = buffer_pool::take_read_buffer(self.read_bytes);
@@ -190,7 +190,7 @@ impl Connection {
         } else if count < self.read_bytes / 8 {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
-        // A client that never stops sending keeps the task from its timer.
+        // Check deadlines here too: a client that never stops sending would starve the timer.
         self.protocol.advance_to(Instant::now());
         if self.protocol.receive(&mut self.incoming).map_err(CloseReason::Violation)? {
             self.last_activity = self.protocol.now;
@@ -198,7 +198,7 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for the next deadline: that of a call, or that of the client.
+    /// Waits for the next call or keepalive deadline.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         let next = self.protocol.next_check_at.map_or(self.ping_at, |due| due.min(self.ping_at));
         if next != self.timer.deadline() {
@@ -216,8 +216,7 @@ impl Connection {
         Poll::Ready(if now < self.ping_at { Ok(()) } else { self.check_keepalive(now) })
     }
 
-    /// Asks a silent client whether it is there, and ends the connection of one that does not answer. Only whole frames count, so that
-    /// a client that never completes one is silent.
+    /// Pings an idle client, and closes the connection if it does not respond. Only complete frames count as activity.
     fn check_keepalive(&mut self, now: Instant) -> Result<(), CloseReason> {
         self.protocol.tick();
         let due = self.last_activity + PING_INTERVAL;
@@ -234,7 +233,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Gives up the buffers before the task sleeps. What came of a frame stays, without the room behind it.
+    /// Releases the buffers before the task sleeps. A partial frame is retained, without spare capacity.
     fn release_buffers(&mut self) {
         if self.incoming.is_empty() {
             buffer_pool::recycle_read_buffer(std::mem::take(&mut self.incoming), self.read_bytes);

@@ -1,11 +1,11 @@
-//! Frames that cost the client nothing and bring no call further.
+//! Limits frames that are cheap for a client to send and advance no call.
 //!
-//! Always true: a client that uses what it gets stays below the limit. It asks for more room, pings or gives up a call only as often as
-//! the server sends something.
+//! A well-behaved client stays below the limit: its window updates, pings and cancellations are proportional to what
+//! the server sends.
 
-/// So many frames are free between two ticks of a connection's clock: a consumer may give up all its calls at once.
+/// The allowance between two ticks; large, because a consumer may cancel all its calls at once.
 const FRAMES_MAX: u32 = 20_000;
-/// Frames of a client that belong to one frame of an answer.
+/// The extra allowance for each response frame.
 const FRAMES_PER_RESPONSE_FRAME: u32 = 8;
 
 /// Counts the frames of one connection.
@@ -21,12 +21,12 @@ impl FloodLimiter {
         self.frames <= FRAMES_MAX
     }
 
-    /// Notes that the server sent a part of an answer.
+    /// Credits the client for a response frame.
     pub(super) fn credit_response_frame(&mut self) {
         self.frames = self.frames.saturating_sub(FRAMES_PER_RESPONSE_FRAME);
     }
 
-    /// Called from time to time.
+    /// Resets the count; called periodically.
     pub(super) fn tick(&mut self) {
         self.frames = 0;
     }

@@ -1,4 +1,4 @@
-//! What frames look like: their header, kinds, flags, errors, and the frames that the server writes.
+//! The HTTP/2 frame format: constants, error codes, and the frames that the server writes.
 //!
 //! Source: RFC 9113, 4.1, 6 and 7.
 
@@ -52,7 +52,7 @@ pub(crate) enum ErrorCode {
     EnhanceYourCalm = 11,
 }
 
-/// What a client did wrong, and what ends for it.
+/// A client's protocol error, and its scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolViolation {
     /// One stream.
@@ -68,10 +68,10 @@ pub(super) fn connection_error<T>(code: ErrorCode, what: &'static str) -> Result
     Err(ProtocolViolation::Connection(code, what))
 }
 
-/// What a buffer grows by at least. A short answer fits: its headers, its message and its trailers.
+/// The minimum growth of a buffer; fits a short response with its headers and trailers.
 const GROWTH_BYTES_MIN: usize = 512;
 
-/// Begins a frame whose payload has this length, and makes room for that.
+/// Writes a frame header, and reserves space for a payload of `length` bytes.
 pub(super) fn put_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: u32) {
     if out.capacity() - out.len() < HEADER_BYTES + length {
         out.reserve((HEADER_BYTES + length).max(GROWTH_BYTES_MIN));
@@ -82,7 +82,6 @@ pub(super) fn put_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8,
     out.put_slice(&[a, b, c, kind, flags, d, e, f, g]);
 }
 
-/// RST_STREAM.
 pub(super) fn put_reset(out: &mut BytesMut, stream: u32, code: ErrorCode) {
     put_header(out, 4, kind::RST_STREAM, 0, stream);
     out.put_u32(code as u32);
@@ -95,13 +94,11 @@ pub(super) fn put_go_away(out: &mut BytesMut, last: u32, code: ErrorCode) {
     out.put_u32(code as u32);
 }
 
-/// PING.
 pub(super) fn put_ping(out: &mut BytesMut, flags: u8, payload: [u8; 8]) {
     put_header(out, 8, kind::PING, flags, 0);
     out.put_slice(&payload);
 }
 
-/// WINDOW_UPDATE.
 pub(super) fn put_window_update(out: &mut BytesMut, stream: u32, bytes: u32) {
     put_header(out, 4, kind::WINDOW_UPDATE, 0, stream);
     out.put_u32(bytes);

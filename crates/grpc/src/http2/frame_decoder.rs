@@ -1,7 +1,7 @@
-//! Cuts what a client sends into frames.
+//! Splits a client's byte stream into frames.
 //!
-//! Always true: the payload of DATA is passed on as it comes, and that of a frame without a meaning is skipped. So no more waits here
-//! than one short frame, and one block of headers. Source: RFC 9113, 3.4, 4 and 6.
+//! Invariant: DATA payloads are passed on as they arrive, and ignored frames are skipped. So at most one short frame
+//! and one header block are buffered. Source: RFC 9113, 3.4, 4 and 6.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -11,9 +11,9 @@ use super::settings::PeerSettings;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The longest payload that the server accepts, so that most messages come in one frame.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// The longest block of headers before it is decoded.
+/// The longest encoded header block.
 const BLOCK_BYTES_MAX: usize = 32 << 10;
-/// What a frame with a priority has before its headers.
+/// The size of the priority fields.
 const PRIORITY_BYTES: usize = 5;
 
 /// A frame, or a part of the payload of DATA.
@@ -22,7 +22,7 @@ pub(super) enum Frame {
     Data {
         stream: u32,
         bytes: Bytes,
-        /// What this counts in the windows: padding as well.
+        /// The flow-control size, including padding.
         window: u32,
         is_end: bool,
     },
@@ -33,7 +33,7 @@ pub(super) enum Frame {
     },
     Reset {
         stream: u32,
-        /// Some clients reset each stream that has ended well.
+        /// False for NO_ERROR, with which some clients reset every completed stream.
         is_error: bool,
     },
     Settings(PeerSettings),
@@ -43,7 +43,7 @@ pub(super) enum Frame {
         stream: u32,
         bytes: u32,
     },
-    /// A part of a block of headers that goes on.
+    /// An incomplete header block.
     PartialHeaders,
     /// Nothing that the server needs.
     Ignored,
@@ -72,7 +72,7 @@ struct PartialData {
     is_end: bool,
 }
 
-/// Headers that go on in the next frame.
+/// A header block that awaits a CONTINUATION frame.
 #[derive(Debug)]
 struct PartialBlock {
     stream: u32,
@@ -80,7 +80,7 @@ struct PartialBlock {
     is_end: bool,
 }
 
-/// The place in what a client sends.
+/// The decoding state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct FrameDecoder {
     has_preface: bool,
@@ -129,7 +129,7 @@ impl FrameDecoder {
         }
     }
 
-    /// The memory of a block of headers that goes on.
+    /// The memory of an incomplete header block.
     pub(super) fn bytes(&self) -> usize {
         self.block.as_ref().map_or(0, |block| block.bytes.capacity())
     }
@@ -146,7 +146,7 @@ impl FrameDecoder {
         Ok(self.has_preface)
     }
 
-    /// Refuses what is wrong whatever the payload is.
+    /// Validates a frame header.
     fn check(&mut self, header: &FrameHeader) -> Result<(), ProtocolViolation> {
         let FrameHeader { length, kind, stream, .. } = *header;
         if length > PAYLOAD_BYTES_MAX {
@@ -211,12 +211,12 @@ impl FrameDecoder {
         }
         bytes.advance(HEADER_BYTES + 1);
         let remaining = length - 1 - padding;
-        // The padding's length counts in the window with the padding.
+        // The pad length byte counts towards flow control too.
         self.data = Some(PartialData { stream, remaining, padding: padding + 1, is_end });
         Ok(self.read_data(bytes))
     }
 
-    /// The next part of the payload of DATA. Its end comes with the last part.
+    /// The next chunk of a DATA payload. Only the last carries END_STREAM.
     fn read_data(&mut self, bytes: &mut BytesMut) -> Option<Frame> {
         let data = self.data.as_mut()?;
         if data.remaining > 0 && bytes.is_empty() {
@@ -229,7 +229,7 @@ impl FrameDecoder {
         let is_end = is_last && data.is_end;
         if is_last {
             self.data = None;
-            // Its length was read already.
+            // The pad length byte was already read.
             self.bytes_to_skip = padding.saturating_sub(1);
         }
         // A frame is shorter than 4 GiB.
@@ -237,7 +237,7 @@ impl FrameDecoder {
         Some(Frame::Data { stream, bytes: part, window, is_end })
     }
 
-    /// A frame that is read when all of it is there.
+    /// Decodes a frame once all of it has arrived.
     fn read_whole_frame(
         &mut self,
         header: &FrameHeader,
@@ -306,7 +306,7 @@ impl FrameDecoder {
         if has_end {
             return Ok(Frame::Headers { stream, block: payload, is_end });
         }
-        // A copy: the read buffer is not to wait for the rest.
+        // Copy, so that the partial block does not pin the read buffer.
         self.block = Some(Box::new(PartialBlock { stream, bytes: BytesMut::from(&payload[..]), is_end }));
         Ok(Frame::PartialHeaders)
     }

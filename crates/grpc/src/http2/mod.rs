@@ -1,12 +1,11 @@
-//! A server of HTTP/2 for gRPC: one task serves a connection and all its calls.
+//! An HTTP/2 server for gRPC: one task serves a connection and all its calls.
 //!
-//! [`Connection`] reads, writes and keeps the time. [`protocol`] holds the rules without I/O: it takes bytes and begins calls, and
-//! their answers become bytes. The layers below have a job each: [`frame_decoder`] cuts bytes into frames, [`hpack`] reads headers,
-//! [`windows`] counts what may be sent, [`response_writer`] writes answers, [`deadlines`] ends calls that take too long,
-//! [`read_receipts`] learns which responses the client has read.
+//! [`Connection`] does the I/O and owns the timer. [`protocol`] is the state machine without I/O; it also enforces
+//! deadlines and tracks read receipts. [`frame_decoder`] splits bytes into frames, [`hpack`] decodes headers,
+//! [`windows`] does flow control, and [`response_writer`] encodes responses.
 //!
-//! Always true: a connection without traffic has no buffer. What a client can make grow has a limit, and what it does wrong ends its
-//! stream or its connection with the code of RFC 9113.
+//! Invariants: an idle connection has no buffer. Everything that a client can make grow is bounded. A protocol error
+//! ends the stream or the connection with the code of RFC 9113.
 
 mod buffer_pool;
 mod connection;

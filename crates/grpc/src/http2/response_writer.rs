@@ -1,8 +1,8 @@
-//! Writes answers, as far as the client takes them.
+//! Encodes responses into frames, subject to flow control.
 //!
-//! Always true: an answer is written straight into what leaves next. Only what the client's windows have no room for waits beside it,
-//! and is charged to the budget.
-//! Every answer has the HTTP status 200 and ends with the status of gRPC in its trailers.
+//! Invariant: a response is encoded directly into the send buffer. Only what does not fit the client's windows or that
+//! buffer is held separately, charged to the budget. Every response has HTTP status 200, and the gRPC status in its
+//! trailers.
 
 use std::sync::Arc;
 
@@ -16,28 +16,27 @@ use crate::compression;
 use crate::error::GrpcStatus;
 use crate::framing::{PREFIX_BYTES, encode, put};
 
-/// With more bytes than this that have not left, answers wait.
+/// The send buffer size at which responses wait.
 pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// `:status: 200`, and `content-type: application/grpc`. Source of the numbers: RFC 7541, appendix A and 6.2.2.
 const RESPONSE_HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0`.
 const OK_TRAILERS: &[u8] = b"\0\x0bgrpc-status\x010";
-/// Empties the table that the server could use for headers. Source: RFC 7541, 6.3.
+/// Sets the size of the server's dynamic table to 0. Source: RFC 7541, 6.3.
 const ZERO_TABLE_SIZE: u8 = 0x20;
 
-/// What leaves on one connection.
+/// The outgoing bytes of one connection.
 #[derive(Debug)]
 pub(super) struct SendBuffer {
     pub(super) bytes: BytesMut,
-    /// What the client takes of all answers.
+    /// The connection's send window.
     pub(super) window: i64,
-    /// The longest payload that it takes.
+    /// The client's maximum frame size.
     pub(super) payload_bytes_max: usize,
-    /// Whether the client expects to hear that its table is not used.
+    /// Whether the next header block must start with a table size update.
     pub(super) needs_table_size_update: bool,
     account: Arc<MemoryAccount>,
-    /// Counts what the client sends against the frames of answers.
     pub(super) flood_limiter: FloodLimiter,
 }
 
@@ -77,16 +76,16 @@ impl SendBuffer {
 /// The server's half of one stream.
 #[derive(Debug)]
 pub(super) struct ResponseState {
-    /// What the client takes of this answer.
+    /// The stream's send window.
     pub(super) window: i64,
     has_sent_headers: bool,
-    /// What waits for room in the windows.
+    /// Bytes blocked by flow control.
     pending: Bytes,
-    /// Its memory, which is freed with its last byte.
+    /// Covers `pending` until it is empty.
     reservation: Option<MemoryReservation>,
-    /// Whether a message was dropped, because the budget does not allow it to wait. The stream is reset then.
+    /// Whether a message was dropped because buffering it exceeds the budget. The stream is then reset.
     pub(super) is_over_budget: bool,
-    /// The trailers, which follow it.
+    /// The trailers to send after `pending`.
     trailers: Option<Bytes>,
     /// Whether the last frame was written.
     pub(super) has_ended: bool,
@@ -116,7 +115,7 @@ impl ResponseState {
     }
 }
 
-/// Writes the answer to one call.
+/// Writes the response to one call.
 pub(crate) struct ResponseWriter<'a> {
     stream: u32,
     response: &'a mut ResponseState,
@@ -128,7 +127,6 @@ impl<'a> ResponseWriter<'a> {
         Self { stream, response, out }
     }
 
-    /// Writes a message.
     pub(crate) fn write_message(&mut self, message: &impl Message) {
         self.write_headers();
         let length = message.encoded_len();
@@ -153,7 +151,7 @@ impl<'a> ResponseWriter<'a> {
         self.flush_pending();
     }
 
-    /// Ends the answer.
+    /// Ends the response with trailers.
     pub(crate) fn finish(&mut self, status: GrpcStatus, text: &str) {
         if self.response.is_over_budget {
             return;
@@ -166,7 +164,7 @@ impl<'a> ResponseWriter<'a> {
         self.flush_pending();
     }
 
-    /// Writes what waits, as far as the client takes it.
+    /// Writes pending bytes, as far as flow control allows.
     pub(super) fn flush_pending(&mut self) {
         while !self.response.pending.is_empty() {
             let count = self.response.pending.len().min(self.send_capacity());
@@ -185,7 +183,7 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
-    /// Writes the headers, if they were not written: a client may wait for them before it goes on.
+    /// Writes the response headers once; a client may wait for them before it continues.
     pub(crate) fn write_headers(&mut self) {
         if !self.response.has_sent_headers {
             self.response.has_sent_headers = true;
@@ -193,7 +191,7 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
-    /// The longest payload that the client takes now.
+    /// The longest DATA payload that may be sent now.
     fn send_capacity(&self) -> usize {
         let window = self.response.window.min(self.out.window).max(0);
         usize::try_from(window).unwrap_or(usize::MAX).min(self.out.payload_bytes_max)
@@ -206,7 +204,7 @@ impl<'a> ResponseWriter<'a> {
     }
 }
 
-/// The block of headers that ends an answer.
+/// The header block that ends a response.
 fn trailers(status: GrpcStatus, text: &str) -> Bytes {
     let mut block = BytesMut::new();
     let mut put_field = |name: &str, value: &str| {

@@ -1,4 +1,4 @@
-//! SETTINGS: what the client says of itself, and what the server says.
+//! The client's and the server's SETTINGS.
 //!
 //! Source: RFC 9113, 6.5.
 
@@ -11,10 +11,9 @@ use super::frame::{
 };
 use super::frame_decoder::PAYLOAD_BYTES_MAX;
 
-/// Calls of one connection at a time. Each queue of a consumer has one that waits.
+/// The most concurrent calls of a connection. A consumer has one long poll per queue.
 pub(super) const CALLS_MAX: usize = 10_000;
-/// What a client may send before the server has read it, for one call and for a connection. Source: RocketMQ 5.5.0, whose window
-/// for a call is the same.
+/// The receive windows of a stream and of the connection. Source: RocketMQ 5.5.0, whose stream window is the same.
 pub(super) const CALL_WINDOW: i64 = 1 << 20;
 pub(super) const CONNECTION_WINDOW: i64 = 4 << 20;
 /// The longest headers of a call. Source: RocketMQ 5.5.0.

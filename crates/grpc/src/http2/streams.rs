@@ -1,7 +1,7 @@
 //! The open streams of a connection, each with its call.
 //!
-//! Always true: a stream keeps its place as long as it is open, and the place keeps its waker. So a call needs no task, and no
-//! allocation to be woken.
+//! Invariant: a stream keeps its slot while it is open, and the slot keeps its waker. So a call needs no task, and
+//! waking it needs no allocation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +25,16 @@ use crate::service;
 /// What the server does with the body of a request.
 #[derive(Debug)]
 pub(super) enum RequestBody {
-    /// Keeps it until the call is admitted and its only message is there.
+    /// Buffered until the call is admitted and its only message is complete.
     Buffered {
         method: Method,
         call: CallContext,
         messages: MessageDecoder,
         _long_headers: Option<MemoryReservation>,
     },
-    /// Passes it on.
+    /// Forwarded to the service as it arrives.
     Streaming(RequestSender),
-    /// Nothing: the answer is known.
+    /// Dropped, because the call needs no more of it.
     Discarded,
 }
 
@@ -44,21 +44,20 @@ pub(super) struct Stream {
     pub(super) body: RequestBody,
     /// What the client may still send.
     pub(super) window: ReceiveWindow,
-    /// What the body still lacks, if the client named its length.
+    /// The bytes of `content-length` not yet received.
     pub(super) content_remaining: Option<u64>,
-    /// Whether the client has sent all.
     pub(super) is_request_complete: bool,
-    /// Decides whether the call is served, if that was not known at once.
+    /// A deferred admission.
     pub(super) admission: Option<service::ResponseFuture<Result<(), Status>>>,
-    /// When the client gives up.
+    /// When `grpc-timeout` expires.
     pub(super) deadline: Option<Instant>,
-    /// When the connection first saw that the call waits for its client.
+    /// When the call was first seen stalled by its client.
     pub(super) stalled_since: Option<Instant>,
-    /// `None` until the request is there.
+    /// `None` until the call starts.
     pub(super) reply: Option<BoxReply>,
     pub(super) response: ResponseState,
     pub(super) read_receipt: Option<ReadReceipt>,
-    /// Whether the stream is among those that wait for the client's windows.
+    /// Whether the stream is in the connection's `blocked` queue.
     pub(super) is_blocked: bool,
 }
 
@@ -91,7 +90,7 @@ impl Stream {
     }
 }
 
-/// Room for one stream after the other.
+/// A reusable entry of the [`StreamTable`].
 struct Slot {
     stream: Option<Stream>,
     call_waker: Arc<CallWaker>,
@@ -108,12 +107,12 @@ impl Slot {
 /// The open streams.
 #[derive(Default)]
 pub(super) struct StreamTable {
-    /// `None` where there was no stream for a while.
+    /// `None` where [`Self::shrink`] has freed a slot.
     slots: Vec<Option<Box<Slot>>>,
     free: Vec<u32>,
-    /// The places that are not `None`.
+    /// The number of slots that are not `None`.
     allocated: usize,
-    /// The place of each stream, by its number.
+    /// The slot of each stream id.
     by_id: BTreeMap<u32, u32>,
     pub(super) wake_queue: Arc<WakeQueue>,
 }
@@ -123,22 +122,20 @@ impl StreamTable {
         self.by_id.len()
     }
 
-    /// The memory of the places, with or without a stream.
+    /// The memory of all allocated slots.
     pub(super) fn bytes(&self) -> usize {
         self.allocated * (size_of::<Slot>() + size_of::<CallWaker>())
     }
 
-    /// The place of a stream, if it is open.
     pub(super) fn slot_of(&self, id: u32) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
-    /// The stream at a place, if there is one.
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Stream> {
         self.slots.get_mut(slot as usize)?.as_mut()?.stream.as_mut()
     }
 
-    /// The same with the waker of its call, which can be woken again from now on.
+    /// The stream in `slot` and its waker, which this rearms.
     pub(super) fn start_poll(&mut self, slot: u32) -> Option<(&mut Stream, &Waker)> {
         let Slot { stream, call_waker: call, waker } = &mut **self.slots.get_mut(slot as usize)?.as_mut()?;
         call.rearm();
@@ -159,7 +156,7 @@ impl StreamTable {
         slot
     }
 
-    /// Ends a stream. Dropping its call gives the call up.
+    /// Removes a stream. Dropping it cancels its call.
     pub(super) fn remove(&mut self, slot: u32) -> Option<Stream> {
         let stream = self.slots.get_mut(slot as usize)?.as_mut()?.stream.take()?;
         self.by_id.remove(&stream.id);
@@ -167,12 +164,12 @@ impl StreamTable {
         Some(stream)
     }
 
-    /// All places with a stream, in the order of the streams.
+    /// The slots of all open streams, by stream id.
     pub(super) fn occupied_slots(&self) -> Vec<u32> {
         self.by_id.values().copied().collect()
     }
 
-    /// Frees the places without a stream. Called from time to time, because the next call may need them again.
+    /// Frees the empty slots. Called only periodically, so that new calls can reuse them.
     pub(super) fn shrink(&mut self) {
         if self.by_id.is_empty() {
             (self.slots, self.free) = Default::default();

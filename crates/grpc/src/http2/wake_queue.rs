@@ -1,7 +1,7 @@
-//! Which calls of a connection can go on.
+//! Tracks which calls of a connection were woken.
 //!
-//! All calls run on the connection's task. Many of them go on together, when the log has synced their messages: the first one wakes
-//! the task, and the others are only noted.
+//! All calls run on the connection's task. Many wake together after a log sync: the first wakes the task, and the
+//! others are only queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ struct Inner {
     slots: Vec<u32>,
     /// The connection's task.
     task: Option<Waker>,
-    /// Whether it has to be woken. While it runs, it looks here before it sleeps.
+    /// Whether the task needs waking. A running task checks the queue before it sleeps.
     is_asleep: bool,
 }
 
-/// Wakes the call at one place, whichever call that is.
+/// Wakes whichever call is in one slot.
 #[derive(Debug)]
 pub(super) struct CallWaker {
     slot: u32,
@@ -61,14 +61,14 @@ impl Wake for CallWaker {
 }
 
 impl WakeQueue {
-    /// Appends the calls that were woken. The task runs.
+    /// Moves the woken slots to `slots`, and marks the task as running.
     pub(super) fn drain_into(&self, slots: &mut VecDeque<u32>) {
         let mut inner = self.0.lock();
         inner.is_asleep = false;
         slots.extend(inner.slots.drain(..));
     }
 
-    /// Called before the task sleeps: false if it has to go on, because a call was woken.
+    /// Marks the task as asleep; false if a call was woken meanwhile.
     pub(super) fn try_sleep(&self, cx: &Context<'_>) -> bool {
         let mut inner = self.0.lock();
         if !inner.slots.is_empty() {

@@ -1,12 +1,12 @@
-//! What a client may still send. Source: RFC 9113, 5.2 and 6.9.
+//! Flow control for received data. Source: RFC 9113, 5.2 and 6.9.
 
-/// The window of a client, for a call or for the connection.
+/// The receive window of a stream or a connection.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     size: i64,
     /// What the client may still send.
     remaining: i64,
-    /// What was read and not given back yet.
+    /// Bytes received since the last WINDOW_UPDATE.
     read: i64,
 }
 
@@ -15,14 +15,14 @@ impl ReceiveWindow {
         Self { size, remaining: size, read: 0 }
     }
 
-    /// Takes what the client sent; false if that is more than it may send.
+    /// Accounts for received bytes; false if they exceed the window.
     pub(super) fn consume(&mut self, bytes: u32) -> bool {
         self.remaining -= i64::from(bytes);
         self.read += i64::from(bytes);
         self.remaining >= 0
     }
 
-    /// Opens the window again when half of it is used: by how much, if that is worth a frame.
+    /// The increment for a WINDOW_UPDATE, once half of the window is used.
     pub(super) fn reopen(&mut self) -> Option<u32> {
         if self.read < self.size / 2 {
             return None;

@@ -1,8 +1,8 @@
-//! The messages of `apache.rocketmq.v2`, RocketMQ's protocol for gRPC, and of gRPC's standard services.
+//! The messages of `apache.rocketmq.v2`, RocketMQ's gRPC protocol, and of gRPC's standard services.
 //!
-//! They are generated from the files in `proto/` by `just generate`, and checked in so that a build needs no protobuf compiler.
+//! `just generate` generates them from `proto/`. They are checked in, so a build needs no protobuf compiler.
 //!
-//! Always true: a field that this crate does not know is skipped, and an enum keeps numbers that it does not know.
+//! Unknown fields are skipped, and unknown enum values are preserved.
 
 mod time;
 

@@ -18,7 +18,7 @@ type Requests = MessageStream<Result<HealthCheckRequest, GrpcError>>;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HealthService(watch::Sender<HealthPhase>);
 
-/// An endpoint only moves down this list.
+/// The phase only advances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum HealthPhase {
     #[default]
@@ -34,7 +34,7 @@ impl HealthService {
         self.0.send_modify(|phase| *phase = HealthPhase::Draining.max(*phase));
     }
 
-    /// The same, and ends the streams of the standard services.
+    /// Like [`Self::drain`], and also ends the streams of the standard services.
     pub(crate) fn stop(&self) {
         self.0.send_replace(HealthPhase::Stopped);
     }
@@ -61,7 +61,7 @@ impl HealthService {
         stream::once(single_request(requests)).map_ok(statuses).try_flatten()
     }
 
-    /// The same responses, which end with an error once the endpoint has stopped and none is ready.
+    /// Wraps `responses` to end with an error once the endpoint has stopped and none is ready.
     pub(super) fn until_stop<A: Send + 'static>(
         &self,
         responses: impl Stream<Item = Result<A, GrpcError>> + Send + 'static,
@@ -87,7 +87,7 @@ impl HealthService {
     }
 
     async fn wait_for_phase(self, target: HealthPhase) {
-        // This holds a sender.
+        // Cannot fail: `self` holds a sender.
         let _ = self.0.subscribe().wait_for(|phase| *phase >= target).await;
     }
 }

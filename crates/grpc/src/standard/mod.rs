@@ -1,6 +1,7 @@
 //! gRPC's standard services: health checks and server reflection.
 //!
-//! Always true: they need no user, take only short requests, and never delay a shutdown. Errors are gRPC's own statuses.
+//! Invariant: they need no authentication, accept only short requests, and never delay a shutdown. Errors are gRPC
+//! statuses.
 
 mod health;
 mod reflection;

@@ -23,9 +23,9 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 
 #[derive(Default)]
 struct Schema {
-    /// By its path each encoded file, followed by all that it imports.
+    /// By path: the encoded file, followed by its imports.
     files: BTreeMap<String, Vec<Bytes>>,
-    /// By its full name the path of the file that declares something.
+    /// By full symbol name: the path of the declaring file.
     symbols: BTreeMap<String, String>,
     services: Vec<String>,
 }

@@ -131,7 +131,7 @@ async fn a_response_waits_for_the_clients_windows() {
                 body.extend(frame.payload);
                 let open = match lengths.len() {
                     1 => window_update(1, 1),
-                    // A larger first window opens those of all streams.
+                    // A larger initial window applies to open streams too.
                     2 => setting(4, 5),
                     _ => window_update(1, 1000),
                 };
@@ -243,7 +243,7 @@ async fn an_unresponsive_client_is_pinged_and_then_dropped() {
     client.write(&frame(PING, ACK, 0, &ping.payload)).await;
     assert_eq!(client.next().await.kind, PING);
     assert_eq!(started.elapsed().as_secs(), 60);
-    // The beginning of a frame is no answer.
+    // A partial frame does not count as activity.
     client.write(&[0, 0]).await;
     assert_eq!(client.try_next().await, None);
     assert_eq!(started.elapsed().as_secs(), 80);
@@ -338,7 +338,7 @@ proptest! {
                     break;
                 }
             }
-            // A server that panics says nothing before the end.
+            // A server that panics closes without a GOAWAY.
             let mut last = None;
             let addrs = async { while let Some(frame) = client.try_next().await { last = Some(frame.kind) } };
             if tokio::time::timeout(Duration::from_secs(10), addrs).await.is_ok() {

@@ -1,4 +1,4 @@
-//! The server against another implementation of HTTP/2: many calls, small windows, large messages, and calls that are given up.
+//! The server against hyper's HTTP/2 client: many calls, small windows, large messages, and cancellations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ fn request(method: &str, message: &impl prost::Message) -> Request<Full<Bytes>> 
         .unwrap()
 }
 
-/// The messages of an answer.
+/// The messages of a response.
 async fn read_messages<M: prost::Message + Default>(
     mut sender: SendRequest<Full<Bytes>>,
     request: Request<Full<Bytes>>,
@@ -92,7 +92,7 @@ async fn a_call_that_the_client_cancels_is_dropped_and_the_others_continue() {
         let client = client.clone();
         async move { client.call::<HeartbeatResponse>("Heartbeat", &request).await }
     };
-    // The connection has one as well.
+    // The connection holds a clone too, so open it before counting.
     heartbeat(0).await.unwrap();
     let idle = Arc::strong_count(&echo.in_flight);
     let other = tokio::spawn(heartbeat(60_000));

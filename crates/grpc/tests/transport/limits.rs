@@ -61,7 +61,7 @@ impl CallEnd {
     }
 }
 
-/// Reads until a stream ends, and answers pings.
+/// Reads until a stream ends, and acknowledges pings.
 async fn read_to_end(client: &mut RawClient, stream: u32) -> CallEnd {
     let mut end = CallEnd::default();
     loop {

@@ -1,11 +1,11 @@
-//! A response has arrived when its client has answered a PING behind it.
+//! Read receipts: a response counts as read once the client acknowledges a later PING.
 
 use std::time::Duration;
 
 use crate::support::EchoService;
 use crate::support::raw::*;
 
-/// Makes a receive whose arrival the service watches, and reads its response.
+/// Makes a receive whose read receipt the service holds, and reads its response.
 async fn receive_with_receipt(client: &mut RawClient, stream: u32) {
     let head = headers("ReceiveMessage", &[("x-mq-client-id", "watched")]);
     client.write(&request(stream, &head, &prefixed(false, &[]))).await;

@@ -16,7 +16,7 @@ fn host(number: u8) -> IpAddr {
     [10, 0, 0, number].into()
 }
 
-/// A client on host 1, and servers on the hosts 2 and 3. The name `mq` leads to host 2.
+/// A client on host 1, and servers on hosts 2 and 3. The name `mq` resolves to host 2.
 struct Fixture {
     network: MemoryNetwork,
     client: Network,

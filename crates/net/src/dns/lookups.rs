@@ -1,7 +1,7 @@
-//! The lookups of each host name, and their last answer.
+//! Tracks the DNS lookups of each host name, and caches the last answer.
 //!
-//! Always true: only the answer of a later lookup replaces an answer. A failure never does, but no connection uses
-//! the answer while DNS denies that the name exists: the address may have passed to another server.
+//! Invariant: only a later successful lookup replaces a cached answer. While DNS reports that the name does not exist,
+//! connections do not use the answer: the address may have been reassigned.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,18 +13,18 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The most names that a host keeps.
+/// The most names that a host caches.
 const NAMES_MAX: usize = 4096;
 /// The most lookups of one name in flight.
 const PENDING_MAX: usize = 8;
 /// A lookup that takes longer has probably lost its query, and the next caller starts another one.
 const QUERY_LOSS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest wait for a new answer before the last one is used. It is small beside an election timeout.
+/// The minimum wait for a fresh answer before falling back to the cached one. Far below an election timeout.
 const FALLBACK_DELAY_MIN: Duration = Duration::from_millis(25);
-/// The kind of the error when DNS has answered that a name has no address.
+/// The error kind for a negative DNS answer.
 pub(super) const NO_SUCH_NAME: io::ErrorKind = io::ErrorKind::HostUnreachable;
 
-/// The addresses of a name, with port 0. Unlike IP addresses they keep the scope of IPv6.
+/// The addresses of a name, with port 0. Unlike `IpAddr`, `SocketAddr` keeps the IPv6 scope.
 pub(super) type DnsAnswer = io::Result<Vec<SocketAddr>>;
 
 /// The names that one host has looked up.
@@ -32,7 +32,7 @@ pub(super) type DnsAnswer = io::Result<Vec<SocketAddr>>;
 pub(super) struct DnsCache(BTreeMap<String, Arc<NameLookups>>);
 
 impl DnsCache {
-    /// The lookups of a name. A full table drops the name that has been unused for longest.
+    /// Returns the lookups of `name`. A full cache evicts the least recently looked-up name.
     pub(super) fn get_or_insert(&mut self, name: &str) -> Arc<NameLookups> {
         if self.0.len() >= NAMES_MAX && !self.0.contains_key(name) {
             let oldest = self.0.iter().min_by_key(|(_, lookups)| lookups.state.lock().started_at);
@@ -50,17 +50,16 @@ pub(super) struct NameLookups {
     finished: Notify,
 }
 
-/// One lookup.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DnsLookup {
-    /// Counts the lookups of the name, from 1.
+    /// The sequence number for this name, from 1.
     number: u64,
     started_at: Instant,
 }
 
 #[derive(Debug, Default)]
 struct LookupState {
-    /// The numbers of the latest lookup that has begun, that has ended, and that has succeeded.
+    /// The sequence numbers of the latest lookups to start, finish and succeed.
     last_started: u64,
     last_finished: u64,
     last_succeeded: u64,
@@ -70,13 +69,13 @@ struct LookupState {
     pending: usize,
     addresses: Vec<SocketAddr>,
     failure: Option<io::Error>,
-    /// How long the last answer took, of those that lost no query.
+    /// The latency of the last successful lookup that was faster than [`QUERY_LOSS_TIMEOUT`].
     usual_latency: Duration,
 }
 
 impl NameLookups {
-    /// Returns the latest lookup if it is younger than `age_max` or still promises an answer. Otherwise `run` gets a new one, and
-    /// must see to its [end](Self::finish).
+    /// Returns the latest lookup if it is younger than `age_max` or still in flight. Otherwise passes a new one to
+    /// `run`, which must [finish](Self::finish) it.
     pub(super) fn join_or_start(&self, age_max: Duration, run: impl FnOnce(DnsLookup)) -> DnsLookup {
         let mut state = self.state.lock();
         if let Some(started_at) = state.started_at {
@@ -131,12 +130,12 @@ impl NameLookups {
         self.finished.notify_waiters();
     }
 
-    /// The addresses of the last answer, even if the name has been denied since.
+    /// The cached addresses, even if DNS has since reported that the name does not exist.
     pub(super) fn last_addresses(&self) -> Vec<SocketAddr> {
         self.state.lock().addresses.clone()
     }
 
-    /// The last answer, or why there is none to connect to.
+    /// The cached addresses, or the error if none are usable.
     pub(super) fn last_answer(&self) -> DnsAnswer {
         let state = self.state.lock();
         match &state.failure {
@@ -147,12 +146,12 @@ impl NameLookups {
         }
     }
 
-    /// Whether the last answer is that of this lookup, or of a later one.
+    /// Whether `lookup` or a later one has succeeded.
     pub(super) fn has_succeeded(&self, lookup: DnsLookup) -> bool {
         self.state.lock().last_succeeded >= lookup.number
     }
 
-    /// Waits until that is so.
+    /// Waits until `lookup` or a later one has succeeded.
     pub(super) async fn wait_for_success(&self, lookup: DnsLookup) {
         self.wait_until(|state| state.last_succeeded >= lookup.number).await;
     }
@@ -162,7 +161,7 @@ impl NameLookups {
         self.wait_until(|state| state.last_finished > 0).await;
     }
 
-    /// Waits until this lookup has ended, or there is any answer to connect to.
+    /// Waits until `lookup` has finished, or any usable answer is cached.
     pub(super) async fn wait_for_any_answer(&self, lookup: DnsLookup) {
         self.wait_until(|state| {
             state.last_finished >= lookup.number || state.last_succeeded > state.last_not_found

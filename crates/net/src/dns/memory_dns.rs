@@ -1,4 +1,4 @@
-//! The DNS of a network in memory, which a test can make slow, stale or failing for each host. It draws no random numbers.
+//! Simulated DNS for the in-memory network. A test can make it slow, stale or failing per host. It uses no randomness.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::lookups::{DnsAnswer, DnsCache, NO_SUCH_NAME, NameLookups};
 
-/// What is wrong with the lookups of a host in memory.
+/// A fault injected into the DNS lookups of a simulated host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DnsFault {
     /// Each lookup takes this long.
@@ -24,7 +24,7 @@ type Records = BTreeMap<String, Vec<IpAddr>>;
 #[derive(Debug, Default)]
 pub(crate) struct MemoryDns {
     records: Records,
-    /// By host: its fault, and the records when that began.
+    /// Each host's fault, and the records at the time of injection.
     faults: BTreeMap<IpAddr, (DnsFault, Records)>,
     caches: BTreeMap<IpAddr, DnsCache>,
 }
@@ -41,7 +41,7 @@ impl MemoryDns {
         }
     }
 
-    /// Drops the answers of a host whose programs have ended.
+    /// Clears the cache of a host whose processes have exited.
     pub(crate) fn clear_cache(&mut self, host: IpAddr) {
         self.caches.remove(&host);
     }

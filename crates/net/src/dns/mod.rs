@@ -1,4 +1,4 @@
-//! Host names: the one place that looks them up (docs/adr/0081).
+//! All host name resolution (docs/adr/0081).
 
 #[cfg(test)]
 mod dns_tests;

@@ -1,7 +1,7 @@
-//! Turns `host:port` into socket addresses.
+//! Resolves `host:port` to socket addresses.
 //!
-//! Always true: a lookup outlives its caller. Each connection asks for a new answer, and uses the last one while that is late or
-//! has failed. An IP address causes no lookup and no wait.
+//! Invariant: a lookup continues when its caller is cancelled. Each connection attempt starts a fresh lookup, and falls
+//! back to the cached answer if that is late or fails. An IP address needs no lookup.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::lookups::{DnsAnswer, DnsCache, DnsLookup, NO_SUCH_NAME, NameLookups};
 use crate::memory::MemoryNetwork;
 
-/// How long a lookup counts for callers that do not connect. Source: RocketMQ `BrokerOuterAPI.dnsLookupAddressByDomain`.
+/// How long callers that do not connect reuse an answer. Source: RocketMQ `BrokerOuterAPI.dnsLookupAddressByDomain`.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 /// How often a name is looked up again while its last address does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,12 +25,12 @@ const THREADS_MAX: usize = 512;
 static SYSTEM_CACHE: LazyLock<Mutex<DnsCache>> = LazyLock::new(Mutex::default);
 static THREAD_PERMITS: Semaphore = Semaphore::const_new(THREADS_MAX);
 
-/// The host names as one host sees them. Each address is `host:port`.
+/// A host's DNS resolver. Each `address` parameter is `host:port`.
 #[derive(Debug, Clone, Copy)]
 pub enum Resolver<'a> {
     /// The resolver of this machine. The whole process shares its answers.
     System,
-    /// That of a host in memory.
+    /// The resolver of a simulated host.
     Memory(&'a MemoryNetwork, IpAddr),
 }
 
@@ -83,8 +83,8 @@ impl Resolver<'_> {
         with_port(lookups.last_addresses(), port)
     }
 
-    /// One address for each server that has this name, sorted; the name itself if it has no address. A server often has addresses of
-    /// several kinds, so IPv6 counts only without IPv4, and the loopback only without others.
+    /// One address per server behind this name, sorted; the name itself if it does not resolve. To list each server
+    /// once, IPv4 is preferred to IPv6, and both to loopback.
     pub async fn server_addresses(self, address: &str) -> Vec<String> {
         let mut found = self.addresses(address, CACHE_TTL).await;
         let kind = |address: &SocketAddr| (address.ip().is_loopback(), address.is_ipv6());
@@ -95,7 +95,7 @@ impl Resolver<'_> {
         found.iter().map(SocketAddr::to_string).collect()
     }
 
-    /// The addresses of a name, for a thread that may block. In memory this takes no time.
+    /// Resolves an address, blocking the thread. A simulated lookup returns at once.
     pub fn addresses_blocking(self, address: &str) -> io::Result<Vec<SocketAddr>> {
         let (name, port) = match parse(address)? {
             ParsedAddress::Name(name, port) => (name, port),
@@ -133,7 +133,7 @@ impl Resolver<'_> {
         lookups.wait_for_any_answer(lookup).await;
         lookups.wait_until_finished_or_late(lookup).await;
         let last = lookups.last_answer()?;
-        // The former address of a host that has moved may be silent for longer than the caller waits.
+        // The old address of a moved host may hang past the caller's timeout, so keep resolving while connecting.
         let moved = async {
             while !lookups.has_succeeded(lookup) {
                 if tokio::time::timeout(RETRY_INTERVAL, lookups.wait_for_success(lookup)).await.is_err() {
@@ -179,7 +179,7 @@ impl Resolver<'_> {
     }
 }
 
-/// A lookup cannot be cancelled. On a thread of tokio's pool it would delay the shutdown of its runtime.
+/// Uses a dedicated thread: a lookup cannot be cancelled, and in tokio's blocking pool it would delay shutdown.
 fn spawn_lookup(lookups: Arc<NameLookups>, name: String, lookup: DnsLookup) -> io::Result<()> {
     let permit = THREAD_PERMITS.try_acquire().map_err(|_| {
         io::Error::other(format!(
@@ -197,7 +197,8 @@ fn system_lookup(name: &str) -> DnsAnswer {
     Ok((name, 0).to_socket_addrs().map_err(classify_not_found)?.collect())
 }
 
-/// The standard library shows the code of `getaddrinfo` only as text. An unknown text counts as a failure of DNS.
+/// Detects a negative answer from the error text, since `std` hides the `getaddrinfo` code. An unknown text counts as a
+/// DNS failure.
 pub(super) fn classify_not_found(error: io::Error) -> io::Error {
     // Source: `gai_strerror` of glibc, musl and macOS, for EAI_NONAME and EAI_NODATA.
     const NOT_FOUND_TEXTS: [&str; 4] =

@@ -15,10 +15,9 @@ use tokio::time::{Instant, Sleep};
 
 use super::MemoryNetwork;
 
-/// How much one direction of a connection holds before its writer has to wait: as much as a socket's buffers.
+/// The buffer size of one direction, comparable to a socket's.
 const PIPE_BYTES: usize = 256 * 1024;
 
-/// One direction of a connection.
 pub(super) struct Pipe {
     network: MemoryNetwork,
     pub(super) from: IpAddr,
@@ -33,9 +32,9 @@ struct PipeState {
     /// The bytes in flight, and when they arrive.
     chunks: VecDeque<(Instant, Bytes)>,
     bytes: usize,
-    /// The writer has gone: the reader finds the end behind the bytes in flight.
+    /// The writer has closed: the reader gets EOF after the bytes in flight.
     is_finished: bool,
-    /// The reader has gone, or the connection broke.
+    /// The reader was dropped, or the connection was reset.
     is_broken: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -138,7 +137,7 @@ impl MemoryReader {
 
 impl Drop for MemoryReader {
     fn drop(&mut self) {
-        // A host without power cannot tell its peers.
+        // A powered-off host sends no reset.
         if !self.pipe.network.inner.lock().powered_off.contains(&self.pipe.to) {
             self.pipe.reset();
         }

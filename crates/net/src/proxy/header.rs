@@ -1,6 +1,7 @@
-//! Parses the header. Source: HAProxy's `proxy-protocol.txt`, sections 2.1 and 2.2.
+//! Parses a PROXY header. Source: HAProxy's `proxy-protocol.txt`, sections 2.1 and 2.2.
 //!
-//! No other protocol on our ports begins like a header: as the length of a remoting frame, either signature is above 200 MiB.
+//! No other protocol on our ports starts like a header: read as a remoting frame length, either signature exceeds 200
+//! MiB.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,17 +11,17 @@ const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V1_BYTES_MAX: usize = 107;
 /// The format allows 64 KiB of extensions. Balancers send a few hundred bytes at most.
 const V2_BYTES_MAX: usize = 4096;
-/// The bytes before those that a header of version 2 announces.
+/// The fixed part of a version 2 header, which its length field excludes.
 const V2_FIXED_BYTES: usize = 16;
 
 /// What the first bytes of a connection are.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedHeader {
-    /// They belong to another protocol.
+    /// The bytes belong to another protocol.
     Absent,
-    /// They may become a header.
+    /// More bytes are needed.
     Incomplete,
-    /// A header of this length. That of a health check names no client.
+    /// A complete header. A health check's header names no client.
     Header { bytes: usize, client: Option<SocketAddr> },
 }
 

@@ -1,6 +1,6 @@
-//! The address of a connection's other end.
+//! The address of a connection's peer, which a PROXY header can override.
 //!
-//! Always true: it changes at most once, and before the first byte of the connection is delivered.
+//! Invariant: the address changes at most once, before the first payload byte is delivered.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::allowed_hosts::ConnectionAddrs;
 #[derive(Debug, Clone)]
 pub struct PeerAddress {
     socket: SocketAddr,
-    /// The client in the header. Only a connection that may have a header has this.
+    /// The client named in the PROXY header. `None` if the port accepts no such header.
     claimed: Option<Arc<OnceLock<SocketAddr>>>,
     is_trusted: bool,
 }
@@ -45,7 +45,7 @@ impl PeerAddress {
         *self.claimed.as_ref().and_then(|claimed| claimed.get()).unwrap_or(&self.socket)
     }
 
-    /// Takes the address of a header. Returns whether it becomes the address of the peer.
+    /// Records the client named in a header. Returns whether it becomes the peer address.
     pub(super) fn set_claimed_client(&self, address: SocketAddr) -> bool {
         self.claimed.as_ref().is_some_and(|claimed| claimed.set(address).is_ok()) && self.is_trusted
     }

@@ -32,7 +32,7 @@ fn listen(trusted: &str) -> (Network, Listener, String) {
     (network, listener, address)
 }
 
-/// The peer and the bytes that a server sees when `sent` arrives in pieces of this length.
+/// The peer and the bytes that a server sees when `sent` arrives in chunks of `chunk_bytes`.
 async fn received_by_server(
     trusted: &str,
     sent: &[u8],

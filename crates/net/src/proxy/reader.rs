@@ -1,7 +1,7 @@
-//! Removes the header from an accepted connection, during its first reads.
+//! Strips the PROXY header from an accepted connection during its first reads.
 //!
-//! Always true: only the very first bytes can be a header, so a client behind a proxy that sends one cannot add its own. A header
-//! that has begun has a deadline. A connection that sends nothing is left to the server's idle timeout.
+//! Invariant: only the very first bytes can be a header, so a client behind a proxy cannot add its own. A partial
+//! header has a deadline. A connection that sends nothing is left to the server's idle timeout.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,14 +23,14 @@ use crate::stream::{ReadHalf, Stream, WriteHalf};
 
 /// The time from the first byte of a header to its last.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The free space for each further read of a header.
+/// The buffer space reserved for each further read of a header.
 const READ_BYTES: usize = 512;
 
 /// What the connections of one port share.
 #[derive(Debug)]
 pub struct ProxyRules {
     trusted: TrustedProxies,
-    /// A header that names a client outside it closes the connection.
+    /// A header that names any other client closes the connection.
     allowed_hosts: AllowedHosts,
     /// Headers whose address did not become the peer's.
     untrusted_count: AtomicU64,
@@ -78,7 +78,7 @@ impl ProxiedStream {
 #[derive(Debug)]
 pub struct ProxiedReader {
     pub(crate) inner: ReadHalf,
-    /// Until the header is read, or known to be absent.
+    /// `Some` until the header is read or known to be absent.
     pending_header: Option<PendingHeader>,
     /// The header so far; afterwards the bytes that were read with it.
     buffered: BytesMut,
@@ -100,7 +100,7 @@ impl ProxiedReader {
     ) -> Poll<io::Result<()>> {
         if let Some(pending_header) = &mut self.pending_header {
             if self.buffered.is_empty() {
-                // Most connections have no header: then the bytes are where they belong already.
+                // Most connections have no header, so read straight into the caller's buffer.
                 let before = buffer.filled().len();
                 ready!(Pin::new(&mut self.inner).poll_read(cx, buffer))?;
                 let read = &buffer.filled()[before..];
@@ -136,7 +136,7 @@ impl ProxiedReader {
 }
 
 impl PendingHeader {
-    /// Reads until `buffered` holds a whole header, and removes it; or until it turns out to be none.
+    /// Reads until `buffered` holds a whole header, which it removes, or clearly holds none.
     fn poll_header(
         &mut self,
         cx: &mut Context<'_>,
@@ -188,7 +188,7 @@ impl PendingHeader {
     }
 }
 
-/// Counts an event, and returns the count less and less often, for a log line.
+/// Counts an event. Returns the count at powers of two, to rate-limit logging.
 fn count_for_log(events: &AtomicU64) -> Option<u64> {
     Some(events.fetch_add(1, Ordering::Relaxed) + 1).filter(|count| count.is_power_of_two())
 }

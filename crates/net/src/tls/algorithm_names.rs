@@ -10,7 +10,7 @@ use rustls::CertificateError::{
 };
 use rustls::Error::InvalidCertificate;
 
-/// Puts a handshake's error about an unsupported signature algorithm into words. Returns other errors unchanged.
+/// Makes a handshake error about an unsupported signature algorithm readable. Returns other errors unchanged.
 pub fn name_signature_algorithm(error: io::Error) -> io::Error {
     let algorithm = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(InvalidCertificate(UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. })) => {

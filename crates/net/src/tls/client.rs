@@ -16,7 +16,7 @@ use super::stream::TlsStream;
 use super::trust::{Trust, TrustVerifier};
 use crate::stream::Stream;
 
-/// TLS for outgoing connections. Clones share it.
+/// The TLS configuration for outgoing connections. Clones share it.
 #[derive(Debug, Clone)]
 pub struct ClientTls(Arc<RwLock<Arc<ClientConfig>>>);
 
@@ -36,17 +36,17 @@ impl ClientTls {
         *self.0.write() = config(trust, identity);
     }
 
-    /// The same for a client that asks for a protocol.
+    /// Requests `protocol` through ALPN.
     #[cfg(test)]
     pub(crate) fn with_alpn(self, protocol: &str) -> Self {
         Arc::make_mut(&mut self.0.write()).alpn_protocols = vec![protocol.into()];
         self
     }
 
-    /// Runs the TLS handshake on a new connection; ready when both ends agree.
+    /// Completes the TLS handshake on a new connection.
     pub(crate) async fn connect(&self, stream: Stream) -> io::Result<Stream> {
         let config = Arc::clone(&self.0.read());
-        // An address is not sent to the server, and neither Trireme's servers nor Java's ask for a name.
+        // An IP address is not sent as SNI, which neither Trireme's servers nor Java's require.
         let name = ServerName::IpAddress(stream.peer().ip().into());
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
         let mut stream = TlsStream::dialed(stream, connection);
@@ -67,7 +67,7 @@ fn config(trust: Trust, identity: Option<&Identity>) -> Arc<ClientConfig> {
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity.0))))
         }
     };
-    // Sessions are stored by the server's name, and many servers here share one address. Connections live long anyway.
+    // Sessions are cached by server name, and many servers share one IP address. Connections are long-lived anyway.
     config.resumption = Resumption::disabled();
     Arc::new(config)
 }

@@ -6,10 +6,10 @@ pub enum TlsError {
     /// A PEM text without a certificate.
     #[error("it has no certificate in PEM form")]
     NoCertificate,
-    /// A certificate that is damaged or cut off.
+    /// A corrupt or truncated certificate.
     #[error("certificate {number} in it is damaged: {reason}")]
     CertificateDamaged {
-        /// Its number, from 1.
+        /// The certificate's position in the file, from 1.
         number: usize,
         /// The reason.
         reason: String,
@@ -17,31 +17,31 @@ pub enum TlsError {
     /// A PEM text without a private key.
     #[error("it has no private key in PEM form")]
     NoKey,
-    /// A private key that is damaged, cut off, or of a kind that TLS does not know.
+    /// A private key that is corrupt, truncated, or of an unsupported type.
     #[error("its private key cannot be used: {0}")]
     KeyUnusable(String),
     /// An encrypted key and no password.
     #[error("its private key is encrypted, and there is no password for it")]
     PasswordMissing,
-    /// An encrypted key that the password does not open.
+    /// The password does not decrypt the key.
     #[error("wrong password for its private key")]
     PasswordWrong,
-    /// An encryption that is not known.
+    /// An unsupported key encryption.
     #[error(
         "its private key is encrypted by {0}, which is not known here. `openssl pkcs8 -topk8 -in old.key -out new.key` writes it anew; \
          OpenSSL 3 may want `-provider legacy -provider default` as well"
     )]
     EncryptionUnknown(String),
-    /// A key in a form that is not known.
+    /// An unsupported key format.
     #[error(
         "its private key is written as {0:?}. `openssl pkcs8 -topk8 -in old.key -out new.key` writes it as TLS takes it, or \
          `ssh-keygen -p -m PKCS8 -f copy.key` if it comes from OpenSSH"
     )]
     KeyKindUnknown(String),
-    /// A certificate that was made for another key, as between two writes of somebody who replaces both.
+    /// The certificate does not match the key, for example midway through replacing both files.
     #[error("the certificate belongs to another private key")]
     KeyOfAnother,
-    /// Certificates that cannot serve as authorities.
+    /// Certificates that are unusable as CAs.
     #[error("these certificates cannot be trusted: {0}")]
     TrustUnusable(String),
 }

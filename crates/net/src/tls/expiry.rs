@@ -1,19 +1,18 @@
-//! When a chain of certificates stops being valid. Pure.
+//! Computes when a certificate chain expires.
 
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
 use x509_cert::name::Name;
 
-/// The earliest end of validity in a chain.
+/// The earliest expiry in a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
     /// In seconds since 1970.
     pub at: u64,
-    /// Whether an authority's certificate ends then, before the one that it has signed.
+    /// Whether a CA certificate expires first, before the leaf.
     pub is_ca_certificate: bool,
 }
 
-/// The names and the end of one certificate.
 #[derive(Debug, Clone)]
 pub(super) struct CertificateValidity {
     issuer: Name,
@@ -22,8 +21,8 @@ pub(super) struct CertificateValidity {
 }
 
 impl Expiry {
-    /// Follows the issuers by name. A bundle may hold unrelated authorities, which do not count. It may also hold several
-    /// certificates of a renewed authority, of which the latest counts.
+    /// Follows the issuers by name. Unrelated CAs in a bundle are ignored. Of several certificates for a renewed CA,
+    /// the one that expires last counts.
     pub(super) fn from_chain(leaf: CertificateValidity, mut others: Vec<CertificateValidity>) -> Self {
         let mut at = leaf.not_after;
         let mut issuer = leaf.issuer;
@@ -39,7 +38,7 @@ impl Expiry {
 
 impl CertificateValidity {
     pub(super) fn from_der(certificate: &[u8]) -> Option<Self> {
-        // `Raw` takes the serial numbers that RFC 5280 forbids, as peers do.
+        // `Raw` accepts the serial numbers that RFC 5280 forbids, as peers do.
         let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
         let signed = certificate.tbs_certificate();
         let not_after = signed.validity().not_after.to_unix_duration().as_secs();

@@ -1,4 +1,4 @@
-//! The identity of one end: its certificate with the chain of its authorities, and the private key.
+//! A TLS identity: a certificate chain and its private key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ use super::expiry::{CertificateValidity, Expiry};
 use super::trust::TrustedCertificates;
 use super::{pem, private_key};
 
-/// Why a key that is whole is not taken. Source: `ring`, whose signatures these are.
+/// Why a well-formed key is rejected. Source: the signature algorithms of `ring`.
 const UNSUPPORTED_KEY_MESSAGE: &str =
     "it is neither RSA with 2048 to 4096 bits, nor ECDSA over P-256 or P-384, nor Ed25519";
 
-/// What stands in front of a certificate. Source: OpenSSL `PEM_STRING_X509`, `PEM_STRING_X509_OLD`, `PEM_STRING_X509_TRUSTED`.
+/// The PEM labels of a certificate. Source: OpenSSL `PEM_STRING_X509`, `PEM_STRING_X509_OLD`,
+/// `PEM_STRING_X509_TRUSTED`.
 const CERTIFICATE_LABELS: [&str; 3] = ["CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"];
 
 /// The name in generated certificates. No peer checks it.
@@ -40,7 +41,7 @@ impl Identity {
         Self::new(read_certificates(certificates)?, private_key::read(key, password)?)
     }
 
-    /// Generates a key and a self-signed certificate: it encrypts, and proves nothing.
+    /// Generates a key and a self-signed certificate, which give encryption without authentication.
     pub fn made_up() -> Result<Self, TlsError> {
         let unusable = |error: rcgen::Error| TlsError::KeyUnusable(error.to_string());
         let generated =
@@ -55,25 +56,25 @@ impl Identity {
     ) -> Result<Self, TlsError> {
         let key = any_supported_type(&key)
             .map_err(|_| TlsError::KeyUnusable(UNSUPPORTED_KEY_MESSAGE.to_owned()))?;
-        // The public key lies in the certificate as it is. Looking for its bytes works for certificates of version 1 as well,
-        // which RocketMQ's own instructions make, and which rustls does not read.
+        // Find the leaf by searching for the public key's bytes. That also works for X.509 v1 certificates, which
+        // RocketMQ's instructions produce and rustls cannot parse.
         if let Some(public) = key.public_key() {
             let is_leaf = |certificate: &CertificateDer<'_>| {
                 certificate.windows(public.len()).any(|part| part == public.as_ref())
             };
-            // Peers expect the own one first; the order of the others does not matter to them.
+            // Peers expect the leaf first; the order of the rest does not matter.
             let leaf = certificates.iter().position(is_leaf).ok_or(TlsError::KeyOfAnother)?;
             certificates[..=leaf].rotate_right(1);
         }
         Ok(Self(Arc::new(CertifiedKey::new(certificates, key))))
     }
 
-    /// When the certificate or one of its chain expires, in seconds since 1970; `None` when it has no such time in the usual form.
+    /// The earliest expiry in the chain, in seconds since 1970; `None` if the leaf cannot be parsed.
     pub fn expires_at(&self) -> Option<u64> {
         self.expiry(&[]).map(|expiry| expiry.at)
     }
 
-    /// The same with the rest of its chain, as far as that is among these authorities.
+    /// Like [`Self::expires_at`], but also follows the chain into `authorities`.
     pub fn expiry(&self, authorities: &[TrustedCertificates]) -> Option<Expiry> {
         let (leaf, others) = self.0.cert.split_first()?;
         let others = others.iter().filter_map(|certificate| CertificateValidity::from_der(certificate));
@@ -88,8 +89,8 @@ pub(super) fn read_certificates(file: &[u8]) -> Result<Vec<CertificateDer<'stati
     let certificates = sections.into_iter().zip(1..).map(|(section, number)| {
         let corrupt = |reason: String| TlsError::CertificateDamaged { number, reason };
         let mut bytes = section.map_err(corrupt)?.into_contents();
-        // PEM says nothing about what it carries: the outermost frame at least has to be whole. Behind it OpenSSL may have written
-        // what it trusts the certificate for.
+        // PEM does not validate its contents, so check that the outer DER element is complete. Drop the trust settings
+        // that OpenSSL may append.
         let mut reader = SliceReader::new(&bytes).map_err(|error| corrupt(error.to_string()))?;
         reader.decode::<AnyRef<'_>>().map_err(|error| corrupt(error.to_string()))?;
         let length = usize::try_from(reader.position()).unwrap_or(bytes.len());

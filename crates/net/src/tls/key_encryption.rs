@@ -1,8 +1,8 @@
-//! Opens private keys that lie under a password, in every way in which OpenSSL and Java write them.
+//! Decrypts password-protected private keys in the formats of OpenSSL and Java.
 //!
-//! `pkcs8` opens what is written today (PBES2). The older schemes are opened here, because their users have such keys: RocketMQ's own
-//! instructions ask for `openssl pkcs8 -topk8 -v1 PBE-SHA1-RC4-128`. All of them protect a key at rest only as well as the place where
-//! the password stands.
+//! The `pkcs8` crate handles PBES2. The legacy schemes are implemented here because RocketMQ's instructions produce
+//! such keys: `openssl pkcs8 -topk8 -v1 PBE-SHA1-RC4-128`. With any scheme, a key at rest is only as safe as its stored
+//! password.
 
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, KeyInit, KeyIvInit};
@@ -16,18 +16,17 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::error::TlsError;
 
-/// Bytes of the blocks that SHA-1 works on.
 const SHA1_BLOCK_BYTES: usize = 64;
-/// A key made by hashing once is as long as the shorter of the two hashes. Source: RFC 8018, 6.1.1.
+/// The derived key and IV have the length of MD5, the shorter of the two hashes. Source: RFC 8018, 6.1.1.
 const PBES1_KEY_BYTES: usize = 16;
-/// Bytes of a block of DES, and of its initialization vector.
+/// The DES block size, which is also its IV size.
 const DES_BLOCK_BYTES: usize = 8;
-/// What a PEM text takes of the initialization vector as salt. Source: OpenSSL `PEM_do_header`.
+/// How much of the IV legacy PEM encryption uses as salt. Source: OpenSSL `PEM_do_header`.
 const PEM_SALT_BYTES: usize = 8;
-/// More rounds than anybody asks for; without a limit a file could hold up a start for hours.
+/// Caps the KDF iterations, so that a key file cannot stall startup for hours.
 const ROUNDS_MAX: u32 = 10_000_000;
 
-/// Opens what stands in `BEGIN ENCRYPTED PRIVATE KEY`. Source: RFC 5208, 6: `EncryptedPrivateKeyInfo`.
+/// Decrypts an `ENCRYPTED PRIVATE KEY` section. Source: RFC 5208, 6: `EncryptedPrivateKeyInfo`.
 pub(super) fn decrypt_pkcs8(document: &[u8], password: &str) -> Result<Vec<u8>, TlsError> {
     let fields = AnyRef::from_der(document).map_err(der_error)?;
     let fields = fields.sequence(|reader| {
@@ -60,7 +59,7 @@ pub(super) fn decrypt_pkcs8(document: &[u8], password: &str) -> Result<Vec<u8>, 
     }
 }
 
-/// Opens what a PEM text encrypts itself, by its line `DEK-Info: <cipher>,<initialization vector>`. Source: OpenSSL `PEM_do_header`.
+/// Decrypts a legacy PEM section with a `DEK-Info: <cipher>,<IV>` header. Source: OpenSSL `PEM_do_header`.
 pub(super) fn decrypt_pem(dek_info: &str, encrypted: &[u8], password: &str) -> Result<Vec<u8>, TlsError> {
     let (cipher, iv) = dek_info.split_once(',').unwrap_or((dek_info, ""));
     let iv = data_encoding::HEXUPPER_PERMISSIVE.decode(iv.trim().as_bytes());
@@ -118,7 +117,7 @@ fn decrypt_pbes1(key_and_iv: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, TlsErro
     decrypt_cbc::<des::Des>(key, iv, encrypted)
 }
 
-/// `None` when it is no PBES2.
+/// `None` if the scheme is not PBES2.
 fn decrypt_pbes2(
     algorithm: AlgorithmIdentifierRef<'_>,
     password: &str,
@@ -131,7 +130,7 @@ fn decrypt_pbes2(
     }))
 }
 
-/// The name that `openssl asn1parse` shows, for schemes that are not opened here.
+/// The name that `openssl asn1parse` prints for an unsupported scheme.
 fn scheme_name(oid: &str) -> &str {
     match oid {
         "1.2.840.113549.1.12.1.5" => "pbeWithSHA1And128BitRC2-CBC",
@@ -145,11 +144,11 @@ fn scheme_name(oid: &str) -> &str {
     }
 }
 
-/// What [`LegacyKdf::pkcs12`] makes. Source: RFC 7292, appendix B.3.
+/// Selects what [`LegacyKdf::pkcs12`] derives. Source: RFC 7292, appendix B.3.
 const PURPOSE_KEY: u8 = 1;
 const PURPOSE_IV: u8 = 2;
 
-/// The older schemes hash a password with a salt, so many times.
+/// The key derivation of the legacy schemes: an iterated, salted password hash.
 struct LegacyKdf<'a> {
     password: &'a str,
     salt: &'a [u8],
@@ -176,9 +175,9 @@ impl<'a> LegacyKdf<'a> {
         (1..self.rounds).fold(first, |last, _| hash(&last))
     }
 
-    /// Source: RFC 7292, appendix B.2, with SHA-1. The names of the values there: D `maker`, I `input`, A `block`, B `added`.
+    /// Source: RFC 7292, appendix B.2, with SHA-1. Its D is `purpose`, I `input`, A `block`, and B `added`.
     fn pkcs12(&self, purpose: u8, length: usize) -> Vec<u8> {
-        // The password counts in UTF-16 with a zero behind it; it and the salt are repeated to whole blocks.
+        // The password is NUL-terminated UTF-16. Password and salt are each repeated to fill whole blocks.
         let password: Vec<u8> = self.password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect();
         let filled = |bytes: &[u8]| -> Vec<u8> {
             let length = bytes.len().next_multiple_of(SHA1_BLOCK_BYTES);
@@ -194,7 +193,7 @@ impl<'a> LegacyKdf<'a> {
                 derived.truncate(length);
                 return derived;
             }
-            // Each block of the input grows by this one, repeated to its length, and by one.
+            // I_j = I_j + B + 1 for each input block, as big-endian integers.
             let added: Vec<u8> = block.iter().copied().cycle().take(SHA1_BLOCK_BYTES).collect();
             for part in input.as_chunks_mut::<SHA1_BLOCK_BYTES>().0 {
                 let mut carry = 1;

@@ -1,8 +1,8 @@
-//! TLS over any stream, as RocketMQ uses it: on the same port as plain connections, without a check of the names in certificates.
+//! TLS over any stream, as RocketMQ uses it: on the same port as plaintext, and without host name verification.
 //!
-//! [`Network::with_tls`](crate::Network::with_tls) puts it under all listeners and connections. The crates above see no
-//! difference: a connection has the same two halves. [`ServerTls`] and [`ClientTls`] hold the certificates, and take new ones
-//! while connections are open. rustls does the cryptography and no I/O; this folder moves its bytes.
+//! [`Network::with_tls`](crate::Network::with_tls) enables it for all listeners and connections, transparently to
+//! callers. [`ServerTls`] and [`ClientTls`] hold the certificates, which can be replaced while connections are open.
+//! rustls does the cryptography, and this module the I/O.
 
 mod algorithm_names;
 mod client;
@@ -31,7 +31,7 @@ pub use stream::TlsStream;
 pub use trust::{Trust, TrustedCertificates};
 pub use writer::TlsWriter;
 
-/// The TLS of a network: for its ports, and for its outgoing connections. `None` is plain.
+/// The TLS settings of a network. `None` means plaintext.
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
     /// For ports.

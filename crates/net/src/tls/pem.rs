@@ -1,13 +1,14 @@
-//! Files in PEM form, as people and their tools save them: with notes around the sections, indented, or with blank lines.
+//! Lenient PEM parsing, which tolerates text around the sections, indentation and blank lines.
 
 use pem::{Pem, PemError};
 
 const BEGIN: &str = "-----BEGIN ";
 
-/// The sections whose label is wanted, in the order of the file. An error says what is wrong with its section, and hides no other.
+/// The sections whose label passes `label_filter`, in file order. A malformed section yields an error and does not
+/// affect the others.
 pub(super) fn sections(file: &[u8], label_filter: impl Fn(&str) -> bool) -> Vec<Result<Pem, String>> {
     let (text, ..) = encoding_rs::UTF_8.decode(file);
-    // Each section is parsed alone, because `pem::parse_many` passes over one that is cut off.
+    // Parse each section separately, because `pem::parse_many` silently skips a truncated one.
     let matching = text
         .split(BEGIN)
         .skip(1)
@@ -53,7 +54,7 @@ mod tests {
             KEY.replace('\n', " \n\n").into(),
             KEY.replace("AAEC\nAwQ=", "AAECAwQ=").replace('\n', " ").into(),
             format!("\u{feff}{KEY}").into(),
-            // `openssl pkcs12` writes names in front, here in Latin 1.
+            // `openssl pkcs12` prepends attributes, here in Latin-1.
             [b"Bag Attributes\n    friendlyName: M\xFCller\n".as_slice(), KEY.as_bytes()].concat(),
             format!("    {}", KEY.replace('\n', "\n    ")).into(),
             utf16(u16::to_le_bytes),

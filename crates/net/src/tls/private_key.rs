@@ -1,4 +1,4 @@
-//! Private keys in PEM form, plain or under a password.
+//! Reads PEM private keys, plain or encrypted.
 
 use pkcs8::der::{AnyRef, Decode, Tag, Tagged};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
@@ -25,7 +25,8 @@ pub(super) fn read(file: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<
     }
 }
 
-/// A wrong password gives noise as often as an error. Every form of a key is one sequence that ends where the bytes end.
+/// Detects a wrong password, which often yields garbage instead of an error. Every key format is exactly one DER
+/// sequence.
 fn check_decrypted(bytes: Vec<u8>) -> Result<Vec<u8>, TlsError> {
     let is_key = AnyRef::from_der(&bytes).is_ok_and(|any| any.tag() == Tag::Sequence);
     if is_key { Ok(bytes) } else { Err(TlsError::PasswordWrong) }

@@ -1,4 +1,4 @@
-//! The reading half. It also finds out whether a connection is plain, and runs the handshake if it is not.
+//! The read half of a TLS stream. It also detects plaintext connections and drives the handshake.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -17,18 +17,18 @@ use super::session::{TlsPhase, TlsSession};
 use crate::proxy::PeerAddress;
 use crate::stream::ReadHalf;
 
-/// The timeout of a handshake: a peer must not hold a place by doing nothing.
+/// Keeps an idle peer from holding a connection permit.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The first byte of every TLS connection: a record of a handshake. A plain frame that began with it would be 352 MiB long at least,
-/// which no protocol on these ports allows. Source: RFC 8446, 5.1.
+/// The type of a handshake record, the first byte of every TLS connection. A plaintext frame that starts with it would
+/// be at least 352 MiB, which no protocol here allows. Source: RFC 8446, 5.1.
 pub(super) const HANDSHAKE_RECORD: u8 = 22;
 
-/// The least and the most that one read requests from the socket.
+/// The bounds on the size of one socket read.
 const READ_BYTES_MIN: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Records are longer than their content. A caller that offers a buffer should be able to get it filled, since a full buffer tells it
-/// to offer a larger one.
+/// Extra bytes to read for record framing, so that the caller's buffer can be filled. A full buffer signals the caller
+/// to grow it.
 const RECORD_OVERHEAD: usize = 512;
 
 /// The incoming half, decrypted if the peer began with a handshake.
@@ -38,9 +38,9 @@ pub struct TlsReader {
     pub(super) session: Arc<TlsSession>,
     /// Read from the socket, not yet decrypted.
     encrypted: BytesMut,
-    /// Runs out when the handshake takes too long.
+    /// The handshake's deadline.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// The port's rules, if the peer connected to us.
+    /// The server's settings; `None` for an outgoing connection.
     server: Option<ServerTls>,
     awaited_hello: AwaitedHello,
     pub(super) peer: PeerAddress,
@@ -50,7 +50,7 @@ pub struct TlsReader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AwaitedHello {
     First,
-    /// It repeats the invalid name of the first.
+    /// After a HelloRetryRequest; it repeats the invalid name.
     Second,
     None,
 }
@@ -96,7 +96,7 @@ impl TlsReader {
         }
     }
 
-    /// Reads for the first time, as if the connection were plain: then the bytes are where they belong already.
+    /// Does the first read, straight into the caller's buffer so that plaintext needs no copy.
     fn poll_detect_tls(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let server = self.server.clone().expect("only an accepted connection is undecided");
         if server.mode() == TlsMode::Enforcing {
@@ -167,7 +167,7 @@ impl TlsReader {
         let before = buffer.filled().len();
         loop {
             let decrypted = self.session.decrypt(&mut self.encrypted, buffer);
-            // Bytes before the end, or before an error, still count; the next call returns the rest.
+            // Deliver the bytes that precede EOF or an error; the next call reports that.
             if buffer.filled().len() > before {
                 return Poll::Ready(Ok(()));
             }
@@ -175,7 +175,7 @@ impl TlsReader {
                 return Poll::Ready(Ok(()));
             }
             if ready!(self.poll_read_socket(cx, buffer.remaining()))? == 0 {
-                // Without the peer's closing message the rest may have been cut off.
+                // Without a `close_notify` the stream may be truncated.
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
@@ -184,7 +184,8 @@ impl TlsReader {
     /// Reads from the socket; 0 means that it is closed.
     fn poll_read_socket(&mut self, cx: &mut Context<'_>, size_hint: usize) -> Poll<io::Result<usize>> {
         if let (0, ReadHalf::Tcp(socket)) = (self.encrypted.capacity(), &*self.socket) {
-            // A task that also writes reads each time that it runs, and mostly finds nothing. That needs no buffer.
+            // A task that also writes polls the reader on every wakeup, mostly in vain. Allocate only when the socket
+            // is readable.
             ready!(socket.as_ref().poll_read_ready(cx))?;
         }
         self.encrypted.reserve((size_hint + RECORD_OVERHEAD).clamp(READ_BYTES_MIN, READ_BYTES_MAX));

@@ -23,7 +23,7 @@ use crate::stream::Stream;
 /// Which connections a port accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsMode {
-    /// Plain ones and TLS: the first byte shows which.
+    /// Plaintext and TLS, distinguished by the first byte.
     Permissive,
     /// Only TLS.
     Enforcing,
@@ -34,19 +34,19 @@ pub enum TlsMode {
 pub enum ClientCertificates {
     /// The server does not ask for one.
     NotRequested,
-    /// They may present a certificate; it must be good then.
+    /// A certificate is optional, but must be valid if presented.
     Optional(Trust),
     /// Clients without a certificate are refused.
     Required(Trust),
-    /// Clients without a certificate that is good for a server are refused: for ports among the members of a cluster.
+    /// Requires a certificate that is valid for server use. For ports between cluster members.
     Members(TrustedCertificates),
 }
 
-/// TLS for ports. Clones share the certificates.
+/// The server-side TLS configuration. Clones share the certificates.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     inner: Arc<Inner>,
-    /// The protocol that a port speaks, for clients that ask.
+    /// The ALPN protocol.
     protocol: Option<&'static str>,
 }
 
@@ -54,14 +54,12 @@ pub struct ServerTls {
 struct Inner {
     mode: TlsMode,
     config: RwLock<Arc<ServerConfig>>,
-    /// Plain connections that were refused.
     plain_refusals: AtomicU64,
-    /// Handshakes that failed.
     handshake_failures: AtomicU64,
 }
 
 impl ServerTls {
-    /// TLS as `identity`.
+    /// Creates a configuration that presents `identity`.
     pub fn new(mode: TlsMode, identity: &Identity, clients: &ClientCertificates) -> Result<Self, TlsError> {
         let config = RwLock::new(config(identity, clients)?);
         let inner =
@@ -69,7 +67,7 @@ impl ServerTls {
         Ok(Self { inner: Arc::new(inner), protocol: None })
     }
 
-    /// The same for a port that speaks `protocol`. Clients that ask for another one are refused.
+    /// Offers `protocol` through ALPN. Clients that request only other protocols are refused.
     pub(crate) fn with_alpn(self, protocol: &'static str) -> Self {
         Self { protocol: Some(protocol), ..self }
     }
@@ -103,7 +101,7 @@ impl ServerTls {
         ServerConnection::new(config).map_err(io::Error::other)
     }
 
-    /// Logs a plain connection to a port that requires TLS, less and less often.
+    /// Logs a plaintext connection to a TLS-only port, with exponential backoff.
     pub(super) fn log_plain_refused(&self, peer: SocketAddr) {
         let refused = self.inner.plain_refusals.fetch_add(1, Ordering::Relaxed) + 1;
         if refused.is_power_of_two() {
@@ -111,7 +109,7 @@ impl ServerTls {
         }
     }
 
-    /// Logs a failed handshake, less and less often.
+    /// Logs a failed handshake, with exponential backoff.
     pub(super) fn log_handshake_failed(&self, peer: SocketAddr, error: &io::Error) {
         let failed = self.inner.handshake_failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failed.is_power_of_two() {
@@ -155,7 +153,7 @@ fn verifier(
     builder.build().map_err(|error| TlsError::TrustUnusable(error.to_string()))
 }
 
-/// The cryptography. AES with 128 bits comes first: it costs a third less, and is not broken either.
+/// The crypto provider. It prefers AES-128, which costs a third less than AES-256 and is still secure.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "the provider with post-quantum algorithms needs a large C library")]
     let mut provider = ring::default_provider();

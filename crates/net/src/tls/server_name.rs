@@ -1,11 +1,11 @@
-//! Accepts a ClientHello whose server name is no host name, such as the Go client's `10.0.0.1:8081;10.0.0.2:8081`.
+//! Accepts a ClientHello whose SNI is not a host name, such as the Go client's `10.0.0.1:8081;10.0.0.2:8081`.
 //!
-//! The server has no use for the name, but rustls 0.23 refuses such a handshake and has no setting for it. So the extension gets an
-//! unassigned type before rustls reads it, and rustls ignores it. Both sides must hash and sign the bytes that the client sent:
-//! the type is changed back wherever rustls hashes or verifies the transcript. docs/adr/0044 has the alternatives.
+//! The server does not use the name, but rustls 0.23 always rejects such a handshake. So the extension's type is
+//! changed to an unassigned one, which rustls ignores. Both sides must hash and sign the bytes that the client sent, so
+//! the type is restored wherever rustls hashes or verifies the transcript. docs/adr/0044 has the alternatives.
 //!
-//! Always true: the change is its own inverse, so the transcript is exactly what arrived. A ClientHello with a valid name, or
-//! without one, is not changed at all.
+//! Invariant: the rewrite is its own inverse, so the transcript is exactly what arrived. A ClientHello with a valid
+//! name, or none, is not changed.
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
@@ -28,7 +28,7 @@ const CLIENT_HELLO: u8 = 1;
 const CHANGE_CIPHER_SPEC_RECORD: u8 = 20;
 const RECORD_HEADER_BYTES: usize = 5;
 const RECORD_BYTES_MAX: usize = 1 << 14;
-/// The extension `server_name` has type 0x0000. With these bits in its first byte it has 0xff00, which is for private use.
+/// XORed into the type of the `server_name` extension, 0x0000, to give 0xff00, which is for private use.
 const HIDDEN: u8 = 0xff;
 
 /// A ClientHello beyond these limits goes to rustls as it is.
@@ -40,9 +40,9 @@ const HELLO_RECORDS_MAX: usize = 128;
 pub(super) enum HelloRewrite {
     /// More has to be read first.
     Incomplete,
-    /// Its name was hidden.
+    /// An invalid name was hidden.
     Changed,
-    /// It has no invalid name, or is no ClientHello: rustls decides.
+    /// There is no invalid name, or no ClientHello.
     Unchanged,
 }
 
@@ -123,16 +123,16 @@ fn number(big_endian: &[u8]) -> usize {
     big_endian.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// The cryptography of a server, whose transcript has the ClientHello as the client sent it.
+/// The server's crypto provider, which hashes the ClientHello as the client sent it.
 pub(super) fn restoring_provider() -> Arc<CryptoProvider> {
-    // rustls wants cipher suites that live for ever, so they are created once.
+    // rustls needs `'static` cipher suites, so they are leaked once.
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| provider_with_rewrite(as_sent));
     Arc::clone(&PROVIDER)
 }
 
 type Rewrite = fn(&[u8]) -> Cow<'_, [u8]>;
 
-/// The same cryptography, which hashes each handshake message as `rewrite` returns it.
+/// A crypto provider that passes each handshake message through `rewrite` before hashing it.
 pub(super) fn provider_with_rewrite(rewrite: Rewrite) -> Arc<CryptoProvider> {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(RewritingHash { inner: common.hash_provider, rewrite })),
@@ -200,7 +200,8 @@ impl Context for RewritingHash<Box<dyn Context>> {
     }
 }
 
-/// Verifies clients as the inner verifier does. In TLS 1.2 a client signs the messages themselves, not their hash.
+/// Restores the ClientHello for the inner verifier, because a TLS 1.2 client signs the messages themselves, not their
+/// hash.
 #[derive(Debug)]
 pub(super) struct RestoringVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 

@@ -1,7 +1,8 @@
-//! The state that the two halves of a connection share: the phase of the handshake, the encryption, and the socket to write to.
+//! The state shared by both halves of a TLS connection: handshake phase, rustls connection, and the socket's write
+//! half.
 //!
-//! Always true: the thread that encrypts bytes also offers them to the socket, under the same lock, so that records leave in the
-//! order of their encryption. A connection that turned out to be plain takes no lock at all.
+//! Invariant: bytes are encrypted and written under one lock, so records are sent in encryption order. A plaintext
+//! connection takes no lock.
 
 use std::io::{self, IoSlice, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -15,17 +16,16 @@ use tokio::io::ReadBuf;
 use super::algorithm_names::name_signature_algorithm;
 use crate::stream::WriteHalf;
 
-/// The phase of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum TlsPhase {
     /// Nothing was read yet: it may be plain or TLS.
     Undecided,
-    /// Both ends still agree on keys.
+    /// The handshake is in progress.
     Handshake,
-    /// TLS.
+    /// The handshake has succeeded.
     Open,
-    /// It is no TLS connection.
+    /// Plaintext.
     Plain,
     /// The handshake failed: no bytes may be written.
     Failed,
@@ -43,9 +43,9 @@ pub(super) struct TlsSession {
 
 #[derive(Debug, Default)]
 struct CryptoState {
-    /// Missing while undecided, and in plain connections, which do not pay for its size either.
+    /// `None` while undecided or plaintext. Boxed so that plaintext connections stay small.
     connection: Option<Box<Connection>>,
-    /// Bytes of the caller that were encrypted while the socket was full. They count as written when they have left.
+    /// Caller bytes that were encrypted while the socket was full. They are reported as written once flushed.
     encrypted_ahead: usize,
     /// The task that waits for the end of the handshake to write.
     writer: Option<Waker>,
@@ -81,8 +81,8 @@ impl TlsSession {
         &self.socket
     }
 
-    /// Continues the handshake as far as `encrypted` allows. Ready when it is over; `Pending` means that more has to be read, or
-    /// that the socket is full: then the task is woken when there is room.
+    /// Advances the handshake with `encrypted`. `Pending` means that more input is needed, or that the socket is full;
+    /// only the latter registers the waker.
     pub(super) fn poll_handshake(
         &self,
         cx: &mut Context<'_>,
@@ -92,10 +92,10 @@ impl TlsSession {
         let connection = crypto.connection.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         loop {
             let fed = if encrypted.is_empty() { Ok(()) } else { feed(connection, encrypted) };
-            // The peer gets the error as well, if the socket takes it.
+            // Flush first, so that the peer gets the alert for an error.
             flush(connection, &self.socket)?;
             fed?;
-            // No other task waits for room in the socket before the end of the handshake.
+            // No other task waits for writability during the handshake.
             if connection.wants_write() {
                 if self.socket.poll_write_ready(cx)?.is_pending() {
                     return Poll::Pending;
@@ -124,7 +124,7 @@ impl TlsSession {
                 return Ok(is_closed);
             }
             let fed = feed(connection, encrypted);
-            // Rare: the peer wants new keys, or gets an alert. Bytes that the socket does not take leave with the next write.
+            // Rare: a key update or an alert. Unflushed bytes go out with the next write.
             if connection.wants_write() {
                 flush(connection, &self.socket)?;
             }
@@ -154,11 +154,11 @@ impl TlsSession {
         Ok(taken)
     }
 
-    /// Ready when a write makes sense.
+    /// Ready when the handshake is over and the socket is writable.
     pub(super) fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if matches!(self.phase(), TlsPhase::Undecided | TlsPhase::Handshake) {
             let mut crypto = self.crypto.lock();
-            // The handshake may have ended since.
+            // Check again under the lock: the handshake may have just finished.
             if matches!(self.phase(), TlsPhase::Undecided | TlsPhase::Handshake) {
                 crypto.writer = Some(cx.waker().clone());
                 return Poll::Pending;
@@ -167,7 +167,7 @@ impl TlsSession {
         self.socket.poll_write_ready(cx)
     }
 
-    /// Ends the writing side, and tells the peer so as far as the socket takes it at once.
+    /// Sends a best-effort `close_notify` and shuts down the write side.
     pub(super) fn finish(&self) {
         if self.phase() == TlsPhase::Open
             && let Some(connection) = &mut self.crypto.lock().connection
@@ -183,7 +183,7 @@ impl TlsSession {
 fn feed(connection: &mut Connection, encrypted: &mut BytesMut) -> io::Result<()> {
     let taken = connection.read_tls(&mut &encrypted[..])?;
     if taken == 0 {
-        // Bytes behind the peer's closing message do not count.
+        // Discard bytes after the peer's `close_notify`.
         encrypted.clear();
     }
     encrypted.advance(taken);

@@ -13,7 +13,7 @@ use super::writer::TlsWriter;
 use crate::proxy::PeerAddress;
 use crate::stream::{ReadHalf, Stream};
 
-/// Both halves, over the halves of another stream.
+/// A TLS connection over another stream.
 #[derive(Debug)]
 pub struct TlsStream {
     reader: TlsReader,
@@ -50,7 +50,7 @@ impl TlsStream {
         self.local
     }
 
-    /// The reading half below.
+    /// The underlying read half.
     pub(crate) fn socket(&self) -> &ReadHalf {
         &self.reader.socket
     }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 use crate::{Listener, MemoryNetwork, Network, Stream};
 
-/// Nothing in these tests takes so long, on whatever machine.
+/// Long enough for the slowest machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Authority {
@@ -268,7 +268,7 @@ async fn client_certificates_decide_admission_where_they_are_required() {
             echo(listener);
             for ((what, identity), is_admitted) in presented.iter().zip(expected) {
                 let tls = client(signed(), identity.as_ref());
-                // A client may notice only with the first answer that it was refused.
+                // A client may notice the rejection only on its first read.
                 let response = match connect(&network, tls, &address).await {
                     Ok(stream) => round_trip(stream, b"hello").await,
                     Err(error) => Err(error),
@@ -468,7 +468,7 @@ fn a_certificate_expires_with_the_first_of_its_own_chain() {
 
 #[tokio::test]
 async fn an_unsupported_signature_algorithm_is_named() {
-    // The object identifiers of ECDSA with SHA-2 begin so. The next byte selects the hash.
+    // The common OID prefix of ECDSA with SHA-2. The next byte selects the hash.
     const ALGORITHM: [u8; 7] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3];
     let authority = Authority::new();
     for (hash, name) in [(1, "ecdsa-with-SHA224"), (9, "OID 1.2.840.10045.4.3.9")] {

@@ -1,7 +1,7 @@
-//! Which certificates are trusted.
+//! Verification of peer certificates.
 //!
-//! Names in certificates are not checked, as in RocketMQ: clients get the brokers' addresses from name servers. A host with any
-//! certificate of a trusted authority can pass for any server. An authority for these servers alone prevents that.
+//! As in RocketMQ, host names are not verified: clients get the brokers' addresses from name servers. So any
+//! certificate from a trusted CA can impersonate any server. Use a dedicated CA to prevent that.
 
 use std::sync::Arc;
 
@@ -19,11 +19,11 @@ use super::error::TlsError;
 use super::expiry::CertificateValidity;
 use super::identity::read_certificates;
 
-/// Authorities, or single self-signed certificates.
+/// Trust anchors: CA certificates or self-signed ones.
 #[derive(Debug, Clone)]
 pub struct TrustedCertificates(pub(super) Authorities);
 
-/// The certificates as rustls keeps them, and their periods of validity, which rustls drops.
+/// The rustls root store, and the validity periods that it discards.
 #[derive(Debug, Clone)]
 pub(super) struct Authorities {
     pub(super) store: Arc<RootCertStore>,
@@ -31,7 +31,7 @@ pub(super) struct Authorities {
 }
 
 impl TrustedCertificates {
-    /// Reads them.
+    /// Parses all certificates of a PEM file.
     pub fn from_pem(pem: &[u8]) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         let mut validities = Vec::new();
@@ -42,7 +42,7 @@ impl TrustedCertificates {
         Ok(Self(Authorities { store: Arc::new(roots), validities }))
     }
 
-    /// Both sets together.
+    /// The union of both sets.
     pub fn and(mut self, others: &Self) -> Self {
         Arc::make_mut(&mut self.0.store).roots.extend_from_slice(&others.0.store.roots);
         self.0.validities.extend_from_slice(&others.0.validities);
@@ -59,7 +59,6 @@ pub enum Trust {
     SignedBy(TrustedCertificates),
 }
 
-/// Checks the other end's certificate by `Trust`.
 #[derive(Debug)]
 pub(super) struct TrustVerifier {
     trust: Trust,
@@ -83,8 +82,8 @@ impl TrustVerifier {
         })
     }
 
-    /// Checks a certificate for use by a server. Where members of a cluster connect to each other, the connecting one presents
-    /// its server's certificate as well: a certificate that is restricted to clients does not make a member.
+    /// Checks that a certificate is valid for server use. Cluster members also present their server certificate when
+    /// they connect, so a client-only certificate cannot pass as a member.
     fn check(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -102,7 +101,8 @@ impl TrustVerifier {
         )
     }
 
-    /// Without a check of the certificate, a check of its key proves nothing either; so certificates of version 1 work there.
+    /// Whether to verify signatures. That is pointless for an unverified certificate, and skipping it lets X.509 v1
+    /// certificates work.
     fn is_checked(&self) -> bool {
         matches!(self.trust, Trust::SignedBy(_))
     }

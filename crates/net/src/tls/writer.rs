@@ -14,7 +14,7 @@ impl TlsWriter {
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self.0.phase() {
             TlsPhase::Plain => match slices {
-                // Most answers are one buffer, for which there is a cheaper system call.
+                // Most responses are one buffer, for which there is a cheaper system call.
                 [bytes] => self.0.socket().try_write(bytes),
                 _ => self.0.socket().try_write_vectored(slices),
             },

@@ -6,7 +6,7 @@ use crate::json::macros::{bodies, json_enums};
 use crate::secret::Secret;
 
 json_enums! {
-    /// Which password of its user has made a signature. An `ENDED` one is no longer valid.
+    /// Which of a user's passwords made a signature. `ENDED` means one that is no longer valid.
     PasswordKind {
         Current "CURRENT",
         Former "FORMER",
@@ -21,7 +21,7 @@ bodies! {
         former_password: Option<Secret> => "formerPassword",
         /// When the former password expires, in milliseconds since 1970. Without it, that password is valid until it is dropped.
         former_password_expiry_ms: Option<i64> => "formerPasswordExpiryTimestamp",
-        /// Whether an operator has replaced the expiring password, and not a resource file.
+        /// Whether the expiring password was replaced by an operator rather than by a resource file.
         is_replaced_by_hand: Option<bool> => "formerPasswordReplacedByHand",
         password: Option<Secret> => "password",
         /// `enable` or `disable`.
@@ -31,9 +31,9 @@ bodies! {
         username: String => "username",
     }
 
-    /// The last request that one broker process has admitted with one password.
+    /// The last request that a broker process authenticated with a given password.
     LastSignature {
-        /// How long ago that was.
+        /// The time since that request.
         age_ms: i64 => "ageMillis",
         /// The address of the broker process.
         broker: String => "broker",
@@ -47,7 +47,8 @@ bodies! {
     LastSignatures {
         broker_name: String => "brokerName",
         signatures: Vec<LastSignature> => "signatures",
-        /// How many slaves follow a classic broker, which does not ask them. Absent if a leader has asked its group.
+        /// The number of slaves of a classic broker, which does not query them. Absent if a Raft leader has queried its
+        /// group.
         slave_count: Option<i64> => "slaveCount",
         /// The broker processes whose signatures are missing.
         missing_brokers: Vec<String> => "unasked",
@@ -79,7 +80,7 @@ bodies! {
         source_ips: Option<Vec<String>> => "sourceIps",
     }
 
-    /// What the key `innerClientAuthenticationCredentials` has besides [`SessionCredentials`]. RocketMQ ignores it.
+    /// Trireme's addition to [`SessionCredentials`] in `innerClientAuthenticationCredentials`. RocketMQ ignores it.
     OtherSecretKey {
         /// A password that the server accepts, but does not sign with.
         other_secret_key: Option<Secret> => "otherSecretKey",
@@ -112,7 +113,8 @@ bodies! {
 }
 
 impl LastSignatures {
-    /// Adds those of a follower or a slave. If a user's new password has not reached that process, its current one is the former.
+    /// Adds the signatures of a follower or slave. If it has not yet received a user's new password, its "current"
+    /// counts as the former.
     pub fn merge_follower(&mut self, follower: Self) {
         for mut signature in follower.signatures {
             let is_behind = self.with_former_password.contains(&signature.username)

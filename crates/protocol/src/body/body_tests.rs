@@ -1,4 +1,4 @@
-//! The promises of `body`.
+//! Tests of `body`.
 
 use super::*;
 use crate::language::LanguageCode;
@@ -7,7 +7,7 @@ fn text(body: Bytes) -> String {
     String::from_utf8(body.to_vec()).unwrap()
 }
 
-/// Reads what RocketMQ wrote and writes the same bytes.
+/// Asserts that RocketMQ's JSON round-trips byte for byte.
 fn golden<T: Body + std::fmt::Debug>(json: &str) -> T {
     let body = T::decode(json.as_bytes()).unwrap_or_else(|error| panic!("{json}: {error}"));
     assert_eq!(text(body.encode()), json);

@@ -25,7 +25,7 @@ bodies! {
         only_this_broker: bool => "onlyThisBroker",
     }
 
-    /// The answer to LOCK_BATCH_MQ.
+    /// The response to LOCK_BATCH_MQ.
     LockBatchResponseBody {
         lock_ok_mq_set: BTreeSet<MessageQueue> => "lockOKMQSet",
     }
@@ -91,7 +91,7 @@ bodies! {
         mode: String => "mode" or "PULL".to_owned(),
     }
 
-    /// The answer to QUERY_ASSIGNMENT.
+    /// The response to QUERY_ASSIGNMENT.
     QueryAssignmentResponseBody {
         /// `None` when the broker cannot compute it: the consumer keeps its queues.
         message_queue_assignments: Option<Vec<MessageQueueAssignment>> => "messageQueueAssignments",
@@ -99,7 +99,7 @@ bodies! {
 
     /// Acknowledged messages of one delivery.
     BatchAck {
-        /// Bit n stands for the message n places behind `so`.
+        /// Bit n acknowledges the message at offset `so` + n.
         bit_set: BitSet => "b",
         consumer_group: String => "c",
         invisible_time: i64 => "it",

@@ -1,4 +1,4 @@
-//! Topics and subscription groups: the tables that brokers keep in files, register, and give to slaves and tools.
+//! Topic and subscription group configuration, which brokers persist, register, and serve to slaves and tools.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::json::Value;
 use crate::json::macros::{bodies, json_enums};
 use crate::perm;
 
-/// The bits of `forbiddenTable` of which each keeps a group from reading a topic. A ban sets both: RocketMQ reads 4
+/// The `forbiddenTable` bits that ban a group from reading a topic; either suffices. A ban sets both: RocketMQ reads 4
 /// (`PermName.INDEX_PERM_READ`), and replicas and slaves up to release 0.4 read 1.
 pub const FORBIDDEN_TO_READ: i32 = perm::READ | 1;
 
@@ -49,16 +49,16 @@ bodies! {
         data_version: DataVersion => "dataVersion",
         mapping_data_version: DataVersion => "mappingDataVersion",
         topic_config_table: BTreeMap<String, TopicConfig> => "topicConfigTable",
-        /// Static topics; passed on as it came.
+        /// Static topics; passed through unchanged.
         topic_queue_mapping_detail_map: BTreeMap<String, Value> => "topicQueueMappingDetailMap",
-        /// Static topics; passed on as it came.
+        /// Static topics; passed through unchanged.
         topic_queue_mapping_info_map: BTreeMap<String, Value> => "topicQueueMappingInfoMap",
     }
 
     /// GET_TOPIC_CONFIG.
     TopicConfigAndQueueMapping {
         attributes: BTreeMap<String, String> => "attributes",
-        /// Static topics; passed on as it came.
+        /// Static topics; passed through unchanged.
         mapping_detail: Option<Value> => "mappingDetail",
         order: bool => "order",
         perm: i32 => "perm" or perm::READ | perm::WRITE,
@@ -107,7 +107,7 @@ bodies! {
         notify_consumer_ids_changed_enable: bool => "notifyConsumerIdsChangedEnable" or true,
         retry_max_times: i32 => "retryMaxTimes" or 16,
         retry_queue_nums: i32 => "retryQueueNums" or 1,
-        /// Passed on as it came.
+        /// Passed through unchanged.
         subscription_data_set: Option<Value> => "subscriptionDataSet",
         which_broker_when_consume_slowly: i64 => "whichBrokerWhenConsumeSlowly" or 1,
     }
@@ -147,7 +147,7 @@ bodies! {
 }
 
 impl TopicConfig {
-    /// A topic with these queues and everything else as RocketMQ has it.
+    /// A topic with RocketMQ's defaults for all other settings.
     pub fn new(
         topic_name: impl Into<String>,
         read_queue_nums: i32,
@@ -159,7 +159,7 @@ impl TopicConfig {
 }
 
 impl SubscriptionGroupConfig {
-    /// A group with everything as RocketMQ has it.
+    /// A group with RocketMQ's defaults.
     pub fn new(group_name: impl Into<String>) -> Self {
         Self { group_name: group_name.into(), ..Self::default() }
     }

@@ -21,7 +21,7 @@ json_enums! {
         Clustering "CLUSTERING",
     } default Clustering
 
-    /// Where a new group begins.
+    /// The initial offset of a new group.
     ConsumeFromWhere {
         ConsumeFromLastOffset "CONSUME_FROM_LAST_OFFSET",
         ConsumeFromLastOffsetAndFromMinWhenBootFirst "CONSUME_FROM_LAST_OFFSET_AND_FROM_MIN_WHEN_BOOT_FIRST",
@@ -44,7 +44,7 @@ bodies! {
         code_set: BTreeSet<i32> => "codeSet",
         expression_type: Option<String> => "expressionType" or Some(EXPRESSION_TAG.to_owned()),
         sub_string: String => "subString",
-        /// Any number that grows: milliseconds from Java, nanoseconds from Go.
+        /// An increasing version: milliseconds from Java, nanoseconds from Go.
         sub_version: i64 => "subVersion",
         tags_set: BTreeSet<String> => "tagsSet",
         topic: String => "topic",
@@ -105,7 +105,7 @@ impl SubscriptionData {
         })
     }
 
-    /// Whether this is a tag expression; a missing type means so too.
+    /// Whether this is a tag expression, which is also the default.
     pub fn is_tag(&self) -> bool {
         self.expression_type.as_deref().is_none_or(|kind| kind.is_empty() || kind == EXPRESSION_TAG)
     }

@@ -11,7 +11,8 @@ json_enums! {
         CompleteRemove "COMPLETE_REMOVE",
     } default PartialAdd
 
-    /// What the value of an [`OffsetOption`] means. That of `POLICY` is 0 for the group's offset, 1 for the first message, 2 for the end.
+    /// How to interpret an [`OffsetOption`]'s value. For `POLICY`, 0 is the group's offset, 1 the first message, 2 the
+    /// end.
     OffsetOptionType {
         Policy "POLICY",
         Offset "OFFSET",
@@ -27,7 +28,7 @@ bodies! {
         value: i64 => "value",
     }
 
-    /// One change of a client's set. The names are those of lite topics, without a prefix.
+    /// A change to a client's lite subscriptions. The names have no prefix.
     LiteSubscription {
         action: LiteSubscriptionAction => "action",
         client_id: String => "clientId",

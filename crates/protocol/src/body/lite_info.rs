@@ -1,4 +1,4 @@
-//! What brokers tell tools about lite topics. Source: RocketMQ 5.5.0.
+//! Admin responses about lite topics. Source: RocketMQ 5.5.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ bodies! {
         ttl: i64 => "ttl",
     }
 
-    /// A subscriber of a lite topic. All clients of a wildcard group are one, with the id `*`.
+    /// A subscriber of a lite topic. A wildcard group appears once, with the client id `*`.
     ClientGroup {
         client_id: String => "clientId",
         group: String => "group",
@@ -70,10 +70,10 @@ bodies! {
         lite_topic: String => "liteTopic",
     }
 
-    /// Our own: the open delivery of a lite topic.
+    /// Trireme extension: the unacknowledged delivery of a lite topic.
     LiteDeliveryOwner {
         client_id: String => "clientId",
-        /// Its messages that are not acknowledged.
+        /// The number of unacknowledged messages.
         open: i64 => "open",
         /// When they become visible again.
         until_timestamp: i64 => "untilTimestamp",
@@ -83,7 +83,7 @@ bodies! {
     GetLiteGroupInfoResponseBody {
         earliest_unconsumed_timestamp: i64 => "earliestUnconsumedTimestamp",
         group: String => "group",
-        /// Our own.
+        /// Trireme extension.
         holder: Option<LiteDeliveryOwner> => "holder",
         lag_count_top_k: Option<Vec<LiteLagInfo>> => "lagCountTopK",
         lag_timestamp_top_k: Option<Vec<LiteLagInfo>> => "lagTimestampTopK",

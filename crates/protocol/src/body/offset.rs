@@ -7,7 +7,7 @@ use crate::json::macros::bodies;
 
 bodies! {
     /// `config/consumerOffset.json` and GET_ALL_CONSUMER_OFFSET: by `topic@group`, then by queue. The members after
-    /// `offsetTable` are ours.
+    /// `offsetTable` are Trireme extensions.
     ConsumerOffsetSerializeWrapper {
         data_version: Option<DataVersion> => "dataVersion",
         offset_table: BTreeMap<String, BTreeMap<i32, i64>> => "offsetTable",
@@ -23,7 +23,7 @@ bodies! {
         offset_table: BTreeMap<i32, i64> => "offsetTable",
     }
 
-    /// INVOKE_BROKER_TO_RESET_OFFSET (answer) and RESET_CONSUMER_CLIENT_OFFSET (request).
+    /// INVOKE_BROKER_TO_RESET_OFFSET (response) and RESET_CONSUMER_CLIENT_OFFSET (request).
     ResetOffsetBody {
         offset_table: BTreeMap<MessageQueue, i64> => "offsetTable",
     }
@@ -53,7 +53,7 @@ bodies! {
         correction_offsets: BTreeMap<i32, i64> => "correctionOffsets",
     }
 
-    /// What one queue holds for one group, in time.
+    /// The store times of a queue's first and last messages, and of a group's position in it.
     QueueTimeSpan {
         consume_time_stamp: i64 => "consumeTimeStamp",
         delay_time: i64 => "delayTime",

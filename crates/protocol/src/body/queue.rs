@@ -22,12 +22,12 @@ bodies! {
         timestamp: i64 => "timestamp",
     }
 
-    /// GET_KVLIST_BY_NAMESPACE, GET_BROKER_RUNTIME_INFO, and the answer to REGISTER_BROKER.
+    /// GET_KVLIST_BY_NAMESPACE, GET_BROKER_RUNTIME_INFO, and the response to REGISTER_BROKER.
     KVTable {
         table: BTreeMap<String, String> => "table",
     }
 
-    /// All topic lists.
+    /// The body of every topic list response.
     TopicList {
         broker_addr: Option<String> => "brokerAddr",
         topic_list: BTreeSet<String> => "topicList",

@@ -9,11 +9,11 @@ bodies! {
         address: String => "address",
         /// Whether it responds: `yes`, `no`, or empty when the queried replica is not the leader and cannot know.
         alive: String => "alive",
-        /// Bytes of the log that it lacks; -1 when unknown.
+        /// Its replication lag in bytes; -1 when unknown.
         behind_bytes: i64 => "behindBytes",
         /// The address that clients connect to; empty while it is unknown.
         broker_address: String => "brokerAddress",
-        /// Whether it stays without a vote.
+        /// Whether it is a standby: a permanent non-voter.
         is_standby: bool => "isStandby",
         /// Whether it votes; a learner does not.
         is_voter: bool => "isVoter",
@@ -35,7 +35,7 @@ bodies! {
         digest: String => "digest",
         /// Index of the entry after which that digest was taken; -1 before the first.
         digest_index: i64 => "digestIndex",
-        /// Physical offset of the first kept byte.
+        /// Physical offset of the first retained byte.
         first_position: i64 => "firstPosition",
         /// The generation of the group; 0 before its first take-over or restore.
         generation: i64 => "generation",
@@ -47,7 +47,7 @@ bodies! {
         group_version: i64 => "groupVersion",
         /// The latest group version that this replica reads and `raftGroupVersionMax` allows.
         group_version_max: i64 => "groupVersionMax",
-        /// Of a standby: the time since it last had everything that its leader had committed; -1 while it has nothing.
+        /// For a standby: the time since it last had all committed entries; -1 while its log is empty.
         lag_millis: i64 => "lagMillis",
         /// Index of the last entry in the log; -1 before the first.
         last: i64 => "last",
@@ -55,19 +55,19 @@ bodies! {
         last_position: i64 => "lastPosition",
         /// The leader's name; empty when there is none.
         leader: String => "leader",
-        /// Of a standby: the time since the last message of a leader, or since its start.
+        /// For a standby: the time since the last message from a leader, or since startup.
         leader_silence_millis: i64 => "leaderSilenceMillis",
         /// Name of the queried replica.
         node: String => "node",
-        /// What an operator has to do so that this replica takes part in its group; empty when nothing.
+        /// The operator action needed before this replica can take part in its group; empty if none.
         needs: String => "needs",
-        /// Why its rank is below healthy; empty if it is not.
+        /// Why its `rank` is below healthy; empty otherwise.
         obstacle: String => "obstacle",
-        /// Whether it takes no part in elections, because its machine lost power and it has not caught up.
+        /// Whether it abstains from elections, because its machine lost power and it has not caught up.
         on_probation: bool => "onProbation",
         /// All members.
         peers: Vec<RaftPeerStatus> => "peers",
-        /// How well it would lead: `unfit`, `serves reads`, `unhealthy`, `healthy` or `preferred`.
+        /// Its suitability as leader: `unfit`, `serves reads`, `unhealthy`, `healthy` or `preferred`.
         rank: String => "rank",
         /// Whether it is the leader and serves requests.
         ready: bool => "ready",
@@ -75,7 +75,8 @@ bodies! {
         rebuilds: i64 => "rebuilds",
         /// `LEADER`, `FOLLOWER`, `CANDIDATE`, `LEARNER`, `STANDBY` or `STOPPED`.
         role: String => "role",
-        /// Whether its queues and tables are the group's: `unchecked`, `consistent`, `incomplete`, `disputed` or `diverged`.
+        /// Whether its queues and tables match the group's: `unchecked`, `consistent`, `incomplete`, `disputed` or
+        /// `diverged`.
         state: String => "state",
         /// The current term.
         term: i64 => "term",
@@ -88,7 +89,7 @@ impl RaftStatusBody {
         self.role == "STANDBY"
     }
 
-    /// Where the standbys of its group take requests. No name server lists them.
+    /// The client addresses of the group's standbys. No name server lists them.
     pub fn standby_addresses(&self) -> impl Iterator<Item = &str> {
         let standbys = self.peers.iter().filter(|peer| peer.is_standby && !peer.broker_address.is_empty());
         standbys.map(|peer| peer.broker_address.as_str())

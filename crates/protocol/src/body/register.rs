@@ -15,10 +15,10 @@ use crate::error::BodyError;
 use crate::json::macros::bodies;
 use crate::json::{Json, Value};
 
-/// A compressed body never expands past this: room for a million topics.
+/// The limit on a decompressed body, enough for a million topics.
 pub const EXPANDED_BYTES_MAX: usize = 128 << 20;
-/// Nor past so many times its own length. Topics whose names are long and alike shrink to a fiftieth; zlib itself would
-/// expand a hostile body a thousandfold.
+/// The maximum decompression ratio. Long, similar topic names compress about 50-fold; a hostile body could expand
+/// 1,000-fold.
 const EXPANSION_MAX: usize = 100;
 /// Brokers from this version on send the section of static topics. Source: RocketMQ `RegisterBrokerBody`, `MQVersion.V5_0_0`.
 pub const MAPPING_SECTION_VERSION: i32 = 413;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use crate::json::macros::bodies;
 use crate::json::{Dialect, Json, Value};
 
-/// From this version on a client takes quoted keys in a route. Source: RocketMQ `ClientRequestProcessor`, `MQVersion.V4_9_4`.
+/// Clients from this version on accept quoted keys in a route. Source: RocketMQ `ClientRequestProcessor`,
+/// `MQVersion.V4_9_4`.
 pub const STANDARD_JSON_VERSION: i32 = 401;
 
 bodies! {
@@ -36,7 +37,7 @@ bodies! {
         /// `brokerA:8;brokerB:4`
         order_topic_conf: Option<String> => "orderTopicConf",
         queue_datas: Vec<QueueData> => "queueDatas",
-        /// Static topics; passed on as it came.
+        /// Static topics; passed through unchanged.
         topic_queue_mapping_by_broker: Option<Value> => "topicQueueMappingByBroker",
     }
 

@@ -7,7 +7,7 @@ use super::queue::MessageQueue;
 use crate::json::macros::{bodies, json_enums};
 
 json_enums! {
-    /// How consuming one message directly ended.
+    /// The result of consuming one message directly.
     CMResult {
         CrSuccess "CR_SUCCESS",
         CrLater "CR_LATER",

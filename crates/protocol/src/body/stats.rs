@@ -1,4 +1,4 @@
-//! Figures for tools: of topics, of consumers, of the broker, of replication.
+//! Statistics of topics, consumers, the broker and replication, for admin tools.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +20,17 @@ bodies! {
         topic_put_tps: f64 => "topicPutTps",
     }
 
-    /// How far one group is in one queue.
+    /// A group's progress in one queue.
     OffsetWrapper {
         broker_offset: i64 => "brokerOffset",
         consumer_offset: i64 => "consumerOffset",
         last_timestamp: i64 => "lastTimestamp",
         pull_offset: i64 => "pullOffset",
-        /// Our own: how many messages after the consumer offset a POP group has acknowledged, if any.
+        /// Trireme extension: how many messages after the consumer offset a POP group has acknowledged, if any.
         acknowledged: Option<i64> => "acknowledged",
-        /// Our own: the lag, unless it follows from the offsets. Expired messages do not count, for example.
+        /// Trireme extension: the lag, if the offsets do not give it. Expired messages do not count, for example.
         counted_lag: Option<i64> => "lag",
-        /// Our own: the same for the messages in flight.
+        /// Trireme extension: the in-flight count, if the offsets do not give it.
         counted_in_flight: Option<i64> => "inFlight",
     }
 
@@ -48,7 +48,7 @@ bodies! {
         total_inflight_diff: i64 => "totalInflightDiff",
     }
 
-    /// One span of a statistic.
+    /// A statistic over one time window.
     BrokerStatsItem {
         avgpt: f64 => "avgpt",
         sum: i64 => "sum",

@@ -1,5 +1,5 @@
-//! The ROCKETMQ binary header: fixed numbers, then the remark and the ext fields with their lengths.
-//! Codes are 16 bits wide here, so the POP family cannot travel this way.
+//! The ROCKETMQ binary header: fixed-width numbers, then the length-prefixed remark and ext fields. Codes have 16 bits
+//! here, too few for POP requests.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -60,7 +60,7 @@ fn decode_fields(header: &Bytes, start: usize, len: usize) -> Result<ExtFields, 
     if is_text {
         return Ok(fields);
     }
-    // Java replaces what is no UTF-8 instead of refusing the header, and so do we.
+    // Like Java, replace invalid UTF-8 instead of rejecting the header.
     let mut replaced = ExtFields::new();
     for (key, value) in fields.iter_bytes() {
         replaced.append(&String::from_utf8_lossy(key), &String::from_utf8_lossy(value));

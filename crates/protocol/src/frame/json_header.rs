@@ -1,6 +1,6 @@
-//! The JSON header, read in one pass over its bytes and written by appending: no tree, no allocation per field.
+//! Decodes and encodes the JSON header in one pass, without a tree or an allocation per field.
 //!
-//! Texts stay in the frame's memory. An escaped text is unescaped where it stands, because unescaping only ever shortens.
+//! Strings stay in the frame's memory. They are unescaped in place, since unescaping only shortens them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -15,7 +15,7 @@ use crate::language::{LanguageCode, SerializeType};
 /// Reads a header.
 pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingCommand, FrameError> {
     if std::str::from_utf8(&header).is_err() {
-        // Java replaces what is no UTF-8 instead of refusing the header, and so do we.
+        // Like Java, replace invalid UTF-8 instead of rejecting the header.
         header = BytesMut::from(String::from_utf8_lossy(&header).as_bytes());
     }
     let mut head = HeaderMembers { language: LanguageCode::Java, ..HeaderMembers::default() };
@@ -47,7 +47,7 @@ pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingComman
     })
 }
 
-/// The members of the header object that mean something.
+/// The known members of the header object.
 #[derive(Default)]
 struct HeaderMembers {
     code: i32,

@@ -1,6 +1,6 @@
-//! One pass over a JSON header: gives out where texts begin and end, unescaped in place.
+//! A single-pass scanner for JSON headers. It returns the byte ranges of strings, which it unescapes in place.
 //!
-//! The bytes are valid UTF-8 before and after. Unused values are skipped, nested ones too, without recursion.
+//! The bytes are valid UTF-8 before and after. Unused values, including nested ones, are skipped without recursion.
 
 use crate::byte_search::find_any;
 use crate::error::FrameError;
@@ -8,7 +8,7 @@ use crate::error::FrameError;
 /// Where a text is: start and length.
 pub(super) type ByteRange = (usize, usize);
 
-/// One scalar value, or the fact that there was none.
+/// A scanned value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScannedValue {
     /// A string, without its quotes and unescaped.
@@ -21,11 +21,10 @@ pub(super) enum ScannedValue {
     Nested,
 }
 
-/// The cursor.
 pub(super) struct JsonScanner<'a> {
     bytes: &'a mut [u8],
     at: usize,
-    /// Whether a member has been read in the object that is open.
+    /// Whether no member of the current object has been read yet.
     first: bool,
 }
 
@@ -59,13 +58,13 @@ impl<'a> JsonScanner<'a> {
         Ok(opens)
     }
 
-    /// The next key of the open object, its colon passed; `None` leaves the object.
+    /// Consumes the next key and its colon; `None` at the end of the object.
     #[inline]
     pub(super) fn key(&mut self) -> Result<Option<ByteRange>, FrameError> {
         let mut next = self.peek()?;
         if next == b'}' {
             self.at += 1;
-            // The object around has this one as a member.
+            // The enclosing object has at least this member.
             self.first = false;
             return Ok(None);
         }
@@ -138,7 +137,7 @@ impl<'a> JsonScanner<'a> {
         Ok((start, end - start))
     }
 
-    /// Goes on at the first backslash: `write` follows `read` and never overtakes it.
+    /// Unescapes in place, starting at the backslash at `first`. `write` never overtakes `read`.
     fn text_with_escapes(&mut self, start: usize, first: usize) -> Result<ByteRange, FrameError> {
         let (mut read, mut write) = (first, first);
         loop {
@@ -165,7 +164,7 @@ impl<'a> JsonScanner<'a> {
 
     /// The character of the escape at `at`, and how many bytes the escape has.
     fn escape(&self, at: usize) -> Result<(char, usize), FrameError> {
-        // What separates properties, by far the most frequent escape.
+        // Fast path for the property separators, by far the most frequent escapes.
         if let [b'\\', b'u', b'0', b'0', b'0', digit @ b'1'..=b'2', ..] = self.bytes[at..] {
             return Ok((char::from(digit - b'0'), 6));
         }
@@ -198,7 +197,7 @@ impl<'a> JsonScanner<'a> {
             let pair = 0x10000 + ((unit - 0xD800) << 10) + (low - 0xDC00);
             return char::from_u32(pair).map(|character| (character, 12));
         }
-        // Half a pair alone: Java keeps it in memory and cannot write it; we put the replacement character.
+        // A lone surrogate, which Java can hold but not write, becomes the replacement character.
         Some((char::REPLACEMENT_CHARACTER, 6))
     }
 

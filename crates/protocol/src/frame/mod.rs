@@ -1,7 +1,7 @@
-//! Frames: how commands follow one another on a connection.
+//! The framing of the remoting protocol.
 //!
-//! A frame is its length (4), the header's serialize type and length (4), the header, the body. A frame that cannot be understood
-//! leaves no way to find the next one: the connection is closed. `remoting` calls this with its read and write buffers.
+//! A frame is its length (4 bytes), the header's serialize type and length (4 bytes), the header, and the body. After a
+//! malformed frame the next one cannot be found, so `remoting` closes the connection.
 
 mod binary_header;
 mod json_header;
@@ -62,16 +62,16 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<RemotingCommand>, FrameErr
     Ok(Some(command))
 }
 
-/// Appends the whole frame. One that no peer would accept, since it has more than `FRAME_BYTES_MAX`, is replaced: an answer by a
-/// short one that says so, a request by nothing, so that its sender times out.
+/// Appends the whole frame. A response over `FRAME_BYTES_MAX` is replaced by an error response. An oversized request is
+/// dropped, so its sender times out.
 pub fn encode(command: &RemotingCommand, out: &mut BytesMut) {
     if encode_head(command, command.body.len(), out) {
         out.extend_from_slice(&command.body);
     }
 }
 
-/// Appends everything but the body, for a body of `body_len` bytes that follows as slices of its own; false where the frame was
-/// replaced as by `encode`, and no body may follow.
+/// Appends the frame without its body of `body_len` bytes, which the caller sends separately. Returns false if the
+/// frame is oversized (see [`encode`]); then no body may follow.
 #[must_use]
 pub fn encode_head(command: &RemotingCommand, body_len: usize, out: &mut BytesMut) -> bool {
     let start = out.len();

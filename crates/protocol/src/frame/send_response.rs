@@ -12,21 +12,21 @@ use super::{HEADER_LEN_MASK, PREFIX_BYTES};
 use crate::command::VERSION;
 use crate::json::escape_into;
 
-/// Room for everything but texts of unusual length and the ids of a batch.
+/// Enough for a response, except with unusually long strings or the ids of a batch.
 const BYTES_HINT: usize = 384;
 
 /// The result of storing one message or a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct SendResponse<'a> {
-    /// The number of the request.
+    /// The request id.
     pub opaque: i32,
     /// The broker's address, a part of each message id.
     pub store_host: SocketAddr,
-    /// Where the messages lie; each gives an id.
+    /// The commit log offset of each message, from which its id is built.
     pub physical_offsets: &'a [u64],
     /// The queue.
     pub queue_id: u32,
-    /// The offset of the first message in it.
+    /// The queue offset of the first message.
     pub queue_offset: u64,
     /// The unique key of the message; UTF-8.
     pub transaction_id: Option<&'a [u8]>,
@@ -100,7 +100,7 @@ mod tests {
     use crate::message_id::OffsetMessageId;
     use crate::{RemotingCommand, ResponseCode, frame};
 
-    /// The same response, built as a command.
+    /// Builds the equivalent generic command.
     fn command(response: &SendResponse<'_>) -> RemotingCommand {
         let mut command = RemotingCommand::response(ResponseCode::Success);
         command.opaque = response.opaque;

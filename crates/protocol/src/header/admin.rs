@@ -10,8 +10,8 @@ headers! {
         address: Text => "address",
     }
 
-    /// RAFT_ANNOUNCE_REPLICA: a replica announces its client address to the leader. The identity of its store proves that it is
-    /// this replica.
+    /// RAFT_ANNOUNCE_REPLICA: a replica announces its client address to the leader. Its store identity proves which
+    /// replica it is.
     RaftAnnounceReplicaRequestHeader {
         node: Text => "node",
         address: Text => "address",
@@ -96,7 +96,7 @@ headers! {
         readable: Option<bool> => "readable",
     }
 
-    /// The answer to GET_BROKER_CONFIG.
+    /// The response to GET_BROKER_CONFIG.
     GetBrokerConfigResponseHeader {
         version: Text => "version",
     }
@@ -119,7 +119,7 @@ headers! {
         master_address: Option<Text> => "masterAddress",
     }
 
-    /// The answer to EXCHANGE_BROKER_HA_INFO.
+    /// The response to EXCHANGE_BROKER_HA_INFO.
     ExchangeHAInfoResponseHeader {
         master_ha_address: Option<Text> => "masterHaAddress",
         master_flush_offset: Option<i64> => "masterFlushOffset",

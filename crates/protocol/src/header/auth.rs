@@ -50,7 +50,7 @@ headers! {
         acl_file_full_path: Option<Text> => "aclFileFullPath",
     }
 
-    /// The answer to GET_BROKER_CLUSTER_ACL_INFO.
+    /// The response to GET_BROKER_CLUSTER_ACL_INFO.
     GetBrokerAclConfigResponseHeader {
         version: Text => "version",
         all_acl_file_version: Option<Text> => "allAclFileVersion",
@@ -59,7 +59,7 @@ headers! {
         cluster_name: Text => "clusterName",
     }
 
-    /// TRUSTED_LINK, and its answer: the leader gives a challenge, the follower comes back with its proof.
+    /// TRUSTED_LINK and its response: the leader sends a challenge, and the follower returns the proof.
     TrustedLinkHeader {
         challenge: Option<Text> => "challenge",
         proof: Option<Text> => "proof",

@@ -5,7 +5,7 @@ use crate::error::HeaderError;
 use crate::ext_fields::{ExtFields, Span};
 use crate::text::Text;
 
-/// Longest value that an error repeats.
+/// The longest value that an error quotes.
 const SHOWN_CHARS_MAX: usize = 64;
 
 /// A type that a field can have.
@@ -19,7 +19,7 @@ pub(crate) trait FieldValue: Sized {
     fn write(&self, key: &'static str, fields: &mut ExtFields);
 }
 
-/// A field: of a plain type mandatory, as an `Option` not.
+/// A header field: mandatory unless it is an `Option`.
 pub(crate) trait Field: Sized {
     /// Reads the field.
     fn load(key: &'static str, fields: &ExtFields) -> Result<Self, HeaderError>;
@@ -53,7 +53,7 @@ fn load_optional<T: FieldValue>(key: &'static str, fields: &ExtFields) -> Result
     fields.value_span(key).map(|span| read_span(key, fields, span)).transpose()
 }
 
-/// Reads a value at a known place.
+/// Parses the value at `span`.
 pub(crate) fn read_span<T: FieldValue>(
     key: &'static str,
     fields: &ExtFields,
@@ -115,7 +115,7 @@ impl FieldValue for bool {
     }
 }
 
-/// Which message of several with the same store time a search by time means.
+/// Which of several messages with the same store time a search by timestamp returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum BoundaryType {
     /// The first.

@@ -1,4 +1,4 @@
-//! The promises of `header`.
+//! Tests of `header`.
 
 use super::*;
 use crate::{ExtFields, Header, HeaderError};

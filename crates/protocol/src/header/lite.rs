@@ -14,11 +14,11 @@ headers! {
         poll_time: i64 => "pollTime",
         born_time: i64 => "bornTime" or 0,
         attempt_id: Option<Text> => "attemptId",
-        // Our own: if true, the client is a push consumer whose messages LITE_LEASES renews.
+        // Trireme extension: if true, the client is a push consumer whose leases LITE_LEASES renews.
         leased: Option<bool> => "leased",
     }
 
-    /// The answer to POP_LITE_MESSAGE.
+    /// The response to POP_LITE_MESSAGE.
     PopLiteMessageResponseHeader {
         pop_time: i64 => "popTime",
         invisible_time: i64 => "invisibleTime",
@@ -33,8 +33,8 @@ headers! {
         lite_topic: Text => "liteTopic",
     }
 
-    /// LITE_LEASES. The action is `confirm`, `renew`, `release` or `return`. The body of the first and the last has a line
-    /// `popTime liteTopic` for each delivery.
+    /// LITE_LEASES. The action is `confirm`, `renew`, `release` or `return`. For `confirm` and `return`, the body has a
+    /// line `popTime liteTopic` per delivery.
     LiteLeasesRequestHeader {
         client_id: Text => "clientId",
         consumer_group: Text => "consumerGroup",

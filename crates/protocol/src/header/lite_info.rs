@@ -23,7 +23,7 @@ headers! {
         max_count: i32 => "maxCount" or 1_000,
     }
 
-    /// GET_LITE_GROUP_INFO: about one lite topic, or about all with two rankings of this length.
+    /// GET_LITE_GROUP_INFO: for one lite topic, or for all with the `topK` by lag count and by lag time.
     GetLiteGroupInfoRequestHeader {
         group: Text => "group",
         lite_topic: Option<Text> => "liteTopic",

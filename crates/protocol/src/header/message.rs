@@ -23,7 +23,7 @@ headers! {
         proxy_froward_client_id: Option<Text> => "proxyFrowardClientId",
     }
 
-    /// The answer to every pull; the four offsets are there even when nothing was found.
+    /// The response to a pull. Its four mandatory fields are present even when nothing was found.
     PullMessageResponseHeader {
         suggest_which_broker_id: i64 => "suggestWhichBrokerId",
         next_begin_offset: i64 => "nextBeginOffset",
@@ -44,7 +44,7 @@ headers! {
         end_timestamp: i64 => "endTimestamp",
     }
 
-    /// The answer to QUERY_MESSAGE.
+    /// The response to QUERY_MESSAGE.
     QueryMessageResponseHeader {
         index_last_update_timestamp: i64 => "indexLastUpdateTimestamp",
         index_last_update_phyoffset: i64 => "indexLastUpdatePhyoffset",
@@ -107,7 +107,7 @@ headers! {
         recall_handle: Text => "recallHandle",
     }
 
-    /// The answer to RECALL_MESSAGE.
+    /// The response to RECALL_MESSAGE.
     RecallMessageResponseHeader {
         msg_id: Text => "msgId",
     }

@@ -7,8 +7,8 @@ use crate::{RemotingCommand, RequestCode, trireme_fields};
 /// The field in which a broker registers its zone, and a client names its own. Source: RocketMQ 5.3.3 `MixAll.ZONE_NAME`.
 pub const ZONE_NAME: &str = "__ZONE_NAME";
 
-/// The request for a route of Trireme's own programs. They follow a failover by themselves, so their route has the leader as id 0,
-/// and neither a group's address nor its second broker name.
+/// Builds the route request of Trireme's own clients. They handle failover themselves, so their route has the real
+/// leader as id 0, and neither the group address nor the second broker name.
 pub fn route_request(topic: &str) -> RemotingCommand {
     let header = GetRouteInfoRequestHeader { topic: topic.into(), accept_standard_json_only: Some(true) };
     RemotingCommand::request_with(RequestCode::GetRouteInfoByTopic, &header)
@@ -37,7 +37,7 @@ headers! {
         body_crc32: i32 => "bodyCrc32" or 0,
     }
 
-    /// The answer to REGISTER_BROKER.
+    /// The response to REGISTER_BROKER.
     RegisterBrokerResponseHeader {
         ha_server_addr: Option<Text> => "haServerAddr",
         master_addr: Option<Text> => "masterAddr",
@@ -59,7 +59,7 @@ headers! {
         broker_id: i64 => "brokerId",
     }
 
-    /// The answer to QUERY_DATA_VERSION.
+    /// The response to QUERY_DATA_VERSION.
     QueryDataVersionResponseHeader {
         changed: bool => "changed",
     }
@@ -109,7 +109,7 @@ headers! {
         broker_name: Text => "brokerName",
     }
 
-    /// The answer to WIPE_WRITE_PERM_OF_BROKER.
+    /// The response to WIPE_WRITE_PERM_OF_BROKER.
     WipeWritePermOfBrokerResponseHeader {
         wipe_topic_count: i32 => "wipeTopicCount",
     }
@@ -119,7 +119,7 @@ headers! {
         broker_name: Text => "brokerName",
     }
 
-    /// The answer to ADD_WRITE_PERM_OF_BROKER.
+    /// The response to ADD_WRITE_PERM_OF_BROKER.
     AddWritePermOfBrokerResponseHeader {
         add_topic_count: i32 => "addTopicCount",
     }
@@ -137,7 +137,7 @@ headers! {
         key: Text => "key",
     }
 
-    /// The answer to GET_KV_CONFIG.
+    /// The response to GET_KV_CONFIG.
     GetKVConfigResponseHeader {
         value: Option<Text> => "value",
     }

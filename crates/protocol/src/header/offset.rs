@@ -12,7 +12,7 @@ headers! {
         set_zero_if_not_found: Option<bool> => "setZeroIfNotFound",
     }
 
-    /// The answer to QUERY_CONSUMER_OFFSET.
+    /// The response to QUERY_CONSUMER_OFFSET.
     QueryConsumerOffsetResponseHeader {
         offset: i64 => "offset",
     }
@@ -32,7 +32,7 @@ headers! {
         committed: bool => "committed" or true,
     }
 
-    /// The answer to GET_MAX_OFFSET.
+    /// The response to GET_MAX_OFFSET.
     GetMaxOffsetResponseHeader {
         offset: i64 => "offset",
     }
@@ -43,7 +43,7 @@ headers! {
         queue_id: i32 => "queueId",
     }
 
-    /// The answer to GET_MIN_OFFSET.
+    /// The response to GET_MIN_OFFSET.
     GetMinOffsetResponseHeader {
         offset: i64 => "offset",
     }
@@ -56,7 +56,7 @@ headers! {
         boundary_type: BoundaryType => "boundaryType" or BoundaryType::Lower,
     }
 
-    /// The answer to SEARCH_OFFSET_BY_TIMESTAMP.
+    /// The response to SEARCH_OFFSET_BY_TIMESTAMP.
     SearchOffsetResponseHeader {
         offset: i64 => "offset",
     }
@@ -67,7 +67,7 @@ headers! {
         queue_id: i32 => "queueId",
     }
 
-    /// The answer to GET_EARLIEST_MSG_STORETIME.
+    /// The response to GET_EARLIEST_MSG_STORETIME.
     GetEarliestMsgStoretimeResponseHeader {
         timestamp: i64 => "timestamp",
     }

@@ -18,13 +18,14 @@ headers! {
         exp: Option<Text> => "exp",
         order: bool => "order" or false,
         attempt_id: Option<Text> => "attemptId",
-        // Our own: the client for which another broker hides the messages until it is done with them.
+        // Trireme extension: the push consumer for which another broker keeps the messages invisible until they are
+        // acknowledged.
         held_by: Option<Text> => "heldBy",
-        // Our own: if true, the group's `consumeMessageOrderly` counts instead of `order`.
+        // Trireme extension: if true, the group's `consumeMessageOrderly` overrides `order`.
         order_of_group: Option<bool> => "orderOfGroup",
     }
 
-    /// The answer to POP_MESSAGE.
+    /// The response to POP_MESSAGE.
     PopMessageResponseHeader {
         pop_time: i64 => "popTime",
         invisible_time: i64 => "invisibleTime",
@@ -60,7 +61,7 @@ headers! {
         held_by: Text => "heldBy",
     }
 
-    /// The answer to CHANGE_MESSAGE_INVISIBLETIME.
+    /// The response to CHANGE_MESSAGE_INVISIBLETIME.
     ChangeInvisibleTimeResponseHeader {
         pop_time: i64 => "popTime",
         invisible_time: i64 => "invisibleTime",
@@ -78,7 +79,7 @@ headers! {
         attempt_id: Option<Text> => "attemptId",
     }
 
-    /// The answer to NOTIFICATION.
+    /// The response to NOTIFICATION.
     NotificationResponseHeader {
         has_msg: bool => "hasMsg",
         polling_full: bool => "pollingFull" or false,
@@ -99,7 +100,7 @@ headers! {
         queue_id: i32 => "queueId",
     }
 
-    /// The answer to POLLING_INFO.
+    /// The response to POLLING_INFO.
     PollingInfoResponseHeader {
         polling_num: i32 => "pollingNum",
     }

@@ -1,4 +1,4 @@
-//! Sending: the two spellings of one request header (V1 with full names, V2 with one letter each), and its response.
+//! The send request header, in V1 (full field names) and V2 (one-letter names), and its response.
 
 use super::field::{FieldValue, headers, read_span};
 use crate::command::Header;
@@ -46,7 +46,7 @@ pub type SendMessageRequestHeader = SendMessageFields<Text>;
 /// The header borrowed from the ext fields: for a caller that keeps none of it.
 pub type SendMessageView<'a> = SendMessageFields<&'a str>;
 
-/// Where the fields of one request are.
+/// The span of each send field, indexed like [`V1_NAMES`].
 #[derive(Default)]
 struct SendFieldSpans([Option<Span>; 14]);
 
@@ -69,7 +69,7 @@ const V1_NAMES: [&str; 14] = [
 
 const V2_NAMES: [&str; 14] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n"];
 
-/// The usual bytes of the names of V2, and of the values that are no texts.
+/// The typical size of the V2 names plus the non-string values.
 const NON_TEXT_BYTES_HINT: usize = 64;
 
 impl SendFieldSpans {
@@ -114,7 +114,7 @@ impl Header for SendMessageRequestHeader {
 }
 
 impl<'a> SendMessageView<'a> {
-    /// Reads the header as `decode` does, without taking hold of the frame's memory for each text.
+    /// Like `decode`, but borrows the strings instead of reference-counting the frame.
     pub fn parse(fields: &'a ExtFields) -> Result<Self, HeaderError> {
         Self::read(fields, |span| fields.str(span))
     }
@@ -129,8 +129,8 @@ impl<'a> SendMessageView<'a> {
         fields
     }
 
-    /// The topic and the properties as [`SendMessageView::parse`] reads them, also where the rest of the header cannot be read. What is
-    /// missing is empty.
+    /// The topic and the properties as [`SendMessageView::parse`] reads them, even if the rest of the header is
+    /// invalid. Missing values are empty.
     pub fn topic_and_properties(fields: &'a ExtFields) -> (&'a str, &'a str) {
         let spans = SendFieldSpans::find(fields);
         let text = |at: usize| spans.0[at].map(|span| fields.str(span)).unwrap_or_default();
@@ -212,12 +212,13 @@ enum Value<'a> {
 }
 
 headers! {
-    /// The answer to every send. Add `MSG_REGION` and `TRACE_ON` to the same ext fields: Java looks them up without a check.
+    /// The response to a send. Add `MSG_REGION` and `TRACE_ON` to the same ext fields: Java reads them without a null
+    /// check.
     SendMessageResponseHeader {
         /// The offset message id; those of a batch joined by commas.
         msg_id: Text => "msgId",
         queue_id: i32 => "queueId",
-        /// Of the first message of a batch.
+        /// For a batch, the offset of its first message.
         queue_offset: i64 => "queueOffset",
         /// The unique key of the message.
         transaction_id: Option<Text> => "transactionId",

@@ -1,4 +1,4 @@
-//! The promises of `json`.
+//! Tests of `json`.
 
 use super::*;
 use crate::error::BodyError;

@@ -18,7 +18,7 @@ pub use write::{Dialect, Writer};
 pub(crate) mod macros {
     //! The two macros that make body types of their wire names.
 
-    /// An enum that travels by name; ordinals are read too, and what is unknown is the default.
+    /// Defines enums that are serialized by name. Ordinals are accepted too, and an unknown value becomes the default.
     macro_rules! json_enums {
         ($($(#[$doc:meta])* $name:ident { $($variant:ident $text:literal,)* } default $default:ident)*) => {
             $(
@@ -100,7 +100,7 @@ pub(crate) mod macros {
 
                     fn read(value: $crate::json::Value) -> Result<Self, $crate::error::BodyError> {
                         let mut this = Self::default();
-                        // Whether the object has had this member under its exact name.
+                        // Whether this member has been seen under its exact name.
                         $(let mut $field = false;)*
                         for (key, value) in value.into_members()? {
                             match key.as_str() {

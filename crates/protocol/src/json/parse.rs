@@ -1,6 +1,5 @@
-//! The lenient reader. Beyond JSON it takes what fastjson takes and what fastjson writes: keys without quotes, keys that are numbers
-//! or objects, single quotes, commas before a closing bracket, `NaN`, numbers with a type letter. It never panics; depth and count
-//! are limited.
+//! A lenient JSON parser for fastjson's dialect: unquoted keys, numbers and objects as keys, single quotes, trailing
+//! commas, `NaN`, and numbers with a type suffix. It never panics, and limits depth and value count.
 
 use super::reference;
 use super::value::Value;
@@ -11,17 +10,18 @@ pub const DEPTH_MAX: usize = 32;
 /// More values are refused: a registration of 100,000 topics has about two million.
 pub const VALUES_MAX: usize = 3_000_000;
 
-/// This many objects may be nearly empty: an object of three bytes can become a struct of four hundred.
+/// How many objects are allowed regardless of input size. A three-byte object can expand to a 400-byte struct.
 const SMALL_OBJECTS_MAX: usize = 1000;
-/// Beyond those, each object needs so many bytes of text on average. The smallest that clients send has fourteen.
+/// The input bytes required for each object beyond [`SMALL_OBJECTS_MAX`]. The smallest object that clients send has
+/// fourteen.
 const OBJECT_BYTES_MIN: usize = 10;
 
-/// Reads one value and nothing after it but white space. Bytes that are no UTF-8 are replaced.
+/// Parses a document of exactly one value. Invalid UTF-8 is replaced.
 pub fn parse(text: &[u8]) -> Result<Value, BodyError> {
     JsonParser::new(text, None).parse_document()
 }
 
-/// The same for a file, which may have comments. `keep` sees each member that has a name, and may leave it out.
+/// Like [`parse`], but allows comments. A named member is dropped if `member_filter` returns false.
 pub fn parse_file(
     text: &[u8],
     mut member_filter: impl FnMut(ObjectMember<'_>) -> bool,
@@ -32,11 +32,11 @@ pub fn parse_file(
 /// A member of an object in a file.
 #[derive(Debug, Clone, Copy)]
 pub struct ObjectMember<'a> {
-    /// Its name.
+    /// The member's name.
     pub name: &'a str,
-    /// Its value.
+    /// The member's value.
     pub value: &'a Value,
-    /// The byte of the text at which it begins.
+    /// The member's byte offset in the file.
     pub at: usize,
 }
 
@@ -44,7 +44,7 @@ type MemberFilter<'a> = &'a mut dyn FnMut(ObjectMember<'_>) -> bool;
 
 struct JsonParser<'a> {
     text: &'a [u8],
-    /// Only a file has one.
+    /// `Some` only for a file, which also enables comments.
     member_filter: Option<MemberFilter<'a>>,
     at: usize,
     depth: usize,
@@ -225,7 +225,7 @@ impl<'a> JsonParser<'a> {
             .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
     }
 
-    /// The character of an escape whose backslash is passed.
+    /// Decodes an escape after its backslash.
     fn escape(&mut self) -> Result<char, BodyError> {
         let byte = *self.text.get(self.at).ok_or_else(|| self.error())?;
         self.at += 1;
@@ -247,7 +247,7 @@ impl<'a> JsonParser<'a> {
         })
     }
 
-    /// The character of a UTF-16 unit, with its second half if that follows; half a pair alone is replaced.
+    /// Decodes a UTF-16 unit or surrogate pair. A lone surrogate is replaced.
     fn character(&mut self, unit: u32) -> char {
         if (0xD800..0xDC00).contains(&unit) && self.text.get(self.at..self.at + 2) == Some(b"\\u") {
             let back = self.at;
@@ -276,7 +276,7 @@ impl<'a> JsonParser<'a> {
         self.text.get(self.at).copied().ok_or_else(|| self.error())
     }
 
-    /// A comment without an end is not skipped, so the error names its beginning.
+    /// An unterminated comment is not skipped, so the error points to its start.
     fn skip_whitespace(&mut self) {
         loop {
             self.at += match &self.text[self.at..] {

@@ -1,15 +1,15 @@
-//! fastjson writes an object that it has met before as `{"$ref":"$.path"}`: Java brokers share one empty attribute map among topics.
-//! The reader puts the object itself back; a path that leads nowhere becomes `null`.
+//! Resolves fastjson's `{"$ref":"$.path"}` references to repeated objects. Java brokers write them for the empty
+//! attribute map that topics share. A dangling path becomes `null`.
 
 use super::parse::VALUES_MAX;
 use super::value::Value;
 use crate::error::BodyError;
 use std::collections::HashMap;
 
-/// An object that a reference multiplies counts as so many values.
+/// How many values an object counts as when a reference copies it.
 const OBJECT_COPY_COST: usize = 8;
 
-/// Replaces every reference by a copy of what it names in the text as it came.
+/// Replaces every reference with a copy of its target in the original document.
 pub(super) fn resolve(root: Value) -> Result<Value, BodyError> {
     let mut resolver = RefResolver { root: &root, copies: 0, steps_taken: 0, indexes: HashMap::new() };
     resolver.copy(&root, true)
@@ -18,18 +18,18 @@ pub(super) fn resolve(root: Value) -> Result<Value, BodyError> {
 struct RefResolver<'a> {
     root: &'a Value,
     copies: usize,
-    /// Steps of paths, and members that were looked at to find where they lead.
+    /// Path steps taken plus members indexed.
     steps_taken: usize,
-    /// Of the objects that paths led through, by where they are in memory.
+    /// Indexes of the objects that paths have traversed, by address.
     indexes: HashMap<*const Value, MemberIndex<'a>>,
 }
 
 impl<'a> RefResolver<'a> {
-    /// A copy; inside of what a reference named, other references stay `null`, so that the copy always ends.
+    /// Deep-copies a value. References inside a reference's target become `null`, which guarantees termination.
     fn copy(&mut self, value: &Value, follow: bool) -> Result<Value, BodyError> {
         self.count_copy(value, follow)?;
         if let Some(path) = reference(value) {
-            // What a reference within a copy names is not even looked for: it may be copied many times.
+            // Do not even look up a nested reference: it may be copied many times.
             return match if follow { self.find(path)? } else { None } {
                 Some(named) => self.copy(named, false),
                 None => Ok(Value::Null),
@@ -49,8 +49,7 @@ impl<'a> RefResolver<'a> {
         })
     }
 
-    /// Counts a copy; a text that a reference multiplies counts by its length, and an object by what it may become, so that
-    /// memory is limited too.
+    /// Charges a copy against the value limit. Referenced strings and objects cost more, to bound memory too.
     fn count_copy(&mut self, value: &Value, follow: bool) -> Result<(), BodyError> {
         self.copies += match value {
             Value::String(text) if !follow => 1 + text.len() / size_of::<Value>(),
@@ -99,17 +98,17 @@ impl<'a> RefResolver<'a> {
         Ok(self.indexes.entry(at).or_insert_with(|| MemberIndex::new(members)))
     }
 
-    /// Counts steps and members that are looked at, as values are counted.
+    /// Charges path steps and indexed members against the limit.
     fn count_steps(&mut self, count: usize) -> Result<(), BodyError> {
         self.steps_taken += count;
         if self.steps_taken > VALUES_MAX { Err(BodyError::TooLarge { max: VALUES_MAX }) } else { Ok(()) }
     }
 }
 
-/// The members of one object by name. A hundred thousand topics may refer to the map of one: without this, each of their
-/// references would look through all of them.
+/// The members of one object by name. Without it, 100,000 topics that refer to one topic's map would take quadratic
+/// time.
 struct MemberIndex<'a> {
-    /// Of members with one name the last, as [`Value::get`] has it.
+    /// For a repeated name the last wins, as in [`Value::get`].
     named: HashMap<&'a str, &'a Value>,
     /// The first key that is an object.
     object_key: Option<&'a Value>,
@@ -122,8 +121,7 @@ impl<'a> MemberIndex<'a> {
         Self { named, object_key: members.iter().map(|(key, _)| key).find(is_object) }
     }
 
-    /// A step named `null` means the member whose key is an object: fastjson has no better name for it, and means the key
-    /// itself.
+    /// The step `null` is how fastjson refers to a key that is an object, and yields the key itself.
     fn find(&self, step: &str) -> Option<&'a Value> {
         if step == "null" {
             return self.object_key;

@@ -47,7 +47,7 @@ pub trait JsonKey: Sized + Ord {
     fn read_key(key: Value) -> Result<Self, BodyError>;
 }
 
-/// Reads the value of a struct's member, whose name an error gets.
+/// Reads a struct member, adding its name to any error.
 pub(crate) fn read_member<T: Json>(value: Value, name: &'static str) -> Result<T, BodyError> {
     T::read(value).map_err(|error| error.of_member(name))
 }
@@ -209,7 +209,7 @@ impl JsonKey for String {
     }
 }
 
-/// Bare, unless the dialect wants texts.
+/// Writes the key unquoted, except in the standard dialect.
 fn write_integer_key(key: i64, writer: &mut Writer) {
     match writer.dialect() {
         Dialect::FastJson => writer.integer(key),

@@ -1,4 +1,4 @@
-//! The writer: appends, holds no tree.
+//! A streaming JSON writer.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -90,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// The colon behind a key.
+    /// Writes the colon after a key.
     pub fn colon(&mut self) {
         self.out.put_u8(b':');
         self.comma = false;
@@ -111,7 +111,7 @@ impl Writer {
         self.out.put_slice(itoa::Buffer::new().format(value).as_bytes());
     }
 
-    /// A number with decimals; `null` when it is none.
+    /// Writes a float, or `null` if it is not finite.
     pub fn float(&mut self, value: f64) {
         if value.is_finite() {
             self.out.put_slice(format!("{value:?}").as_bytes());
@@ -125,7 +125,7 @@ impl Writer {
         self.out.put_slice(literal.as_bytes());
     }
 
-    /// JSON that is written already.
+    /// Appends pre-encoded JSON.
     pub fn raw(&mut self, json: &[u8]) {
         self.out.put_slice(json);
     }

@@ -58,7 +58,8 @@ pub fn batch_messages(body: &[u8]) -> impl Iterator<Item = Result<BatchMessage<'
     })
 }
 
-/// The same batch with the properties of each message as [text](to_text_lossy), as those of a single message arrive.
+/// Re-encodes a batch with each message's properties [converted to UTF-8](to_text_lossy), as happens to a single
+/// message.
 pub fn batch_with_utf8_properties(mut body: &[u8]) -> Result<BytesMut, MessageError> {
     let mut out = BytesMut::with_capacity(body.len());
     while !body.is_empty() {

@@ -1,10 +1,11 @@
-//! The checksum of what a record has beside its body. It begins the properties of a stored record (docs/design/storage.md#every-read-is-verified).
+//! A checksum over a record except its body, stored at the start of its properties
+//! (docs/design/storage.md#every-read-is-verified).
 //!
-//! Its text is `\x01#\x01`, the record's position, `\x01`, the CRC, and `\x02`. That is a property without a name and with too many
-//! parts, which RocketMQ's brokers and clients skip.
+//! The format is `\x01#\x01`, the record's position, `\x01`, the CRC, and `\x02`. RocketMQ's brokers and clients skip
+//! it as a malformed property.
 //!
-//! Always true: a checksum counts only in the record whose position it names. So one that was copied into another record is ignored,
-//! whichever release made the copy.
+//! Invariant: a checksum applies only to the record whose position it names. So a checksum that any release has copied
+//! into another record is ignored.
 
 use std::ops::Range;
 
@@ -12,9 +13,9 @@ use data_encoding::HEXLOWER;
 
 use super::encode::{QUEUE_OFFSET_AT, SYS_FLAG_AT};
 
-/// The room that the log's writer fills in.
+/// Overwritten by the log's writer.
 pub(super) const PLACEHOLDER: &[u8; CHECKSUM_BYTES] = b"\x01#\x01----------\x01--------\x02";
-/// What the checksum adds to a record.
+/// The bytes that the checksum adds to a record.
 pub const CHECKSUM_BYTES: usize = 23;
 
 /// The hexadecimal digits of the position's lowest 40 bits, and those of the CRC.
@@ -37,8 +38,8 @@ pub fn has_checksum(properties: &[u8], position: u64) -> bool {
     properties.len() >= CHECKSUM_BYTES && properties[name.clone()] == format_checksum(position, 0)[name]
 }
 
-/// Fills in the checksum of the record at `position`, if the record has room for it. No other field may change afterwards, except the
-/// queue offset.
+/// Fills in the checksum of the record at `position`, if it has a placeholder. No other field may change afterwards,
+/// except the queue offset.
 pub fn fill_checksum(record: &mut [u8], parts: &RecordLayout, position: u64) {
     if record[parts.properties_at..].starts_with(PLACEHOLDER) {
         let text = format_checksum(position, record_crc(record, parts));
@@ -46,7 +47,8 @@ pub fn fill_checksum(record: &mut [u8], parts: &RecordLayout, position: u64) {
     }
 }
 
-/// Whether a record matches the checksum that [`has_checksum`] has found. If one bit of the digits differs, only the checksum is damaged.
+/// Verifies the checksum that [`has_checksum`] has found. A single flipped bit in the CRC digits is tolerated: then
+/// only the checksum is corrupt.
 pub fn matches_checksum(record: &[u8], parts: &RecordLayout, position: u64) -> bool {
     let stored = &record[parts.properties_at..][..CHECKSUM_BYTES];
     let expected = format_checksum(position, record_crc(record, parts));
@@ -55,7 +57,7 @@ pub fn matches_checksum(record: &[u8], parts: &RecordLayout, position: u64) -> b
     *stored == expected || (wrong_bits(0..CHECKSUM_BYTES) == 1 && wrong_bits(CRC_DIGITS) == 1)
 }
 
-/// How many bytes of these properties are a checksum, of any position, or the room for one.
+/// The length of a leading checksum, for any position, or of its placeholder; otherwise 0.
 #[inline]
 pub(super) fn prefix_len(properties: &[u8]) -> usize {
     match properties.first_chunk::<CHECKSUM_BYTES>() {

@@ -1,5 +1,5 @@
-//! Building stored records. Positions, queue offset and store time are not known yet when a record is built: `patch_record` puts them in
-//! when the log has a place for it.
+//! Encodes stored records. Physical offset, queue offset and store time are unknown until the append, when
+//! `patch_record` fills them in.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use crate::error::MessageError;
 use crate::properties::{PROPERTIES_BYTES_MAX, PROPERTY_SEPARATOR};
 use crate::sys_flag::{BORN_HOST_V6, STORE_HOST_V6};
 
-/// A topic up to here is stored as V1. Source: RocketMQ `MessageVersion`, `autoMessageVersionOnTopicLen`.
+/// The longest topic that is stored as V1. Source: RocketMQ `MessageVersion`, `autoMessageVersionOnTopicLen`.
 const TOPIC_BYTES_V1_MAX: usize = i8::MAX as usize;
 /// A V2 topic's length field has 16 bits.
 const TOPIC_BYTES_MAX: usize = i16::MAX as usize;
@@ -24,7 +24,7 @@ pub(super) const QUEUE_OFFSET_AT: usize = 20;
 const PHYSICAL_OFFSET_AT: usize = 28;
 pub(super) const SYS_FLAG_AT: usize = 36;
 const BORN_HOST_AT: usize = 48;
-/// What lies before the body, with two IPv6 addresses.
+/// The bytes before the body, with two IPv6 addresses.
 const HEAD_BYTES_MAX: usize = BORN_HOST_AT + 20 + 8 + 20 + 4 + 8 + 4;
 
 /// What a record is built from.
@@ -36,7 +36,7 @@ pub struct MessageFields<'a> {
     pub queue_id: i32,
     /// The application's flag.
     pub flag: i32,
-    /// System bits; the two IPv6 bits are set here by the hosts.
+    /// System bits; the encoder derives the two IPv6 bits from the hosts.
     pub sys_flag: i32,
     /// When the producer made it, ms.
     pub born_timestamp: i64,
@@ -52,12 +52,12 @@ pub struct MessageFields<'a> {
     pub body: &'a [u8],
     /// The producer's properties, as they came.
     pub properties: &'a str,
-    /// The broker's own properties, stored behind the producer's.
+    /// The broker's own properties, stored after the producer's.
     pub more_properties: &'a str,
 }
 
 impl<'a> MessageFields<'a> {
-    /// The least a record needs; everything else is 0 or empty.
+    /// The mandatory fields; everything else is 0 or empty.
     pub fn new(
         topic: &'a str,
         queue_id: i32,
@@ -81,8 +81,8 @@ impl<'a> MessageFields<'a> {
         }
     }
 
-    /// A copy of a stored message for another queue, with everything that a message keeps there. It has only
-    /// [`MessageView::properties`]: to keep all, replace them by [`MessageView::all_properties`].
+    /// Copies a stored message for another queue. The copy has only [`MessageView::properties`]; to keep all, replace
+    /// them with [`MessageView::all_properties`].
     pub fn from_stored(
         original: &MessageView<'a>,
         topic: &'a str,
@@ -138,9 +138,9 @@ pub fn encode_record(fields: &MessageFields<'_>, out: &mut BytesMut) -> Result<u
     encode(fields, &[], out)
 }
 
-/// The same with room for the checksum that the log's writer fills in, unless the properties are too long for that.
+/// Like [`encode_record`], but adds a checksum placeholder unless the properties would become too long.
 pub fn encode_with_checksum(fields: &MessageFields<'_>, out: &mut BytesMut) -> Result<usize, MessageError> {
-    // A client may send the properties of a stored message as they are.
+    // Strip an old checksum: a client may resend the properties of a stored message.
     let properties = &fields.properties[checksum::prefix_len(fields.properties.as_bytes())..];
     let fields = MessageFields { properties, ..*fields };
     let checksum_fits = fields.properties_len() + CHECKSUM_BYTES <= PROPERTIES_BYTES_MAX;
@@ -148,7 +148,7 @@ pub fn encode_with_checksum(fields: &MessageFields<'_>, out: &mut BytesMut) -> R
     encode(&fields, placeholder, out)
 }
 
-/// Appends one record whose properties begin with `room`.
+/// Appends one record whose properties start with `placeholder`.
 fn encode(fields: &MessageFields<'_>, placeholder: &[u8], out: &mut BytesMut) -> Result<usize, MessageError> {
     let len = record_len(fields)? + placeholder.len();
     out.reserve(len);
@@ -190,7 +190,7 @@ fn encode(fields: &MessageFields<'_>, placeholder: &[u8], out: &mut BytesMut) ->
     Ok(len)
 }
 
-/// Puts bytes at the front of what is left of the head.
+/// Writes `bytes` and advances `rest` past them.
 fn put(rest: &mut &mut [u8], bytes: &[u8]) {
     let (here, remaining) = std::mem::take(rest).split_at_mut(bytes.len());
     here.copy_from_slice(bytes);
@@ -206,13 +206,13 @@ pub fn patch_record(record: &mut [u8], queue_offset: u64, physical_offset: u64, 
     record[store_timestamp_at..store_timestamp_at + 8].copy_from_slice(&store_timestamp.to_be_bytes());
 }
 
-/// Sets the queue and the queue offset that a stored message bears.
+/// Overwrites a record's queue id and queue offset.
 pub fn patch_queue_position(record: &mut [u8], queue_id: i32, queue_offset: u64) {
     record[QUEUE_ID_AT..QUEUE_ID_AT + 4].copy_from_slice(&queue_id.to_be_bytes());
     record[QUEUE_OFFSET_AT..QUEUE_OFFSET_AT + 8].copy_from_slice(&queue_offset.to_be_bytes());
 }
 
-/// Where a stored message lies in the log, without reading anything else of it.
+/// Reads only the physical offset of a record.
 pub fn physical_offset(record: &[u8]) -> Option<u64> {
     let bytes = record.get(PHYSICAL_OFFSET_AT..)?.first_chunk()?;
     Some(u64::from_be_bytes(*bytes))

@@ -1,4 +1,4 @@
-//! The promises of `encode`.
+//! Tests of `encode`.
 
 use proptest::prelude::*;
 

@@ -14,7 +14,7 @@ use crate::error::MessageError;
 use crate::properties::{self, Properties};
 use crate::sys_flag;
 
-/// A compressed body never expands past this: larger messages cannot be sent.
+/// The limit on a decompressed body. Larger messages cannot be sent.
 pub const BODY_BYTES_MAX: usize = 4 * crate::frame::FRAME_BYTES_MAX;
 
 /// One message as a client sees it.
@@ -32,7 +32,7 @@ pub struct MessageExt {
     pub sys_flag: i32,
     /// Length of the stored record.
     pub store_size: usize,
-    /// Where it lies in the commit log.
+    /// The commit log offset.
     pub physical_offset: u64,
     /// When the producer made it, ms.
     pub born_timestamp: i64,
@@ -50,7 +50,7 @@ pub struct MessageExt {
     pub body_crc: u32,
     /// All properties.
     pub properties: Properties,
-    /// The body, expanded.
+    /// The decompressed body.
     pub body: Bytes,
 }
 
@@ -81,7 +81,7 @@ impl MessageExt {
         })
     }
 
-    /// The id that says where the message lies.
+    /// The id that encodes the store host and the commit log offset.
     pub fn offset_message_id(&self) -> String {
         let id = crate::message_id::OffsetMessageId {
             store_host: self.store_host,
@@ -106,12 +106,12 @@ impl MessageExt {
     }
 }
 
-/// Reads the body of a pull response: records back to back. Stops at the first that is broken.
+/// Decodes the body of a pull response: consecutive records. Fails at the first malformed one.
 pub fn decode_all(body: &Bytes) -> Result<Vec<MessageExt>, MessageError> {
     decode_each(body).collect()
 }
 
-/// The same one by one, so that a body which is not kept takes no room when the next one is expanded. Ends after an error.
+/// Like [`decode_all`], but lazy, so that only one decompressed body need be in memory. Ends after an error.
 pub fn decode_each(body: &Bytes) -> impl Iterator<Item = Result<MessageExt, MessageError>> {
     let mut at = 0;
     std::iter::from_fn(move || {

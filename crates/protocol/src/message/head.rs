@@ -1,4 +1,4 @@
-//! The first eight bytes of whatever lies in a commit log: they say what it is and where the next begins.
+//! The first eight bytes of a commit log item: its length and its magic number.
 
 use bytes::{BufMut, BytesMut};
 
@@ -8,41 +8,41 @@ pub const MAGIC_V1: u32 = 0xDAA3_20A7;
 pub const MAGIC_V2: u32 = 0xDAA3_20AB;
 /// The filler at the end of a file.
 pub const MAGIC_FILLER: u32 = 0xCBD4_3194;
-/// The header before each entry of a Raft group's log ("TRIR"); `raft-log` writes it, and `broker` sees to it that both mean the
-/// same numbers. An entry that holds messages holds them back to back behind its header, as any commit log does.
+/// The magic of a Raft log entry's header ("TRIR"). `raft-log` writes it, and `broker` checks that both crates agree.
+/// An entry's messages follow its header as ordinary records.
 pub const MAGIC_ENTRY: u32 = 0x5452_4952;
-/// The size of that header.
+/// The size of a Raft log entry's header.
 pub const ENTRY_HEADER_BYTES: usize = 64;
-/// Where in it the entry's kind stands.
+/// The offset of the kind byte in an entry's header.
 pub const ENTRY_KIND_AT: usize = 13;
 /// The kind of an entry that holds messages.
 pub const ENTRY_KIND_MESSAGES: u8 = 1;
 
-/// The kind of an entry that holds a change of tables.
+/// The kind of an entry that holds metadata changes.
 pub const ENTRY_KIND_CHANGES: u8 = 3;
-/// Every commit-log file ends with room for a filler's two words.
+/// The space reserved at the end of every commit log file for a filler's length and magic.
 pub const FILLER_BYTES_MIN: usize = 8;
 /// The shortest record: V1, IPv4, no body, topic and properties.
 pub const RECORD_BYTES_MIN: usize = 91;
 
-/// What lies at a position of the commit log.
+/// The kind of item at a position of the commit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordHead {
     /// A message of `len` bytes in all.
     Message {
-        /// Its total size.
+        /// The total size.
         len: u32,
     },
-    /// Nothing up to the end of the file, which is `len` bytes away.
+    /// Padding up to the end of the file.
     Filler {
         /// Bytes left in the file, these eight included.
         len: u32,
     },
-    /// Something else with a size and a magic: the header of a Raft group's entry, or rubbish.
+    /// Any other magic: a Raft entry header, or garbage.
     Unknown {
-        /// Its second word.
+        /// The magic field.
         magic: u32,
-        /// Its first word.
+        /// The length field.
         len: u32,
     },
     /// No more data: a zero size, or fewer than eight bytes.
@@ -62,7 +62,7 @@ pub fn record_head(bytes: &[u8]) -> RecordHead {
     }
 }
 
-/// Appends the two words of a filler that covers `len` bytes to the end of its file.
+/// Appends the length and magic of a filler that covers the last `len` bytes of its file.
 pub fn encode_filler(len: u32, out: &mut BytesMut) {
     assert!(len as usize >= FILLER_BYTES_MIN, "a filler has room for its own two words");
     out.put_u32(len);

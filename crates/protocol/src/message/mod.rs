@@ -1,5 +1,5 @@
-//! The message as it is stored and as consumers receive it: the same bytes. `store` writes and walks them, `broker` builds them,
-//! `client` reads them.
+//! The message record, identical in the commit log and in pull responses. `broker` builds records, `store` writes and
+//! scans them, and `client` reads them.
 
 mod batch;
 mod checksum;

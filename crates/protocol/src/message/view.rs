@@ -28,7 +28,7 @@ pub struct MessageView<'a> {
     pub flag: i32,
     /// Index in the consume queue.
     pub queue_offset: u64,
-    /// Where the record lies.
+    /// The commit log offset.
     pub physical_offset: u64,
     /// System bits.
     pub sys_flag: i32,
@@ -48,7 +48,7 @@ pub struct MessageView<'a> {
     pub body: &'a [u8],
     /// The topic.
     pub topic: &'a str,
-    /// The properties text. It ends before a property that is not UTF-8; [`Self::all_properties`] does not.
+    /// The properties up to the first one that is not UTF-8. [`Self::all_properties`] has all.
     pub properties: &'a str,
     /// The properties as stored, after the checksum.
     pub property_bytes: &'a [u8],
@@ -174,8 +174,8 @@ impl<'a> MessageView<'a> {
         self.tags().map_or(0, crate::tags::tags_code)
     }
 
-    /// Where the half message lies that this message commits, when it commits a transaction. A message that a consumer sent back
-    /// keeps the flag, but commits nothing.
+    /// The physical offset of the half message that this message commits, if any. A message that a consumer sent back
+    /// keeps the commit flag, but commits nothing.
     pub fn committed_half_offset(&self) -> Option<u64> {
         let commits = sys_flag::transaction(self.sys_flag) == sys_flag::TRANSACTION_COMMIT;
         if commits && self.reconsume_times == 0 {
@@ -185,7 +185,7 @@ impl<'a> MessageView<'a> {
         }
     }
 
-    /// The id that says where the message lies.
+    /// The id that encodes the store host and the commit log offset.
     pub fn offset_message_id(&self) -> OffsetMessageId {
         OffsetMessageId { store_host: self.store_host, physical_offset: self.physical_offset }
     }

@@ -1,10 +1,10 @@
-//! The result of a diagnosis, and the commands in it.
+//! The result of a diagnosis, and the shell commands that it recommends.
 
 use std::fmt;
 
 use super::facts::ReplicaFacts;
 
-/// `mqbroker` as deploy/systemd/mqbroker.service runs it. The file is optional there.
+/// `mqbroker` as deploy/systemd/mqbroker.service runs it, with its optional environment file.
 const SERVICE_COMMAND: &str = "{ [ ! -e /etc/default/mqbroker ] || . /etc/default/mqbroker; } && runuser -u trireme -- mqbroker \
      ${MQBROKER_OPTIONS:--c /etc/trireme/broker.conf --defaultNamesrvAddr 127.0.0.1:9876}";
 /// What a replica reports instead of a secret in its options.
@@ -13,19 +13,19 @@ const SECRET_MASK: &str = "******";
 /// Why a group, or one replica, does not serve, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// The kind of trouble.
+    /// The kind of problem.
     pub cause: DiagnosisCause,
-    /// The trouble in words.
+    /// A description of the problem.
     pub reason: String,
     /// The next step. It deletes nothing.
     pub step: RecoveryStep,
-    /// What the stores hold that the step moves away, unless the group is known to have all of it.
+    /// The contents of the stores that `step` moves away, unless the group is known to have all of it.
     pub moved_data: Option<String>,
-    /// The step instead, if that one is impossible. Only the operator knows whether a machine will return.
+    /// The alternative if `step` is impossible. Only the operator knows whether a machine will return.
     pub last_resort: Option<LastResort>,
 }
 
-/// The kinds of trouble.
+/// The kinds of problem that a diagnosis finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiagnosisCause {
     /// No replica belongs to a group yet.
@@ -34,13 +34,13 @@ pub enum DiagnosisCause {
     NoMajority,
     /// Enough voters run, and too few are sure to have every acknowledged entry.
     EntriesInDoubt,
-    /// A log is damaged, and no running replica has a copy.
+    /// A log is corrupt, and no running replica has an intact copy.
     Corrupt,
     /// A name server knows another group of this name, or a later generation.
     NameRefused,
     /// The replicas run, and do not reach each other.
     Partitioned,
-    /// No replica that could lead has sound queues and the whole log.
+    /// No replica that could lead has intact queues and the whole log.
     Unfit,
     /// Nothing is known to prevent an election.
     Electing,
@@ -53,29 +53,29 @@ pub enum DiagnosisCause {
 /// Something that an operator does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryStep {
-    /// In words.
+    /// What to do, in prose.
     pub description: String,
     /// The commands, in order.
     pub commands: Vec<ShellCommand>,
 }
 
-/// A step that gives messages up.
+/// A recovery step that loses messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastResort {
-    /// When it is right.
+    /// When the step is justified.
     pub condition: String,
     /// The step.
     pub step: RecoveryStep,
-    /// What it loses.
+    /// What the step loses.
     pub data_loss: String,
 }
 
-/// A line for a shell.
+/// A shell command for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShellCommand {
     /// The machine on which it has to run, if that matters.
     pub host: Option<String>,
-    /// The line.
+    /// The command line.
     pub line: String,
 }
 
@@ -100,7 +100,7 @@ impl Diagnosis {
         }
     }
 
-    /// What to do, for a tool that prints the commands apart.
+    /// The advice without its commands, for a tool that prints them separately.
     pub fn advice(&self) -> String {
         self.advice_with(|step| step.description.clone())
     }
@@ -160,14 +160,14 @@ pub(super) fn admin_address(replica: &ReplicaFacts) -> String {
     if replica.address.is_empty() { format!("ADDRESS_OF_n{}", replica.node) } else { replica.address.clone() }
 }
 
-/// What its store holds.
+/// Describes what the replica's store holds.
 pub(super) fn describe_store(replica: &ReplicaFacts) -> String {
     let group = if replica.identity.id == 0 { "its group".to_owned() } else { replica.identity.to_string() };
     let end = replica.last.map(|last| format!(", up to entry {}", last.index)).unwrap_or_default();
     format!("the messages, topics and offsets of {group}{end}")
 }
 
-/// A step for which this replica must not run.
+/// A step for which the replica must be stopped.
 fn offline_step(replica: &ReplicaFacts, description: &str, line: Option<String>) -> RecoveryStep {
     let address = replica.peer(replica.node).map_or(&replica.address, |peer| &peer.address);
     let command = line.map(|line| match replica.options {
@@ -178,7 +178,7 @@ fn offline_step(replica: &ReplicaFacts, description: &str, line: Option<String>)
     RecoveryStep::new(description, command.map(|line| ShellCommand::on_host(address, line)))
 }
 
-/// The step that makes this store the beginning of a new group.
+/// The step that starts a new group from the replica's store.
 pub(super) fn take_over_step(replica: &ReplicaFacts) -> RecoveryStep {
     let program = match &replica.options {
         None => SERVICE_COMMAND.to_owned(),
@@ -197,7 +197,7 @@ pub(super) fn take_over_step(replica: &ReplicaFacts) -> RecoveryStep {
     offline_step(replica, &format!("begin a new group from its store{secrets}"), Some(line))
 }
 
-/// The step after which this replica copies the log of its group.
+/// The step that moves the store away, so that the replica copies its group's log.
 pub(super) fn move_store_step(replica: &ReplicaFacts) -> RecoveryStep {
     // The directory stays: it may be a mount point or a link, and the broker may be unable to create it.
     let moved = |path: &String| format!(r#"mv {0}/* "$(mktemp -d {0}.old-XXXXXX)""#, shell_quote(path));
@@ -205,7 +205,7 @@ pub(super) fn move_store_step(replica: &ReplicaFacts) -> RecoveryStep {
     offline_step(replica, "move its store away to a disk with room for it", line)
 }
 
-/// A word that a shell passes on unchanged.
+/// Quotes `word` for a shell, if necessary.
 pub fn shell_quote(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "%+,-./:=@_".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {

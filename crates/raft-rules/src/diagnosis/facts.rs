@@ -1,4 +1,5 @@
-//! What replicas tell each other, the name servers and the tools about themselves. It travels as JSON, and decides no vote.
+//! The state that replicas report to each other, the name servers and the tools. It is sent as JSON, and is for
+//! diagnosis only: it decides no vote.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,116 +10,116 @@ use crate::known_group::ClaimObjection;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupView {
-    /// That replica.
+    /// The reporting replica.
     pub own: ReplicaFacts,
-    /// The others that answer.
+    /// The other replicas that respond.
     pub others: Vec<ReplicaFacts>,
 }
 
-/// One replica.
+/// The state of one replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaFacts {
-    /// Its cluster.
+    /// The cluster name.
     pub cluster: String,
-    /// Its broker name.
+    /// The broker name.
     pub broker: String,
-    /// Its node.
+    /// The Raft node id.
     pub node: u64,
-    /// Where it takes the requests of tools; empty if that is unknown.
+    /// The address for admin requests; empty if unknown.
     pub address: String,
-    /// The options of its `mqbroker`; `None` for the packaged service.
+    /// The options of its `mqbroker` command; `None` for the packaged service.
     pub options: Option<Vec<String>>,
     /// The directories of its store.
     pub directories: Vec<String>,
-    /// Its group, as far as it knows.
+    /// The replica's group, as far as it knows.
     pub identity: GroupIdentity,
-    /// Whether it belongs to that group.
+    /// Whether the replica belongs to the group.
     #[serde(rename = "place")]
     pub membership: MembershipStatus,
-    /// What it does there.
+    /// The replica's current role.
     pub activity: ReplicaActivity,
-    /// For how long it has been waiting.
+    /// How long the replica has been waiting.
     pub waited_ms: u64,
-    /// Its last sound entry, also behind damage.
+    /// The last intact entry, even if it comes after corruption.
     pub last: Option<LogEnd>,
-    /// Whether its log holds only an attempt to found the group, of which nothing is known to be committed.
+    /// Whether the log holds only a bootstrap attempt that is not known to be committed.
     #[serde(rename = "is_founding")]
     pub is_bootstrapping: bool,
-    /// Whether its store has joined an import, and has yet to meet the imported one.
+    /// Whether the store ran `import --join` and has not reached the imported store yet.
     pub awaits_import: bool,
-    /// Whether it does not vote, because it may lack entries that it acknowledged.
+    /// Whether the vote is suspended, because acknowledged entries may be missing.
     pub may_lack_entries: bool,
-    /// After its take-over, how much of its log it has yet to check. With 0 the check waits for a repair.
+    /// After a take-over, the bytes of the log left to check. 0 means that the check waits for a repair.
     pub unchecked_bytes: Option<u64>,
-    /// Whether it is retired, and the replica that has taken over may still need entries from it.
+    /// Whether the replica is retired, but its successor may still need entries from it.
     pub supplies_repairs: Option<bool>,
-    /// Damage that no member has repaired.
+    /// Corruption that no member has repaired.
     #[serde(rename = "damage")]
     pub corruption: Option<LogCorruption>,
-    /// Why it would not serve as a leader.
+    /// Why the replica would not serve as a leader.
     pub unfit: Option<UnfitReason>,
     /// The last committed entry that the name servers saw.
     #[serde(rename = "witnessed")]
     pub known_commit: Option<CommitPoint>,
-    /// The name server that refuses it, and why.
+    /// The name server that refuses the replica, and why.
     pub objection: Option<(String, ClaimObjection)>,
-    /// The members of its group and the peers of its configuration, itself included.
+    /// The group's members and the configured peers, including the replica itself.
     pub peers: Vec<PeerFacts>,
 }
 
 /// Whether a replica belongs to the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipStatus {
-    /// It has the store by which the group knows it.
+    /// Has the store that the group has on record.
     #[default]
     Member,
-    /// Its store belongs to no group.
+    /// The store belongs to no group.
     Empty,
-    /// The group knows it by another store.
+    /// The group has another store on record for this node.
     Replaced,
-    /// The group was formed without it, and it has a classic store's messages.
+    /// The group was formed without this replica, which has a classic store's messages.
     HoldsRecords,
-    /// The group does not know it.
+    /// The group does not know this node.
     NotAMember,
     /// A later generation has taken the group over.
     Retired,
-    /// It belongs to a group that does not know the replica that asks.
+    /// Belongs to a group that does not know the requesting replica.
     Undisclosed,
 }
 
 /// What a replica does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaActivity {
-    /// It hears from no leader.
+    /// Hears from no leader.
     #[default]
     Waits,
-    /// It does not start before its log is repaired.
+    /// Cannot start until its log is repaired.
     AwaitsRepair,
-    /// It hears from a leader.
+    /// Hears from a leader.
     Follows,
-    /// It is the leader, and does not serve.
+    /// Is the leader, but does not serve.
     Elected,
-    /// It is the leader, and serves.
+    /// Is the leader, and serves.
     Serves,
 }
 
-/// The first damage in a log.
+/// The first corruption in a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogCorruption {
-    /// Where it begins.
+    /// Where the corruption starts.
     pub position: u64,
-    /// Whether another member has had the entry, and has no intact copy either.
+    /// Whether another member that had the entry has no intact copy either.
     pub is_shared: bool,
 }
 
 /// Why a replica serves nothing from its store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnfitReason {
-    /// It lacks the first segments of its group's log.
+    /// The first segments of the group's log are missing.
     Incomplete,
-    /// Its queues or tables differ from another replica's.
+    /// The queues or metadata differ from another replica's.
     Diverged,
 }
 
@@ -126,39 +127,40 @@ pub enum UnfitReason {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerFacts {
-    /// Its node.
+    /// The Raft node id.
     pub node: u64,
-    /// Its Raft address.
+    /// The Raft address.
     pub address: String,
-    /// Whether the log names it.
+    /// Whether the membership in the log includes the peer.
     pub is_member: bool,
-    /// Whether it has a vote.
+    /// Whether the peer is a voter.
     pub is_voter: bool,
-    /// Whether it stays without one.
+    /// Whether the peer is a standby, which is never promoted to voter.
     pub is_standby: bool,
-    /// What came of the last call.
+    /// The result of the last call.
     pub contact: PeerContact,
 }
 
-/// What came of a call to a peer.
+/// The result of a call to a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerContact {
-    /// There was none.
+    /// No call was made.
     #[default]
     #[serde(rename = "Unasked")]
     NotContacted,
-    /// It answers.
+    /// The peer responds.
     #[serde(rename = "Answers")]
     Reachable,
-    /// It cannot be reached.
+    /// The peer cannot be reached.
     #[serde(rename = "Silent")]
     Unreachable,
-    /// It refuses the call, because it has another value of this setting.
+    /// The peer refuses the call, because its value of this setting differs.
     Differs(String),
 }
 
 impl GroupView {
-    /// Joins the views of several replicas into that of the most recent member. What a replica says of itself counts first.
+    /// Merges several views into that of the most up-to-date member. A replica's own report takes precedence over
+    /// hearsay.
     pub fn merge(views: &[Self]) -> Option<Self> {
         let rank = |replica: &&ReplicaFacts| {
             (
@@ -191,12 +193,12 @@ impl GroupView {
 }
 
 impl ReplicaFacts {
-    /// Whether its log has damage that no member has repaired.
+    /// Whether the log has corruption that no member has repaired.
     pub fn is_corrupt(&self) -> bool {
         self.corruption.is_some() || self.activity == ReplicaActivity::AwaitsRepair
     }
 
-    /// Adds the peers of its configuration. Their addresses replace those in the log.
+    /// Adds the configured peers. Their addresses replace those in the log.
     pub fn add_configured(&mut self, configured: impl IntoIterator<Item = (u64, String)>) {
         for (node, address) in configured {
             match self.peers.iter_mut().find(|peer| peer.node == node) {
@@ -211,7 +213,7 @@ impl ReplicaFacts {
         self.peers.iter().find(|peer| peer.node == node)
     }
 
-    /// Greater for the replica from which a group loses less.
+    /// A sort key: the greater, the less a group loses by continuing from this replica.
     pub(super) fn recency(&self) -> impl Ord + use<> {
         (self.last, !self.is_corrupt(), self.unfit.is_none(), std::cmp::Reverse(self.node))
     }

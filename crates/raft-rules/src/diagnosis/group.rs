@@ -1,6 +1,6 @@
-//! Finds the first thing that keeps a group from serving.
+//! Finds the first problem that keeps a group from serving.
 //!
-//! Always true: a step that loses messages is only a last resort, and continues from the most recent log that answers.
+//! Invariant: a step that loses messages is only a last resort, and continues from the most recent reachable log.
 
 use std::cmp::Reverse;
 
@@ -19,7 +19,7 @@ use crate::Quorum;
 use crate::identity::CommitPoint;
 use crate::known_group::ClaimObjection;
 
-/// Why the group does not serve. If it does: why the replica with this view takes no part. `None` if nothing is wrong.
+/// Explains why the group does not serve or, if it does, why `view.own` takes no part. `None` if nothing is wrong.
 pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     let (own, group) = (&view.own, GroupAnalysis::new(view));
     let with_activity = |activity| view.all().find(|replica| replica.activity == activity);
@@ -27,7 +27,7 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     if own.membership == MembershipStatus::Retired {
         return Some(retired(own, leader));
     }
-    // A founder beside a store that is not disclosed has lost to a rival, and has no message.
+    // A bootstrapper that sees an undisclosed store has lost the bootstrap race, and holds no message.
     let lost_bootstrap_race = |replica: &ReplicaFacts| {
         replica.is_bootstrapping
             && view.all().any(|replica| replica.membership == MembershipStatus::Undisclosed)
@@ -45,7 +45,7 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
             .or_else(|| not_participating(own, leader))
             .or_else(|| too_few_voters(own));
     }
-    // The record of another group prevents no election. It explains why the peers have other stores.
+    // A name server's record of another group prevents no election, but explains why peers have other stores.
     let is_blocked = |replica: &&ReplicaFacts| {
         replica.activity == ReplicaActivity::Elected
             || !group.without_store.is_empty()
@@ -80,22 +80,22 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     Some(diagnosis)
 }
 
-/// How many voters run, and how many there are. Before a group is founded, the configured peers count.
+/// The numbers of running voters and of all voters. Before the bootstrap, the configured peers count.
 pub fn voter_counts(view: &GroupView) -> (usize, usize) {
     let GroupAnalysis { voters, .. } = GroupAnalysis::new(view);
     (view.all().filter(|replica| voters.contains(&replica.node)).count(), voters.len())
 }
 
-/// The members, sorted by what they can contribute.
+/// The members, classified by what they can contribute to a recovery.
 struct GroupAnalysis<'a> {
     view: &'a GroupView,
     members: Vec<&'a PeerFacts>,
     voters: Vec<u64>,
-    /// Those that run with their stores, the most recent first.
+    /// The members that run with their stores, the most up-to-date first.
     with_store: Vec<&'a ReplicaFacts>,
-    /// Those that do not answer.
+    /// The members that do not respond.
     absent: Vec<&'a PeerFacts>,
-    /// Those that run without their stores.
+    /// The members that run without their stores.
     without_store: Vec<u64>,
     known_commit: Option<CommitPoint>,
 }
@@ -111,12 +111,12 @@ impl<'a> GroupAnalysis<'a> {
         let members = Vec::from_iter(peers.iter().filter(|peer| peer.is_member || knows_voters.is_none()));
         let voters =
             members.iter().filter(|peer| peer.is_voter || (knows_voters.is_none() && !peer.is_standby));
-        // A tool also sees the peers that refuse to found the group.
+        // A tool can also reach peers that refuse to bootstrap. Count them as absent.
         let refuses =
             |peer: &PeerFacts| knows_voters.is_none() && matches!(peer.contact, PeerContact::Differs(_));
         let runs = |peer: &&PeerFacts| !refuses(peer) && view.all().any(|replica| replica.node == peer.node);
         let (running, absent): (Vec<&PeerFacts>, Vec<&PeerFacts>) = members.iter().copied().partition(runs);
-        // A learner has yet to copy the log, so no volume of it would help.
+        // A learner has yet to copy the log, so mounting its volume would not help.
         let had_log = |peer: &&&PeerFacts| peer.is_voter || peer.is_standby || knows_voters.is_none();
         let without_store = running
             .iter()
@@ -140,7 +140,7 @@ impl<'a> GroupAnalysis<'a> {
         self.with_store.iter().copied().filter(is_available)
     }
 
-    /// Whether a majority could elect a founder. Voters are empty until their first leader has sent them its log.
+    /// Whether a majority could elect a bootstrapper. Voters are empty until their first leader has sent its log.
     fn awaits_first_election(&self) -> bool {
         let may_vote = |replica: &&ReplicaFacts| {
             self.voters.contains(&replica.node)
@@ -150,7 +150,7 @@ impl<'a> GroupAnalysis<'a> {
         self.known_commit.is_none() && self.view.all().filter(may_vote).count() >= self.majority()
     }
 
-    /// Empty voters beside standbys that have stores. A standby tells a stranger no more than that.
+    /// Diagnoses empty voters while standbys have stores. A standby reveals no more than that to an unknown peer.
     fn only_on_standbys(&self) -> Option<Diagnosis> {
         let has_store = |peer: &&PeerFacts| {
             self.view.all().any(|replica| {
@@ -182,7 +182,7 @@ impl<'a> GroupAnalysis<'a> {
 
     fn not_bootstrapped(&self) -> Option<Diagnosis> {
         if self.view.all().any(|replica| replica.membership == MembershipStatus::Undisclosed) {
-            // There is a group, and its leader may yet take this replica in.
+            // A group exists, and its leader may still add this replica.
             return None;
         }
         if let Some(joined) = self.view.all().find(|replica| replica.awaits_import) {
@@ -198,7 +198,7 @@ impl<'a> GroupAnalysis<'a> {
             });
         };
         let reason = join_clauses([format!("name server {server} {objection}"), self.describe_absent()]);
-        // A majority takes empty replicas in, and may just have founded the group without them.
+        // The absent majority may just have bootstrapped the group, and would then add the empty replicas.
         let absent_voters = self.absent.iter().filter(|peer| self.voters.contains(&peer.node)).count();
         let mut step = if absent_voters >= self.majority() {
             self.start_absent_step()
@@ -229,7 +229,7 @@ impl<'a> GroupAnalysis<'a> {
 
     /// Too few voters can vote, or the only log that could win cannot be replicated.
     fn without_majority(&self, best: &ReplicaFacts) -> Option<Diagnosis> {
-        // A member that has the entry damaged too does not need it from the leader.
+        // A member whose copy of the entry is also corrupt does not need it from the leader.
         let is_stuck = best.corruption.as_ref().is_some_and(|corruption| !corruption.is_shared)
             && best.activity != ReplicaActivity::AwaitsRepair;
         if self.available_voters().count() >= self.majority() && !is_stuck {
@@ -245,7 +245,7 @@ impl<'a> GroupAnalysis<'a> {
         let needed = format!("the group needs {} of its {} voters", self.majority(), self.voters.len());
         let reason = join_clauses([needed, self.describe_unavailable()].into_iter().chain(corrupt));
         let diagnosis = Diagnosis::new(cause, reason, self.restore_stores_step());
-        // Replicas that do not reach each other have not tried a repair.
+        // Replicas that cannot reach each other have not tried a repair.
         let partitioned = if cause == DiagnosisCause::Corrupt { self.partitioned() } else { None };
         Some(partitioned.unwrap_or_else(|| {
             diagnosis.with_last_resort(self.loss_condition(), take_over_step(best), self.describe_loss(best))
@@ -305,7 +305,7 @@ impl<'a> GroupAnalysis<'a> {
         let step = if all_voters_run || refused.is_some() {
             forget_broker_step(best)
         } else {
-            // No more than a majority, so that the leader needs the vote of the most recent one.
+            // Trust no more than a majority, so that a leader needs the vote of the most up-to-date voter.
             let trusted = self
                 .available_voters()
                 .take(self.majority())
@@ -324,7 +324,7 @@ impl<'a> GroupAnalysis<'a> {
             .map(|replica| describe_corruption(replica));
         let reason = join_clauses([problem, self.describe_unavailable()].into_iter().chain(corrupt));
         let diagnosis = Diagnosis::new(DiagnosisCause::EntriesInDoubt, reason, self.restore_stores_step());
-        // A standby or a damaged log may have what the voters lack.
+        // A standby or a corrupt log may have entries that the voters are missing.
         Some(match self.with_store.first().filter(|first| first.last > best.last) {
             Some(first) => diagnosis.with_last_resort(
                 self.loss_condition(),
@@ -344,7 +344,7 @@ impl<'a> GroupAnalysis<'a> {
         if let Some(bytes) = own.unchecked_bytes {
             return corrupt_after_take_over(own, bytes, reason);
         }
-        // A leader's log stays the most recent one, whenever the others were asked.
+        // Prefer the leader: its log is the most recent, whenever the others were polled.
         let leader = self.with_store.iter().find(|replica| replica.activity == ReplicaActivity::Serves);
         let best = leader.or_else(|| self.with_store.first()).copied().unwrap_or(own);
         let best = ReplicaFacts { corruption: own.corruption.clone(), ..best.clone() };
@@ -407,7 +407,7 @@ impl<'a> GroupAnalysis<'a> {
         )
     }
 
-    /// The setting because of which this peer refuses calls.
+    /// The mismatched setting for which this peer refuses calls.
     fn differing_setting(&self, node: u64) -> Option<&'a str> {
         self.view.all().find_map(|replica| match &replica.peer(node)?.contact {
             PeerContact::Differs(setting) => Some(setting.as_str()),
@@ -454,7 +454,7 @@ impl<'a> GroupAnalysis<'a> {
         )
     }
 
-    /// The step that brings back what the running replicas lack.
+    /// The step that brings back the absent replicas and missing stores.
     fn restore_stores_step(&self) -> RecoveryStep {
         let mount = format!(
             "restart {} with the right volume mounted",
@@ -510,7 +510,8 @@ impl<'a> GroupAnalysis<'a> {
 
 const CORRUPT_ENTRIES: &str = "the damaged entries, whose messages the command lists";
 
-/// A salvage stops the group and reads its whole log. So it waits until the check has found all damage, and repaired what it can.
+/// A salvage stops the group and reads its whole log. So it is advised only after the check has found all corruption
+/// and repaired what it can.
 fn corrupt_after_take_over(own: &ReplicaFacts, unchecked_bytes: u64, reason: String) -> Diagnosis {
     let step = "run the replicas that the take-over has superseded, on their old stores, so that they supply repairs";
     if unchecked_bytes > 0 {
@@ -532,7 +533,7 @@ fn corrupt_after_take_over(own: &ReplicaFacts, unchecked_bytes: u64, reason: Str
     )
 }
 
-/// A take-over that a live majority would refuse.
+/// A take-over that first stops the other replicas, because it is refused while a majority runs.
 fn solo_take_over_step(replica: &ReplicaFacts) -> RecoveryStep {
     let RecoveryStep { description, commands } = take_over_step(replica);
     RecoveryStep::new(format!("stop the other replicas; then {description}"), commands)

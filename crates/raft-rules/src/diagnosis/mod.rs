@@ -1,6 +1,8 @@
-//! Why a Raft group does not serve, the next step, and what that step would lose (docs/design/replication.md#a-group-that-waits).
+//! Diagnoses why a Raft group does not serve, what to do next, and what that would lose
+//! (docs/design/replication.md#a-group-that-waits).
 //!
-//! The log, `raftStatus`, the doctor, the console and `--beginNewGroup` gather a [`GroupView`], and print what [`diagnose`] makes of it.
+//! The broker's log, `raftStatus`, the doctor, the console and `--beginNewGroup` each gather a [`GroupView`] and print
+//! the result of [`diagnose`].
 
 mod advice;
 mod facts;

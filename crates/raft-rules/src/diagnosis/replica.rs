@@ -1,4 +1,4 @@
-//! The troubles of one replica, which do not depend on whether its group has a majority.
+//! Diagnoses the problems of a single replica, which do not depend on whether its group has a majority.
 
 use super::advice::{
     Diagnosis, DiagnosisCause, RecoveryStep, ShellCommand, admin_address, describe_store, join_with_and,
@@ -7,7 +7,8 @@ use super::advice::{
 use super::facts::{MembershipStatus, PeerContact, ReplicaActivity, ReplicaFacts};
 use crate::known_group::ClaimObjection;
 
-/// `leader` is known only to tools. It knows best whether it still checks its log.
+/// Diagnoses a retired replica. Only tools know `leader`, which is the authority on whether it is still checking its
+/// log.
 pub(super) fn retired(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Diagnosis {
     let successor = leader.filter(|leader| own.identity.is_retired_by(leader.identity.generation));
     let supplies_repairs = own.supplies_repairs == Some(true);
@@ -32,7 +33,7 @@ pub(super) fn retired(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Diag
     Diagnosis::new(DiagnosisCause::NotParticipating, reason, step).with_moved_data(describe_store(own))
 }
 
-/// A replica with the store of another group than the one that serves. That one may have been founded on empty disks.
+/// Diagnoses a store of another group than the serving one, which may have been bootstrapped on empty disks.
 pub(super) fn foreign_store(own: &ReplicaFacts, leader: &ReplicaFacts) -> Option<Diagnosis> {
     if !own.identity.differs_from(leader.identity)
         || own.last.is_none()
@@ -54,7 +55,7 @@ pub(super) fn foreign_store(own: &ReplicaFacts, leader: &ReplicaFacts) -> Option
     )
 }
 
-/// A founder whose attempt has failed, beside a group that another founder has begun without it.
+/// Diagnoses a bootstrapper that lost the race to a group that formed without it.
 pub(super) fn lost_bootstrap(own: &ReplicaFacts) -> Diagnosis {
     let reason = format!("n{} tried to found the group, but other replicas founded it first", own.node);
     let address = own.peer(own.node).map_or("its Raft port", |peer| &peer.address);
@@ -68,7 +69,7 @@ pub(super) fn lost_bootstrap(own: &ReplicaFacts) -> Diagnosis {
     )
 }
 
-/// A replica beside a group that serves, or that does not tell it. `leader` is known only to members and tools.
+/// Diagnoses a replica left out of a group that serves or is undisclosed. Only members and tools know `leader`.
 pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Option<Diagnosis> {
     let node = format!("n{}", own.node);
     let known = leader.and_then(|leader| leader.peer(own.node)).filter(|peer| peer.is_member);
@@ -90,7 +91,7 @@ pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts
             format!("{node} has another store than its group knows, and its leader has not taken it in"),
             RecoveryStep::new("add it again", [add]),
         ),
-        // Only the leader's members tell a standby from the replacement of a voter.
+        // Only the leader's membership distinguishes a standby from a voter's replacement.
         MembershipStatus::NotAMember if is_standby && leader.is_none() => (
             format!("{node} is not a member of its group, and receives no messages"),
             RecoveryStep::new(
@@ -142,8 +143,9 @@ pub(super) fn not_participating(own: &ReplicaFacts, leader: Option<&ReplicaFacts
     Some(Diagnosis { moved_data, ..Diagnosis::new(DiagnosisCause::NotParticipating, reason, step) })
 }
 
-/// A restored group has forgotten its standbys, so the configuration has to tell. A standby lists the voters in addition to its own
-/// site, and no voter lists it. The replacement of a voter lists itself in that voter's place, or beside the lost voter.
+/// Infers from the configuration whether `own` is a standby, since a restored group has no record of its standbys. A
+/// standby lists the voters plus its own site, and no voter lists it. A voter's replacement lists itself instead of, or
+/// besides, the lost voter.
 fn is_configured_as_standby(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> bool {
     const USUAL_VOTERS: usize = 3;
     if let Some(listed) = leader.and_then(|leader| leader.peer(own.node)) {
@@ -159,7 +161,7 @@ fn is_configured_as_standby(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -
     own.peers.len() - lost > voters.max(USUAL_VOTERS)
 }
 
-/// A replica whose broker name belongs to another group, or to a later generation.
+/// Diagnoses a replica whose broker name belongs to another group or a later generation.
 pub(super) fn name_refused(replica: &ReplicaFacts) -> Option<Diagnosis> {
     let (server, objection) = replica.objection.as_ref()?;
     let (step, condition) = match objection {
@@ -191,7 +193,8 @@ pub(super) fn forget_broker_step(replica: &ReplicaFacts) -> RecoveryStep {
     RecoveryStep::new("make the name servers forget what they know", [command])
 }
 
-/// A leader whose group survives no failure, and that is configured with more replicas: a restore or a take-over is half done.
+/// Diagnoses a group that tolerates no failure although more replicas are configured: a restore or take-over is half
+/// done.
 pub(super) fn too_few_voters(leader: &ReplicaFacts) -> Option<Diagnosis> {
     let voters = leader.peers.iter().filter(|peer| peer.is_voter).count();
     let non_members = leader.peers.iter().filter(|peer| !peer.is_member);

@@ -1,4 +1,4 @@
-//! The choice of the step. The tests of `mqadmin doctor` run the steps.
+//! Tests which recovery step is chosen. The tests of `mqadmin doctor` run the steps.
 
 use super::*;
 use crate::{ClaimObjection, CommitPoint, GroupIdentity, LogEnd};

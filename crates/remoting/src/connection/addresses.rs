@@ -1,4 +1,4 @@
-//! The addresses of a connection, and whether its port serves them.
+//! The addresses of a connection, and the check against its port's allowed hosts.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ impl Connection {
         self.local
     }
 
-    /// Whether the client of a request is in the audience of its port. The first request decides for the connection.
+    /// Checks the client against `allowed_hosts`. The first result is cached for the connection.
     pub fn admission(&self, allowed_hosts: &AllowedHosts) -> Result<(), RemoteHostRefused> {
         *self.admission.get_or_init(|| allowed_hosts.admit(self.addrs()))
     }

@@ -8,7 +8,7 @@ use super::Connection;
 use crate::call_table::CallResult;
 use crate::error::RemotingError;
 
-/// The answer of a call. Dropping it gives the call up.
+/// The future response of a call. Dropping it cancels the call.
 #[derive(Debug)]
 #[must_use = "a call that is not awaited is given up"]
 pub struct Call {

@@ -1,10 +1,10 @@
-//! The numbers of connections.
+//! Connection ids.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
-/// A number for a new connection, unique in this process. Endpoints of other protocols take theirs here too.
+/// A new connection id, unique in this process. Endpoints of other protocols use it too.
 pub fn next_connection_id() -> u64 {
     NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }

@@ -1,8 +1,8 @@
-//! One connection, as a cheap shared handle through which any thread may send.
+//! A shared connection handle, through which any thread may send.
 //!
-//! It holds the outgoing bytes and this side's calls that wait for answers; the connection's task, in `driver`, moves both. A
-//! sender wakes the task only if it sleeps and was not woken yet, so that many replies cost one wake-up and leave in one write. A
-//! thread that sends replies on many connections at a time uses `write_batching` and writes them itself, without any wake-up.
+//! It holds the outgoing queue and the pending calls; the connection's task, in `driver`, does the I/O. A sender wakes
+//! that task only if it is parked, so many responses share one wakeup and one write. A thread that responds on many
+//! connections uses `write_batching` to write them itself, without any wakeup.
 
 mod addresses;
 mod call;
@@ -51,22 +51,21 @@ pub(crate) enum ConnectionSide {
     },
 }
 
-/// The phase of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectionPhase {
     Open,
-    /// Nothing is read any more; the connection ends when everything read has been answered.
+    /// Reading has stopped; the connection ends once every request has had its response.
     Draining,
-    /// Nothing is read or queued any more; queued bytes leave if the socket takes them at once.
+    /// Reading and queueing have stopped; queued bytes get one last non-blocking write.
     Closing,
     Closed,
 }
 
-/// The state that the task checks before it reads on or sleeps.
+/// A snapshot of the outgoing queue, which the task checks before it reads or parks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OutgoingState {
     pub(crate) phase: ConnectionPhase,
-    /// Bytes that wait to leave.
+    /// Bytes not yet written.
     pub(crate) queued: usize,
     /// Requests that wait for our reply.
     pub(crate) pending_requests: usize,
@@ -79,13 +78,14 @@ struct OutgoingQueue {
     writing_bytes: usize,
     /// The memory of those bytes.
     writing_memory: usize,
-    /// How much of all this is counted in the total of all connections.
+    /// This connection's contribution to [`MemoryTotals`].
     counted_memory: usize,
     pending_requests: usize,
     phase: ConnectionPhase,
-    /// Whether the task sleeps and has to be woken for new bytes.
+    /// Whether the task is parked and must be woken for new bytes.
     needs_wake: bool,
-    /// Whether the task sleeps although it might read: it then has to know when fewer requests are unanswered.
+    /// Whether the task has paused reading. It must then be woken after responses are sent, to check whether it can
+    /// resume.
     paused: bool,
     /// Whether a thread that batches its writes will write the queued bytes, or wake the task.
     in_write_batch: bool,
@@ -111,7 +111,7 @@ pub struct Connection {
     serialize_type: AtomicU8,
     attached: RwLock<Option<Arc<dyn Any + Send + Sync>>>,
     created_at: Instant,
-    /// Until when nothing is read, in milliseconds since the connection was made. 0 for most connections, always.
+    /// Reads are paused until this time, in milliseconds since `created_at`. 0 if never throttled.
     throttled_until_ms: AtomicU64,
 }
 
@@ -130,7 +130,7 @@ impl Connection {
         memory: Arc<MemoryTotals>,
     ) -> (ReadHalf, Arc<Self>) {
         let (peer, local) = (stream.shared_peer(), stream.local());
-        // A peer that vanished does not acknowledge bytes. Without this limit `driver` notices it later.
+        // Detects a vanished peer. Without it, `driver` notices later.
         if let Err(error) = stream.set_user_timeout(limits.stall_max) {
             tracing::debug!(%peer, %error, "the connection has no limit for unacknowledged bytes");
         }
@@ -173,12 +173,12 @@ impl Connection {
         (reader, connection)
     }
 
-    /// Unique in this process, never used again.
+    /// The connection's id, unique for the life of the process.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// How the peer wrote the header of its last request; JSON before the first.
+    /// The serialize type of the peer's last request; JSON before the first.
     pub fn serialize_type(&self) -> SerializeType {
         if self.serialize_type.load(Ordering::Relaxed) == 0 {
             SerializeType::Json
@@ -204,8 +204,8 @@ impl Connection {
         self.queue(1, false, |batch| batch.push_encoded(encode))
     }
 
-    /// Sends a request and waits for its answer. The connection sets the opaque. On an accepted connection the header has the
-    /// peer's own serialization.
+    /// Sends a request and returns its future response. The connection sets the opaque. An accepted connection uses the
+    /// peer's serialize type.
     pub fn call(self: &Arc<Self>, command: RemotingCommand, timeout: Duration) -> Call {
         let state = match self.register_call(command, timeout, None) {
             Ok(opaque) => CallState::Waiting(opaque),
@@ -235,8 +235,8 @@ impl Connection {
         if self.queue(0, false, |batch| batch.push(&command)) { Ok(()) } else { Err(self.closed_error()) }
     }
 
-    /// Closes the connection: nothing more is read or queued, and calls fail. Queued bytes leave if the socket takes them at
-    /// once.
+    /// Closes the connection: reading and queueing stop, and pending calls fail. Queued bytes get one last non-blocking
+    /// write.
     pub fn close(&self) {
         self.advance_phase(ConnectionPhase::Closing);
     }
@@ -246,28 +246,28 @@ impl Connection {
         self.outgoing.lock().phase >= ConnectionPhase::Closing
     }
 
-    /// Bytes that wait for the peer to read.
+    /// The outgoing bytes not yet written to the socket.
     pub fn queued_bytes(&self) -> usize {
         let outgoing = self.outgoing.lock();
         outgoing.batch.len() + outgoing.writing_bytes
     }
 
-    /// This side's calls that wait for the peer's answers.
+    /// The number of calls waiting for the peer's response.
     pub fn pending_calls(&self) -> usize {
         self.calls.lock().pending()
     }
 
-    /// Keeps a value with the connection, and replaces the one before.
+    /// Attaches a value to the connection, replacing any earlier one.
     pub fn attach<T: Any + Send + Sync>(&self, value: Arc<T>) {
         *self.attached.write() = Some(value);
     }
 
-    /// The value kept with the connection, if it is of this type.
+    /// The attached value, if it has this type.
     pub fn attached<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
         self.attached.read().clone()?.downcast().ok()
     }
 
-    /// Reads nothing more from this peer for this time. The handler decides about requests that were read already:
+    /// Pauses reading for `duration`. For requests already read, the handler can check
     /// [`Connection::throttle_remaining`].
     pub fn throttle(&self, duration: Duration) {
         let until = now().saturating_duration_since(self.created_at) + duration;
@@ -275,7 +275,7 @@ impl Connection {
             .fetch_max(u64::try_from(until.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// How long nothing will be read, if the connection rests.
+    /// How much longer reading is throttled, if it is.
     pub fn throttle_remaining(&self) -> Option<Duration> {
         let until = self.throttled_until_ms.load(Ordering::Relaxed);
         if until == 0 {
@@ -300,7 +300,9 @@ impl Connection {
             outgoing.batch.clear();
             self.account_memory(&mut outgoing);
         }
+        // An overflow or a new earliest deadline needs the task itself, even during a write batch.
         let is_urgent = overflows || force_wake;
+        // This thread writes the bytes when its batch ends, which saves waking the task.
         if outgoing.needs_wake && !is_urgent && !outgoing.in_write_batch && write_batching::is_open() {
             outgoing.in_write_batch = true;
             drop(outgoing);
@@ -323,8 +325,8 @@ impl Connection {
         !overflows
     }
 
-    /// Updates the total of unread bytes of all connections, once this one has many. False when the total is too high and this
-    /// connection has more than before.
+    /// Updates this connection's share of the total queued bytes; up to `pause_bytes` counts as zero. Returns false if
+    /// the share grew and the total exceeds its limit.
     fn account_memory(&self, outgoing: &mut OutgoingQueue) -> bool {
         let memory = outgoing.batch.memory() + outgoing.writing_memory;
         let (before, now) =
@@ -356,6 +358,7 @@ impl Connection {
             };
             (error, callback)
         })?;
+        // A new earliest deadline forces a wakeup, so that the task rearms its timer.
         let is_earliest = calls.next_deadline() != previous_deadline;
         drop(calls);
         command.opaque = opaque;
@@ -367,8 +370,7 @@ impl Connection {
         Err((self.closed_error(), self.calls.lock().cancel(opaque)))
     }
 
-    /// Checks that the peer reads. Requests may use half of the room for unread bytes; the rest is for replies, which must go
-    /// out.
+    /// Rejects a request if the queue is half full. The other half is reserved for responses, which cannot be rejected.
     fn check_queue_space(&self) -> Result<(), RemotingError> {
         let queued = self.queued_bytes();
         if queued > self.limits.queued_bytes_max / 2 {
@@ -377,7 +379,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Completes a request: on an accepted connection it gets the peer's serialization, otherwise it is signed.
+    /// Prepares a request: an accepted connection uses the peer's serialize type, and a dialed one signs it.
     fn finish_request(&self, command: &mut RemotingCommand) {
         match &self.side {
             ConnectionSide::Accepted => command.serialize_type = self.serialize_type(),
@@ -407,7 +409,7 @@ impl Connection {
 
 /// Functions for the connection's task.
 impl Connection {
-    /// Stops reading; the connection ends when all requests that were read have been answered.
+    /// Stops reading; the connection ends once every request has had its response.
     pub(crate) fn drain(&self) {
         self.advance_phase(ConnectionPhase::Draining);
     }
@@ -416,7 +418,7 @@ impl Connection {
         &self.limits
     }
 
-    /// Notes requests that were read, before the handler sees them.
+    /// Counts newly read requests. Must be called before the handler sees them.
     pub(crate) fn record_requests(&self, responses_owed: usize, serialize_type: SerializeType) {
         let word = match serialize_type {
             SerializeType::Json => 0,
@@ -435,8 +437,8 @@ impl Connection {
         matches!(self.side, ConnectionSide::Accepted)
     }
 
-    /// Lets the task sleep, unless the state has changed since `seen`. While the socket is full, new bytes do not count as a
-    /// change.
+    /// Parks the task, unless the state has changed since `seen`. While the socket is full, newly queued bytes are not
+    /// a change.
     pub(crate) fn try_park(
         &self,
         cx: &Context<'_>,
@@ -451,12 +453,13 @@ impl Connection {
         if !outgoing.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             outgoing.waker = Some(cx.waker().clone());
         }
+        // While the socket is full, new bytes cannot be written: writability wakes the task instead.
         outgoing.needs_wake = !socket_full;
         outgoing.paused = paused;
         true
     }
 
-    /// Hands answers to the calls that wait for them.
+    /// Matches responses to their pending calls.
     pub(crate) fn complete(
         &self,
         responses: &mut Vec<RemotingCommand>,
@@ -473,19 +476,19 @@ impl Connection {
         if self.has_calls.load(Ordering::Acquire) { self.calls.lock().next_deadline() } else { None }
     }
 
-    /// Ends the calls whose deadline has passed.
+    /// Fails the calls whose deadline has passed.
     pub(crate) fn expire(&self, now: Instant, completions: &mut Vec<CallCompletion>) {
         let peer = self.peer();
         self.calls.lock().expire(now, || RemotingError::Timeout { peer }, completions);
     }
 
-    /// Frees the memory that a busy moment took.
+    /// Frees the write buffers that are empty.
     pub(crate) fn release_buffers(&self) {
         self.writing.lock().batch.release();
         self.outgoing.lock().batch.release();
     }
 
-    /// Ends the connection after its socket: drops the queued bytes and ends every call.
+    /// Tears the connection down: drops the socket and the queued bytes, and fails every call.
     pub(crate) fn end(&self) {
         let mut outgoing = self.outgoing.lock();
         outgoing.phase = ConnectionPhase::Closed;
@@ -500,6 +503,7 @@ impl Connection {
         drop(writing);
         let mut completions = Vec::new();
         self.calls.lock().close(|| self.closed_error(), &mut completions);
+        // Run the callbacks with no lock held: they may use this connection.
         completions.into_iter().for_each(CallCompletion::run);
     }
 }

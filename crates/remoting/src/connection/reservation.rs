@@ -1,7 +1,8 @@
-//! Lets large responses take turns on a congested connection.
+//! Backpressure for large responses on a congested connection.
 //!
-//! One message can wake hundreds of held requests of one connection, as that of a follower. Queued together, their responses would
-//! exceed the connection's limit, however fast its peer reads. So each response reserves its bytes before it is built.
+//! One message can wake hundreds of long polls on one connection, such as a follower's. Queued at once, their responses
+//! would exceed the connection's limit, however fast the peer reads. So each response reserves its bytes before it is
+//! built.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,23 +14,22 @@ use super::Connection;
 
 /// Responses wait while more bytes than this are queued or reserved.
 const CONGESTED_BYTES: usize = 24 << 20;
-/// A response up to this size passes those that wait, until `SMALL_CONGESTED_BYTES` are queued or reserved.
+/// A response up to this size skips the wait, until `SMALL_CONGESTED_BYTES` are queued or reserved.
 const SMALL_BYTES: usize = 16 << 10;
 const SMALL_CONGESTED_BYTES: usize = 32 << 20;
-/// How often the next response looks whether the peer has read the others. The period grows while it waits.
+/// How often the first waiter checks for congestion. The interval grows while it waits.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// The reservations of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    /// The bytes of those that need not wait.
+    /// The bytes of all granted reservations.
     granted: AtomicUsize,
-    /// Held by the first one that waits.
+    /// Held by the first waiter; the others queue behind it.
     turn: Mutex<()>,
 }
 
-/// Room for one response. It is dropped when that is queued.
+/// Queue space for one response. Drop it once the response is queued.
 #[derive(Debug)]
 pub struct ResponseReservation {
     connection: Arc<Connection>,
@@ -38,7 +38,7 @@ pub struct ResponseReservation {
 }
 
 impl Connection {
-    /// Reserves room for a response of this size.
+    /// Reserves queue space for a response of `bytes`.
     pub fn reserve(&self, bytes: usize) -> ResponseReservation {
         let connection = self.this.upgrade().expect("a connection in use is alive");
         let Reservations { granted, turn } = &self.reservations;
@@ -61,7 +61,8 @@ impl ResponseReservation {
         !self.is_granted
     }
 
-    /// Waits until earlier responses have left, so that the connection reads requests again in between. Also returns when it closes.
+    /// Waits until earlier responses are written, which lets the connection read requests in between. Also returns when
+    /// it closes.
     pub async fn wait_until_granted(&mut self) {
         if self.is_granted {
             return;

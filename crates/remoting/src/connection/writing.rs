@@ -1,6 +1,7 @@
-//! Moves bytes from the queue to the socket: by the connection's task, or by a thread that ends a batch of writes.
+//! Writes queued bytes to the socket, from the connection's task or from a thread that ends a write batch.
 //!
-//! The thread that holds `SocketWriter` writes; `Outgoing` is locked only for the moment in which its bytes are taken.
+//! Whichever thread holds the `SocketWriter` lock writes. The `OutgoingQueue` is locked only briefly, to swap its bytes
+//! out.
 
 use std::io::{self, IoSlice};
 use std::task::{Context, Poll};
@@ -10,34 +11,34 @@ use net::WriteHalf;
 use super::{Connection, ConnectionPhase, OutgoingState};
 use crate::outbound::{OutboundBatch, SLICES_MAX};
 
-/// Bytes that left the queue and are offered to the socket. The thread that holds this writes.
+/// The socket and the bytes being written to it.
 #[derive(Debug)]
 pub(super) struct SocketWriter {
     pub(super) batch: OutboundBatch,
-    /// `None` once the connection has ended, so that handles of it keep no socket open.
+    /// `None` once the connection has ended, so that remaining handles do not keep the socket open.
     pub(super) socket: Option<WriteHalf>,
     /// Whether the socket accepted anything since the task's last check.
     pub(super) wrote: bool,
 }
 
-/// How an attempt to write ended.
 #[derive(Debug)]
 pub(crate) enum FlushResult {
     /// Nothing is queued.
     Empty(OutgoingState),
-    /// The socket takes nothing more for now.
+    /// The socket would block.
     Full(OutgoingState),
     /// The socket is broken.
     Failed(io::Error),
 }
 
 impl Connection {
-    /// Takes the outgoing half away from a connection that speaks another protocol.
+    /// Takes the write half, to hand the connection to another protocol.
     pub(crate) fn take_socket(&self) -> Option<WriteHalf> {
         self.writing.lock().socket.take()
     }
 
-    /// Closes the connection with a TCP reset. Only then does RocketMQ's Java client 4.9 fail its open requests at once.
+    /// Closes the connection with a TCP reset. Only then does RocketMQ's Java client 4.9 fail its pending requests at
+    /// once.
     pub fn reset(&self) {
         self.writing.lock().socket.iter().for_each(WriteHalf::reset);
         self.close();
@@ -46,7 +47,7 @@ impl Connection {
     /// Writes until nothing is queued or the socket is full. Called by the connection's task.
     pub(crate) fn flush(&self) -> FlushResult {
         let outgoing = self.outgoing.lock();
-        // The task calls this each time it runs, and mostly a batching thread has written already.
+        // Fast path: the task calls this on every wakeup, and usually a batching thread has written already.
         if outgoing.batch.is_empty() && outgoing.writing_bytes == 0 {
             return FlushResult::Empty(OutgoingState {
                 phase: outgoing.phase,
@@ -135,7 +136,7 @@ impl Connection {
         (outgoing.queued > 0, outgoing)
     }
 
-    /// Notes how many of the taken bytes the socket did not accept.
+    /// Records how many bytes remain after a partial write.
     fn record_unwritten(&self, writing: &OutboundBatch) -> OutgoingState {
         let mut outgoing = self.outgoing.lock();
         (outgoing.writing_bytes, outgoing.writing_memory) = (writing.len(), writing.memory());
@@ -148,7 +149,6 @@ impl Connection {
     }
 }
 
-/// Offers the next bytes to the socket.
 fn write_once(socket: &WriteHalf, batch: &mut OutboundBatch) -> io::Result<usize> {
     if let Some(bytes) = batch.contiguous() {
         return socket.try_write(bytes);

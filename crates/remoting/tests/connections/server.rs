@@ -67,7 +67,7 @@ async fn one_way_requests_are_not_waited_for() {
     peer.send(&oneway).await;
     peer.send(&request(2, "ask")).await;
     assert_eq!(peer.next().await.unwrap().opaque, 2);
-    // No request is unanswered, so stopping waits for nothing.
+    // No request is pending, so `stop` need not wait.
     let started = Instant::now();
     server.stop().await;
     assert!(started.elapsed() < config().drain_max);
@@ -248,7 +248,7 @@ async fn an_idle_connection_is_closed_and_a_busy_one_is_not() {
         () = traffic => {}
     }
     assert!(started.elapsed() >= Duration::from_millis(250));
-    // The chatting peer may have been cut off between a request and its answer.
+    // The busy peer may have been cancelled between a request and its response.
     busy.send(&request(-1, "and after")).await;
     while busy.next().await.expect("the busy connection is still served").opaque != -1 {}
     server.stop().await;
@@ -470,7 +470,7 @@ async fn requests_that_wait_hold_a_bounded_number_of_bytes() {
     for _ in 0..5 {
         let mut peer = RawPeer::connect(&server).await;
         peers.push(tokio::spawn(async move {
-            // The server reads some of them, and the rest when those are answered.
+            // The server reads some requests, and the rest after responding to those.
             let (mut reader, mut writer) = peer.stream.split();
             let sending = async {
                 for opaque in 0..20 {
@@ -489,7 +489,7 @@ async fn requests_that_wait_hold_a_bounded_number_of_bytes() {
     while responded < 100 {
         wait_until("some are held", || !held.lock().is_empty()).await;
         let batch = std::mem::take(&mut *held.lock());
-        // Each connection may bring one more than it may hold, and one when the others hold too much.
+        // Each connection may exceed the limit by one request.
         assert!(batch.len() <= 8 + 5, "{} are held", batch.len());
         for (connection, request) in batch {
             connection.send(echo_response(&request).with_body(""));

@@ -9,7 +9,7 @@ use remoting::{Connection, ConnectionLimits, Server, write_batching};
 
 type Work = (Arc<Connection>, RemotingCommand);
 
-/// A server whose requests are answered by the thread that reads the channel.
+/// A server that passes its requests to the thread that reads the channel.
 fn serve_on_other_thread(limits: ConnectionLimits) -> (Arc<TestHandler>, Server, Receiver<Work>) {
     let (work, requests_rx) = channel::<Work>();
     let handler = TestHandler::new(move |connection, requests| {

@@ -1,8 +1,8 @@
-//! The queue of requests to append: bounded in count and bytes. A thread that takes requests takes all of them, and the lock
-//! on the appender with them.
+//! The queue of append requests, bounded in count and bytes. A thread takes all queued requests at once, together with
+//! the appender's lock.
 //!
-//! Always true: the thread that has locked the appender appends. It unlocks the appender only when the queue is empty, or
-//! wakes the append thread. So a thread that finds the appender locked may leave its request in the queue and go on.
+//! Invariant: the holder of that lock appends, and on unlocking either finds the queue empty or wakes the append
+//! thread. So a thread that finds the appender locked can leave its request queued and return.
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,13 +15,12 @@ use crate::error::StoreError;
 /// Called with the log's end after raw bytes were stored.
 pub(crate) type RawCallback = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
-/// Something to append.
 pub(crate) enum AppendRequest {
-    /// Messages that get their places here.
+    /// Messages whose offsets the appender assigns.
     Put { put: Put, source: PutSource, started_at: Instant },
-    /// Bytes that have their place already.
+    /// A master's log bytes, whose position is already fixed.
     Raw { position: u64, parts: Vec<Bytes>, done: RawCallback },
-    /// Nothing new: the appender looks at the sends that wait for room.
+    /// Makes the appender recheck the sends that wait for window capacity.
     Resume,
 }
 
@@ -34,7 +33,7 @@ impl AppendRequest {
         }
     }
 
-    /// Answers it with an error.
+    /// Completes the request with an error.
     pub(crate) fn reject(self, error: StoreError) {
         match self {
             Self::Put { put, .. } => put.done.on_complete(Err(error)),
@@ -49,15 +48,14 @@ impl AppendRequest {
 pub(crate) enum AppendedBy {
     /// The append thread, which is woken.
     AppendThread,
-    /// The thread that pushed it, as soon as it has pushed all that it has.
+    /// The pushing thread, after its last push.
     Caller,
 }
 
-/// The queue of an appender.
 pub(crate) struct AppendQueue<P> {
     inner: Mutex<Inner>,
-    /// Locked by the thread that appends. It is locked and unlocked with `waiting` locked, so that no request is left behind
-    /// when one thread stops appending and before another begins; only a close waits for this lock.
+    /// Held by the appending thread. Locked and unlocked under `inner`, so that no request is stranded between two
+    /// appending threads. Only `close` blocks on it.
     appender: Mutex<P>,
     /// Wakes the append thread.
     wake: Wake,
@@ -71,7 +69,7 @@ struct Inner {
     bytes: usize,
     is_closed: bool,
     is_thread_asleep: bool,
-    /// The memory of earlier requests, used again.
+    /// An empty vector whose allocation is reused.
     spare: Vec<AppendRequest>,
 }
 
@@ -92,7 +90,6 @@ impl<P> AppendQueue<P> {
         }
     }
 
-    /// What wakes the append thread.
     pub(crate) fn waker(&self) -> &Wake {
         &self.wake
     }
@@ -108,7 +105,7 @@ impl<P> AppendQueue<P> {
             return Err((StoreError::ShuttingDown, request));
         }
         let (count, bytes) = (inner.requests.len(), inner.bytes);
-        // Whatever its size, a request that finds the queue empty is taken.
+        // An empty queue accepts a request of any size.
         if count >= self.count_max || (count > 0 && bytes + request.bytes() > self.bytes_max) {
             return Err((StoreError::Busy { puts: count, bytes }, request));
         }
@@ -120,12 +117,12 @@ impl<P> AppendQueue<P> {
         Ok(())
     }
 
-    /// Takes all requests, unless another thread appends: that one looks again before it stops.
+    /// Takes all requests, unless another thread is appending: that thread rechecks the queue before it stops.
     pub(crate) fn try_take(&self) -> Option<AppendGuard<'_, P>> {
         self.take(&mut self.inner.lock())
     }
 
-    /// The same for the append thread, which sleeps when there is nothing to take.
+    /// Like `try_take`, but marks the append thread as asleep if it gets nothing.
     pub(crate) fn take_or_sleep(&self) -> Option<AppendGuard<'_, P>> {
         let mut inner = self.inner.lock();
         let guard = self.take(&mut inner);
@@ -133,8 +130,8 @@ impl<P> AppendQueue<P> {
         guard
     }
 
-    /// Unlocks the appender after the requests were appended. With `goes_on`, takes the requests that came meanwhile instead;
-    /// without, the append thread takes them.
+    /// Unlocks the appender and leaves newly queued requests to the append thread. With `take_more`, keeps the lock and
+    /// returns those requests instead.
     pub(crate) fn release<'a>(
         &'a self,
         mut guard: AppendGuard<'a, P>,
@@ -161,7 +158,7 @@ impl<P> AppendQueue<P> {
         }
     }
 
-    /// Refuses new requests, waits for the thread that appends, and returns the requests that are left.
+    /// Rejects new requests, waits for the appending thread, and returns the remaining requests.
     pub(crate) fn close(&self) -> AppendGuard<'_, P> {
         self.inner.lock().is_closed = true;
         let appender = self.appender.lock();
@@ -169,7 +166,7 @@ impl<P> AppendQueue<P> {
         AppendGuard { appender, requests }
     }
 
-    /// Refuses new requests and gives back what waits.
+    /// Rejects new requests and returns the queued ones.
     pub(crate) fn abandon(&self) -> Vec<AppendRequest> {
         let mut inner = self.inner.lock();
         inner.is_closed = true;

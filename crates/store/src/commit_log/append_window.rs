@@ -1,50 +1,53 @@
-//! How far a master's log may run ahead of what its disk and its slave have confirmed (docs/design/retention.md#overload). Rules without I/O.
+//! Flow control on a master: limits how far the log may run ahead of what the disk and the slave have confirmed
+//! (docs/design/retention.md#overload). No I/O.
 //!
-//! A write reaches the page cache at once, and cannot be taken back. Without a limit, an overload makes each sync longer than the last.
-//! So a sync gets what the log has lately confirmed in a second, and two such rounds may be unconfirmed.
+//! Writes reach the page cache at once and cannot be undone, so without a limit an overload makes each sync longer than
+//! the last. A round is one sync, including the slave's ack. It is sized to one second of recent throughput, and two
+//! rounds may be unconfirmed.
 
 use std::time::{Duration, Instant};
 
-/// How long a full round should take.
+/// Target duration of a full round.
 const ROUND_TIME: Duration = Duration::from_secs(1);
-/// The least bytes of a round, as many as a Raft group has in flight. Small syncs say little about what a disk takes.
+/// Minimum round size, equal to a Raft group's in-flight limit. Small syncs say little about the disk's bandwidth.
 const ROUND_BYTES_MIN: u64 = 4 << 20;
-/// The least bytes of a round in an overload, which has shown what the disk takes.
+/// Minimum round size in an overload, when the bandwidth is known.
 const OVERLOADED_ROUND_BYTES_MIN: u64 = 1 << 20;
-/// A round of up to so many bytes shows the latency of a sync.
+/// A round up to this size measures sync latency.
 const SMALL_ROUND_BYTES: u64 = 2 * OVERLOADED_ROUND_BYTES_MIN;
-/// A slow round of up to so many bytes shows that the syncs are slow, and nothing about the disk's bandwidth.
+/// A slow round up to this size indicates slow syncs, not low bandwidth.
 const TINY_ROUND_BYTES: u64 = 256 << 10;
-/// The bytes of a round while larger rounds take no longer than such a tiny one.
+/// Minimum round size while large rounds take no longer than tiny ones.
 const WIDE_ROUND_BYTES: u64 = 128 << 20;
-/// How long a full round should take in an overload. Two rounds and the wait before them leave a second for disks that vary.
+/// Target duration of a round in an overload. Two rounds plus queueing leave a second of margin for disk jitter.
 const OVERLOADED_ROUND_TIME: Duration = Duration::from_millis(800);
 /// An overload lasts this long after a send was refused.
 const OVERLOAD_TTL: Duration = Duration::from_secs(5);
 /// A log whose rounds are this quick is not overloaded, even if a stall has made it refuse sends.
 const QUICK_ROUND_TIME: Duration = Duration::from_millis(250);
-/// Shorter rounds count as this long together.
+/// Lower bound on the total sampled time.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(1);
 
-/// The unconfirmed end of a log, and the pace of its last rounds.
+/// Tracks the unconfirmed tail of a log and the throughput of recent rounds.
 #[derive(Debug, Default)]
 pub(crate) struct AppendWindow {
     written: u64,
     /// The flush mode has confirmed the log up to here.
     flushed: u64,
-    /// The last sync that has begun goes up to here.
+    /// Target position of the last sync that started.
     syncing_to: u64,
     /// No put before this position waits for the disk or the slave.
     confirmed: u64,
     round: Option<Round>,
-    /// The last rounds. Each began after the end of the one before.
+    /// The most recent rounds, which do not overlap.
     samples: [Sample; 4],
     sampled_at: Option<Instant>,
     /// How long a round takes however small it is.
     latency: Duration,
-    /// After a slow tiny round: the time within which a larger round shows no limit of the bandwidth. A longer or a quick round ends it.
+    /// Set by a slow tiny round: larger rounds within this time are not bandwidth-limited. Cleared by a longer or a
+    /// quick round.
     wide_time_max: Option<Duration>,
-    /// How many sends wait for room.
+    /// Number of sends waiting for capacity.
     pending: usize,
     /// When a send was last refused.
     rejected_at: Option<Instant>,
@@ -71,7 +74,7 @@ pub(crate) struct WindowCapacity {
     /// A send is written if the log ends before this position.
     pub(crate) limit: u64,
     pub(crate) round_bytes: u64,
-    /// So many bytes wait for room without being refused early.
+    /// This many bytes may wait for capacity without early rejection.
     pub(crate) queued_bytes_max: u64,
     pub(crate) commit_time: Duration,
 }
@@ -114,7 +117,7 @@ impl AppendWindow {
         WindowCapacity { limit, round_bytes, queued_bytes_max, commit_time }
     }
 
-    /// Notes that a write, which `began` then, has moved the end of the log.
+    /// Records a write that extended the log to `end`.
     pub(crate) fn record_write(&mut self, end: u64, started_at: Instant) {
         if self.is_idle(started_at) {
             self.samples = Default::default();
@@ -123,18 +126,18 @@ impl AppendWindow {
         self.round.get_or_insert(Round { started_at, confirmed: self.confirmed, end });
     }
 
-    /// Notes that a sync up to this position begins. What is written from now on belongs to the next one.
+    /// Records the start of a sync up to `position`. Later writes belong to the next sync.
     pub(crate) fn record_sync_start(&mut self, position: u64) {
         self.syncing_to = self.syncing_to.max(position);
     }
 
-    /// Notes that the flush mode has confirmed the log up to this position.
+    /// Records that the flush mode has confirmed the log up to `position`.
     pub(crate) fn record_flush(&mut self, position: u64) {
         self.flushed = position;
         self.record_sync_start(position);
     }
 
-    /// Notes the position of the oldest put that waits for the slave, if there is one.
+    /// Advances the confirmed position. `unreplicated` is the oldest put that still waits for the slave.
     pub(crate) fn confirm(&mut self, unreplicated: Option<u64>, now: Instant) {
         self.confirmed = unreplicated.map_or(self.flushed, |position| position.min(self.flushed));
         let Some(round) = self.round.take_if(|round| round.end <= self.confirmed) else { return };
@@ -155,7 +158,7 @@ impl AppendWindow {
         }
     }
 
-    /// Notes how many sends wait for room, and the time if others have just been refused.
+    /// Records the number of pending sends, and the time if any were just rejected.
     pub(crate) fn set_pending(&mut self, pending: usize, rejected_at: Option<Instant>) {
         self.pending = pending;
         self.rejected_at = rejected_at.or(self.rejected_at);
@@ -165,12 +168,12 @@ impl AppendWindow {
         self.pending
     }
 
-    /// Whether a send that waits may be written now.
+    /// Whether a pending send may be written.
     pub(crate) fn can_admit(&self, now: Instant) -> bool {
         self.pending > 0 && self.written < self.capacity(now).limit
     }
 
-    /// Rounds say nothing about a log that has had nothing to do since.
+    /// Whether the log has been idle so long that the samples are stale.
     fn is_idle(&self, now: Instant) -> bool {
         self.round.is_none() && self.sampled_at.is_none_or(|sampled_at| now > sampled_at + ROUND_TIME)
     }

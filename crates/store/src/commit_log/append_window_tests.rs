@@ -1,4 +1,4 @@
-//! The window and the waiting sends of a master, beside a model of its disks, in steps of a millisecond.
+//! Simulates a master's append window and pending sends against model disks, in 1 ms steps.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,7 +18,7 @@ struct DiskModel {
     /// No sync ends in this time.
     stall: Range<u64>,
     synced: u64,
-    /// The position and the end of the sync that runs.
+    /// Target position and completion time of the running sync.
     sync: Option<(u64, u64)>,
 }
 
@@ -42,7 +42,7 @@ impl DiskModel {
 
 #[derive(Debug, Default)]
 struct RunResult {
-    /// When each send arrived that was acknowledged in time.
+    /// Arrival times of the sends acknowledged in time.
     acknowledged: Vec<u64>,
     late: usize,
     refused: usize,

@@ -1,8 +1,8 @@
-//! Tells damage in the middle of a log from the log's end.
+//! Distinguishes corruption in the middle of a log from the log's end.
 //!
-//! The log ends where no sound record follows. After a power cut there is one more case: of what was not synced, the disk may have
-//! kept a later write and lost an earlier one. None of it was acknowledged as synced, and the log ends at the first write that is
-//! missing. A missing write differs from damage: it leaves sectors of zeros in a file that was blank before.
+//! The log ends where no intact record follows. It also ends at the first missing write: in a power cut the disk may
+//! persist a later unsynced write and lose an earlier one, neither of which was acknowledged as synced. Unlike
+//! corruption, a missing write leaves zeroed sectors in the previously blank file.
 
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ use protocol::message::{FILLER_BYTES_MIN, MAGIC_FILLER, MAGIC_V1, MAGIC_V2, Reco
 use super::record::StoredRecord;
 use crate::error::StoreError;
 
-/// What the magics of all messages begin with. The magic follows the record's size.
+/// Common prefix of both message magics. The magic follows the record's size.
 const MESSAGE_MAGIC: [u8; 3] = {
     let [first, second, third, _] = MAGIC_V1.to_be_bytes();
     [first, second, third]
@@ -31,8 +31,8 @@ const MISSING_BYTES_MIN: usize = 3;
 static MESSAGE_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(&MESSAGE_MAGIC));
 static FILLER_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(&FILLER_MAGIC));
 
-/// Where the log goes on behind a position that begins no part of it; `None` when the log ends there. A crash may have torn what
-/// lies at or behind `torn_from`.
+/// The next intact record after `corrupt_at`, or `None` if the log ends there. A crash may have torn the bytes from
+/// `torn_from` on.
 pub(super) fn find_resync_point(
     segments: &Segments,
     corrupt_at: u64,
@@ -48,7 +48,7 @@ pub(super) fn find_resync_point(
             SegmentChunk { bytes: &segments.salvage(at, (end - at) as usize)?, at, start, segment_end };
         let durable = usize::try_from(torn_from.saturating_sub(at)).unwrap_or(usize::MAX);
         let missing = chunk.missing_write(durable);
-        // Nothing sound begins at the damaged position itself.
+        // Skip the corrupt position itself.
         let from = usize::from(at == corrupt_at);
         let found = chunk.find_intact(from, missing.unwrap_or(chunk.bytes.len()));
         if let Some(found) = found {
@@ -62,7 +62,7 @@ pub(super) fn find_resync_point(
     Ok(None)
 }
 
-/// The first thing behind any position of a sound log at which a reader can begin.
+/// The first record boundary after an arbitrary position of an intact log.
 pub(crate) fn next_record_after(segments: &Segments, at: u64, limit: u64) -> Result<Option<u64>, StoreError> {
     find_resync_point(segments, at, limit, u64::MAX)
 }
@@ -87,7 +87,7 @@ pub(crate) fn has_missing_write(segments: &Segments, from: u64, to: u64) -> Resu
 /// Bytes of one file, up to its end or the log's.
 struct SegmentChunk<'a> {
     bytes: &'a [u8],
-    /// Their place in the log.
+    /// Log position of `bytes`.
     at: u64,
     /// Where the file begins and ends.
     start: u64,
@@ -95,8 +95,7 @@ struct SegmentChunk<'a> {
 }
 
 impl SegmentChunk<'_> {
-    /// The first thing that begins in a range and can only be part of this log: a sound message that bears its own position, or
-    /// else the file's filler.
+    /// The first intact message in `from..to` whose stored position is correct, or else the segment's filler.
     fn find_intact(&self, from: usize, to: usize) -> Option<usize> {
         let is_message = |start: &usize| {
             let record = StoredRecord::parse(&self.bytes[*start..]);
@@ -114,7 +113,7 @@ impl SegmentChunk<'_> {
         { messages }.find(is_message).or_else(|| { fillers }.find(is_filler))
     }
 
-    /// The first sector from `durable` on that holds only zeros. The zeros behind a filler do not count.
+    /// The first all-zero sector from `durable` on. Zeros after a filler do not count.
     fn missing_write(&self, durable: usize) -> Option<usize> {
         let mut from = durable;
         while from < self.bytes.len() {
@@ -128,14 +127,14 @@ impl SegmentChunk<'_> {
         None
     }
 
-    /// Whether two words stand before this place, only zeros behind it, and the file ends there: a filler, or what is left of one.
+    /// Whether the chunk looks like a filler, possibly corrupt: eight non-blank bytes, then zeros to the segment's end.
     fn is_after_filler(&self, blank: usize) -> bool {
         let is_end = self.at + self.bytes.len() as u64 == self.segment_end;
         let Some((words, after)) = self.bytes.split_at_checked(FILLER_BYTES_MIN) else { return false };
         is_end && blank > 0 && !is_blank(words) && is_blank(after)
     }
 
-    /// Whether the sector in which a sound record begins has only zeros before it, although another record should end there.
+    /// Whether only zeros precede the intact record at `found` in its sector, where the previous record should end.
     fn is_blank_before(&self, found: usize, durable: usize) -> bool {
         let in_file = (self.at - self.start) as usize + found;
         let from = found.saturating_sub(in_file % SECTOR_BYTES).max(durable);

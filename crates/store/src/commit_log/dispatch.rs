@@ -1,9 +1,9 @@
-//! Dispatch: puts the messages of the log into their consume queues and into the index. It does so for many messages at a time,
-//! because finding a queue and locking the index costs as much for one message as for a thousand.
+//! Dispatch: adds the log's messages to their consume queues and the index. It works in batches, to amortize queue
+//! lookups and the index lock.
 //!
-//! Always true: no message of a batch is in a queue before `finish`, which keeps the order of the log. The listener is notified
-//! afterwards, in the same order. A slave's bytes, a Raft group's entries and a recovery come through here. A master's own
-//! messages do not: its appender knows their queues already.
+//! Invariant: no message of a batch is in a queue before `finish`, which preserves log order. The listener is notified
+//! afterwards, in the same order. Slaves, Raft replicas and recovery dispatch here; a master's appender already knows
+//! its messages' queues.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,20 +19,20 @@ use crate::light::LightBatch;
 use crate::state::StoreState;
 use crate::state::group_commit::QueuedUnit;
 
-/// At most this many records are gathered: they take memory, and consumers do not see them yet.
+/// Batch limit: batched records take memory and are not yet visible to consumers.
 const RECORDS_MAX: usize = 1024;
-/// Up to so many queues are compared one by one.
+/// Up to this many queues are searched linearly.
 const LINEAR_SCAN_MAX: usize = 8;
-/// Places of the table that finds one of more queues. It has room for the queues of all records.
+/// Size of the hash table used above `LINEAR_SCAN_MAX` queues.
 const SLOTS: usize = 2 * RECORDS_MAX;
 
-/// Whether the message belongs in a consume queue. Half and rolled back messages do not, and their queue offset is 0: a message
-/// with another offset and such flags is damaged.
+/// Whether the message belongs in a consume queue. Half and rolled back messages do not, and have queue offset 0. With
+/// any other offset, such flags are corrupt.
 pub(crate) fn is_queued(record: &StoredRecord<'_>, continuity: Continuity) -> bool {
     record.is_queued() || (continuity == Continuity::Replayed && record.queue_offset > 0)
 }
 
-/// The unit of a message of the log.
+/// Builds a record's consume queue unit.
 pub(crate) fn unit_of(
     record: &StoredRecord<'_>,
     properties: &IndexedProperties<'_>,
@@ -43,12 +43,12 @@ pub(crate) fn unit_of(
     ConsumeQueueUnit { physical_offset: record.physical_offset, bytes: record.bytes.len() as u32, tags_code }
 }
 
-/// How an entry of a Raft group's log fits a replica's state.
+/// The result of dispatching a Raft entry on a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DispatchResult {
     /// Each message has the offset at which its queue ended.
     Continues,
-    /// Messages of these topics have other offsets, and are in their queues all the same.
+    /// Messages of these topics had unexpected offsets, and were enqueued anyway.
     Forced(BTreeSet<Arc<str>>),
     /// A part of the entry cannot be read. The rest is applied.
     Unreadable,
@@ -59,9 +59,9 @@ pub(crate) struct DispatchBatch<'a> {
     state: &'a StoreState,
     continuity: Continuity,
     queues: Vec<Arc<ConsumeQueue>>,
-    /// The place in `queues` of the last record's queue: neighbours in a log belong to few queues, often in turn.
+    /// Index in `queues` of the last record's queue. Adjacent records belong to few queues, often round-robin.
     recent: usize,
-    /// Numbers of `queues`, each at the place that the queue's hash names. Empty while there are few queues.
+    /// Hash table of indexes into `queues`. Empty while there are few queues.
     slots: Vec<Option<u16>>,
     units: Vec<DispatchedUnit>,
     keys: Vec<IndexEntry>,
@@ -69,14 +69,14 @@ pub(crate) struct DispatchBatch<'a> {
     /// Store times of the records that can be found by key, and the position of the last.
     indexed: Option<(TimeSpan, u64)>,
     records: usize,
-    /// From this position on the log has the deletions of topics, so that no queue begins again without one.
+    /// From this position on the log records topic deletions, so no queue restarts without one.
     deletions_from: Option<u64>,
     /// The topics of the messages that have not continued their queues.
     forced: BTreeSet<Arc<str>>,
 }
 
 struct DispatchedUnit {
-    /// Which of the batch's queues it belongs to.
+    /// Index into the batch's `queues`.
     queue: usize,
     queued: QueuedUnit,
     store_timestamp: i64,
@@ -125,7 +125,7 @@ impl<'a> DispatchBatch<'a> {
         Ok(())
     }
 
-    /// Notes an entry with changes of tables. One that cannot be read, as in a log of the first format, may delete any topic.
+    /// Records a table-change entry. An unreadable one, as in the first log format, may have deleted any topic.
     pub(crate) fn record_changes(&mut self, position: u64, is_readable: bool) {
         self.deletions_from = is_readable.then(|| self.deletions_from.unwrap_or(position));
     }
@@ -139,12 +139,11 @@ impl<'a> DispatchBatch<'a> {
         }
     }
 
-    /// Whether enough is gathered.
     pub(crate) fn is_full(&self) -> bool {
         self.records >= RECORDS_MAX
     }
 
-    /// Extends queues and index by what was gathered.
+    /// Adds the batch to the queues and the index.
     pub(crate) fn finish(&mut self) -> Result<(), StoreError> {
         for queue in &mut self.queues {
             if queue.is_deleted() {
@@ -158,7 +157,7 @@ impl<'a> DispatchBatch<'a> {
             let is_raft_log = self.deletions_from.is_some_and(|from| before > 0 && queue.log_end() > from);
             let continuity = if is_raft_log { Continuity::Required } else { self.continuity };
             queue.extend(queued.offset, queued.unit, continuity)?;
-            // The log may give it an offset that is not its place.
+            // The logical offset may differ from the stored offset.
             let end = queue.max_offset();
             if end != before && queued.offset != before && queued.offset != offset_after_gap(before) {
                 self.forced.insert(Arc::clone(queue.topic()));
@@ -179,7 +178,7 @@ impl<'a> DispatchBatch<'a> {
         &self.queues
     }
 
-    /// Notifies the listener of the messages that are visible since `finish`, and begins anew.
+    /// Notifies the listener of the messages that `finish` made visible, and clears the batch.
     pub(crate) fn notify_arrivals(&mut self) {
         for DispatchedUnit { queue, queued, store_timestamp } in &self.units {
             self.state.notify_arrivals(&self.queues[*queue], std::slice::from_ref(queued), *store_timestamp);
@@ -188,7 +187,6 @@ impl<'a> DispatchBatch<'a> {
         self.clear();
     }
 
-    /// Begins anew.
     pub(crate) fn clear(&mut self) {
         self.queues.clear();
         self.slots.clear();
@@ -231,8 +229,8 @@ impl<'a> DispatchBatch<'a> {
         }
     }
 
-    /// Notes where the last queue is, or all of them once they are too many to compare. A queue that loses its place to another one
-    /// is looked up again, and then stands in `queues` twice.
+    /// Adds the last queue to `slots`, or all queues when the table is first needed. After a hash collision the evicted
+    /// queue is looked up again and appears in `queues` twice.
     fn update_slots(&mut self) {
         let first = if self.slots.is_empty() { 0 } else { self.queues.len() - 1 };
         if self.queues.len() > LINEAR_SCAN_MAX {

@@ -1,10 +1,10 @@
-//! The entries of a Raft group's log, as far as a reader of messages needs them: an entry's checksum covers every byte of its records.
+//! Verifies records that are read from a Raft log against their entry's checksum, which covers every byte.
 //!
-//! A record does not name its entry, so a search goes back from the record to a header that bears its own position. A body may hold
-//! bytes that look like such a header. Always true: only an entry that matches its checksum vouches for a record.
+//! A record does not point to its entry, so we search backwards for a header whose stored position is correct. A
+//! message body can imitate such a header. Invariant: only an entry that matches its checksum validates a record.
 //!
-//! One entry may hold a megabyte of records of many queues. It is read whole once, and the running checksum is noted between its
-//! records. Each later read checks only its own record against these notes.
+//! An entry may hold a megabyte of records. It is read whole once, and the running checksum at each record boundary is
+//! cached, so later reads check only their own record.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,24 +24,24 @@ use super::log_reader::SPACER;
 use super::record::{read_u32, read_u64};
 use crate::error::StoreError;
 
-/// The places of an entry header's fields. Source: `raft-log/src/storage/entry_header.rs`.
+/// Field offsets in an entry header. Source: `raft-log/src/storage/entry_header.rs`.
 const MAGIC_AT: usize = 4;
 const CRC_AT: usize = 8;
 const CHECKED_FROM: usize = 12;
 const POSITION_AT: usize = 40;
 const CRC: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
 
-/// How far a search goes back: more than two of the largest entries, so that it finds the one before a damaged header.
+/// Limit of the backward search: over twice the largest entry, so that it reaches the entry before a corrupt header.
 const SEARCH_BYTES_MAX: u64 = 32 << 20;
 /// A search reads this much first, and then eight times as much in each step.
 const STEP_BYTES_MIN: u64 = 128;
 const STEP_BYTES_MAX: u64 = 256 << 10;
 
-/// A smaller entry is read whole each time.
+/// Smaller entries are not cached.
 const CACHED_BYTES_MIN: u64 = 8 << 10;
-/// The memory of all notes: four million records.
+/// Cache limit: four million records.
 const CACHE_BYTES_MAX: usize = 32 << 20;
-/// The memory of an entry beside its notes.
+/// Memory per cached entry, excluding its checksums.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 const MAGIC_BYTES: [u8; 4] = MAGIC_ENTRY.to_be_bytes();
@@ -58,15 +58,15 @@ pub(crate) struct EntryVerifier {
 #[derive(Debug, Default)]
 struct EntryCache {
     by_start: BTreeMap<u64, Arc<VerifiedEntry>>,
-    /// Their starts, the one that was verified first at the front.
+    /// Entry positions in eviction order, oldest first.
     order: VecDeque<u64>,
     bytes: usize,
 }
 
-/// What lies around a position of the log.
+/// What encloses a log position.
 #[derive(Debug)]
 pub(crate) enum Enclosing {
-    /// An entry that matched its checksum some time ago, and has the wanted record.
+    /// A previously verified entry that contains the requested record.
     Cached(Arc<VerifiedEntry>),
     /// An entry that matches its checksum now.
     Verified(Arc<VerifiedEntry>),
@@ -74,7 +74,7 @@ pub(crate) enum Enclosing {
     Filler,
     /// The records of a classic store.
     Classic,
-    /// Entries, but no sound one. The repair has to begin at this position.
+    /// No intact entry. Repair must start at this position.
     Corrupt(u64),
 }
 
@@ -82,7 +82,7 @@ pub(crate) enum Enclosing {
 #[derive(Debug)]
 pub(crate) struct VerifiedEntry {
     start: u64,
-    /// Before each record and behind the last: the place in the entry, and the running checksum there.
+    /// The offset in the entry and the running checksum at each record boundary.
     running_crcs: Box<[(u32, u32)]>,
 }
 
@@ -92,13 +92,13 @@ impl EntryVerifier {
         Self { classic_to: AtomicU64::new(classic_to), cache: RwLock::default() }
     }
 
-    /// Forgets everything: a replica's log may have been replaced.
+    /// Clears the cache, because a replica's log may have been replaced.
     pub(crate) fn clear(&self, segments: &Segments) {
         self.classic_to.store(Self::new(segments).classic_to.into_inner(), Ordering::Relaxed);
         *self.cache.write() = EntryCache::default();
     }
 
-    /// What lies around a record of `len` bytes. The position must be in the written part of the log.
+    /// Finds what encloses a record of `len` bytes. `position` must be in the written part of the log.
     pub(crate) fn find_enclosing(
         &self,
         segments: &Segments,
@@ -201,7 +201,7 @@ impl VerifiedEntry {
         })
     }
 
-    /// The running checksum before a record, and behind it.
+    /// The running checksum before and after a record.
     fn checksums(&self, position: u64, len: usize) -> Option<(u32, u32)> {
         let at = u32::try_from(position.checked_sub(self.start)?).ok()?;
         let nth = self.running_crcs.binary_search_by_key(&at, |(at, _)| *at).ok()?;
@@ -224,8 +224,8 @@ pub(super) fn is_intact_entry(segments: &Segments, position: u64, len: u32) -> R
     Ok(read_u32(&bytes, CRC_AT) == Some(crc_fast::checksum(CRC, &bytes[CHECKED_FROM..]) as u32))
 }
 
-/// Called at a damaged entry. Fails while another replica may have it. Otherwise this is the last copy, and each of its records counts
-/// as far as its own fields can tell.
+/// Requests a repair and fails if another replica may have the corrupt entry. Otherwise this is the only copy, and each
+/// record is judged by its own fields.
 pub(crate) fn handle_corrupt_entry(segments: &Segments, position: u64) -> Result<(), StoreError> {
     if segments.request_repair(position) {
         return Err(StoreError::RepairPending { position });
@@ -234,7 +234,8 @@ pub(crate) fn handle_corrupt_entry(segments: &Segments, position: u64) -> Result
     Ok(())
 }
 
-/// Where entries begin, and claim to end, whose headers begin in `from..to` of one segment and bear their own positions.
+/// Start and claimed end of each entry whose header begins in `from..to` of one segment and has the correct stored
+/// position.
 fn find_headers(segments: &Segments, from: u64, to: u64) -> Result<Vec<(u64, u64)>, StoreError> {
     let segment_end = segments.segment_start(from) + segments.segment_bytes();
     let bytes = read(segments, from, (segment_end.min(to + ENTRY_HEADER_BYTES as u64) - from) as usize)?;
@@ -259,7 +260,7 @@ fn is_filler(segments: &Segments, position: u64) -> Result<bool, StoreError> {
         || matches!(record_head(&segments.salvage(position, FILLER_BYTES_MIN)?), RecordHead::Filler { .. }))
 }
 
-/// Whether a classic store has begun this segment. One wrong bit leaves either the magic or the position.
+/// Whether this segment starts with a classic record. A single bit flip leaves either the magic or the position intact.
 fn starts_with_record(segments: &Segments, start: u64) -> Result<bool, StoreError> {
     if start >= segments.end() {
         return Ok(false);

@@ -1,10 +1,10 @@
-//! The file `flushed`, which says up to where a running store has synced its log.
+//! The marker file `flushed`, which records how far a running store has synced its log.
 //!
-//! A start after a crash writes the end of the log again, because a sync may have failed. With this file it begins at the mark, and not at
+//! Crash recovery rewrites the log's tail, because a sync may have failed. The marker lets it start there instead of at
 //! the checkpoint, which may be hundreds of megabytes earlier.
 //!
-//! Always true: the mark is never ahead of a sync that succeeded. The file itself is never synced: if it is old, torn or missing, a start
-//! only takes longer.
+//! Invariant: the marker is never ahead of a successful sync. The file itself is never synced: if it is stale, torn or
+//! missing, startup only takes longer.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,9 @@ use std::sync::Arc;
 use disk::{Disk, DiskError, OpenMode, read_file};
 
 const NAME: &str = "flushed";
-/// How often the mark moves while a segment is filled.
+/// Marker updates per segment.
 const STEPS_PER_SEGMENT: u64 = 128;
 
-/// Writes the mark.
 #[derive(Debug)]
 pub(crate) struct FlushMarker {
     disk: Arc<dyn Disk>,
@@ -29,12 +28,12 @@ impl FlushMarker {
         Self { disk, path: root.join(NAME), step_bytes: segment_bytes / STEPS_PER_SEGMENT, recorded: 0 }
     }
 
-    /// Notes that a sync up to `position` has succeeded.
+    /// Records a successful sync up to `position`.
     pub(crate) fn record(&mut self, position: u64) {
-        // The first mark shows that the log has messages before a checkpoint does.
+        // The first marker shows that the log has messages even before the first checkpoint.
         if position.abs_diff(self.recorded) >= self.step_bytes || (self.recorded == 0 && position > 0) {
             self.recorded = position;
-            // After an error an older mark or none stays.
+            // On error an older marker, or none, remains.
             let _ = self
                 .disk
                 .open(&self.path, OpenMode::Create)
@@ -42,13 +41,13 @@ impl FlushMarker {
         }
     }
 
-    /// Reads the mark of the last run; 0 if there is none.
+    /// Reads the previous run's marker; 0 if there is none.
     pub(crate) fn read(disk: &dyn Disk, root: &Path) -> u64 {
         read_file(disk, &root.join(NAME)).ok().flatten().and_then(|bytes| decode(&bytes)).unwrap_or_default()
     }
 
-    /// Reads the mark, and removes it. The caller syncs `root` before the log is written again: a
-    /// recovery may cut the log below the mark.
+    /// Reads and removes the marker. The caller must sync `root` before writing the log again, because recovery may
+    /// truncate below the marker.
     pub(crate) fn take(disk: &dyn Disk, root: &Path) -> Result<u64, DiskError> {
         let path = root.join(NAME);
         if !disk.exists(&path) {
@@ -60,7 +59,7 @@ impl FlushMarker {
     }
 }
 
-/// The position 8, and its checksum 4.
+/// The position (8 bytes) and its CRC (4 bytes).
 fn encode(position: u64) -> Vec<u8> {
     let position = position.to_be_bytes();
     [&position[..], &crc32fast::hash(&position).to_be_bytes()].concat()

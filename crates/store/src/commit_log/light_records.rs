@@ -14,10 +14,10 @@ use crate::state::StoreState;
 pub const LIGHT_DELETIONS_QUEUE: u32 = 1;
 /// Every record is longer, so no queue's offsets grow faster than the log's position divided by this.
 const RECORD_BYTES_MIN: u64 = 64;
-/// A walk through the log hands over so many events at a time.
+/// Events per batch in a log scan.
 const WALK_BATCH_EVENTS: usize = 1024;
 
-/// Fills in the light offsets of one record that will begin at `position`. Returns whether it has room for any.
+/// Fills in the light queue offsets of the record at `position`. Returns whether it has placeholders for any.
 #[inline]
 pub(crate) fn stamp_light(state: &StoreState, record: &mut [u8], position: u64) -> bool {
     if !light_queue::is_reserved(record) {
@@ -31,8 +31,9 @@ pub(crate) fn stamp_light(state: &StoreState, record: &mut [u8], position: u64) 
     true
 }
 
-/// The offset at which a new light queue begins. Once a plain one was deleted, they begin above every offset that one of them can have
-/// had, so that a consumer which kept its offset skips nothing in the next queue of that name. Lite topics always begin at 0.
+/// The first offset of a new light queue. After any plain light queue was deleted, new ones start above every offset
+/// used so far, so that a consumer with a stale offset skips nothing in a recreated queue. Lite topics always start at
+/// 0.
 fn first_offset(state: &StoreState, name: &str, position: u64) -> u64 {
     let deletions = || state.queues.find(light_queue::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE);
     let is_raised = !name.starts_with(light_queue::LITE_PREFIX)
@@ -40,7 +41,7 @@ fn first_offset(state: &StoreState, name: &str, position: u64) -> u64 {
     if is_raised { position / RECORD_BYTES_MIN } else { 0 }
 }
 
-/// Adds what a record means for light queues. `tags_code` is called only if it is in some.
+/// Adds a record's light queue events to `batch`. Calls `tags_code` only if the record is in a light queue.
 #[inline]
 pub(crate) fn add_light(batch: &mut LightBatch, record: &StoredRecord<'_>, tags_code: impl FnOnce() -> i64) {
     let physical_offset = record.physical_offset;
@@ -55,7 +56,7 @@ pub(crate) fn add_light(batch: &mut LightBatch, record: &StoredRecord<'_>, tags_
     }
 }
 
-/// The same for records that lie back to back.
+/// Calls `add_light` for each of several contiguous records.
 pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
     while let Some(record) = StoredRecord::parse(records) {
         add_light(batch, &record, || record.tags_code());
@@ -63,8 +64,8 @@ pub(crate) fn add_all_light(batch: &mut LightBatch, mut records: &[u8]) {
     }
 }
 
-/// Gives `take` the events of the log between two positions. Fails at damage that another replica can repair, and
-/// returns whether there was other damage.
+/// Passes the light queue events in `from..to` to `on_batch`. Fails at corruption that another replica can repair, and
+/// returns whether it met any other.
 pub(crate) fn walk_light(
     segments: &Segments,
     from: u64,

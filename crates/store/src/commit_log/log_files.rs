@@ -1,8 +1,7 @@
-//! The files of a commit log as a start finds them: their size, and which are missing.
+//! Inspects the commit log's files at startup: detects their size and replaces missing ones.
 //!
-//! The store serves the files that are there. A missing file between two others, and the lost end of a file, are replaced by a
-//! filler, which takes no room and which every reader of a log passes. An operator who has a copy of the file stops the broker and
-//! puts the copy in its place.
+//! The store serves whatever files exist. A missing file between two others, or a file's lost tail, is replaced by a
+//! sparse filler that readers skip. An operator with a copy of the file can stop the broker and put it back.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -42,7 +41,7 @@ pub(crate) fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<LogFile>, Di
     Ok(entries.iter().filter(|entry| !entry.is_directory).filter_map(log_file).collect())
 }
 
-/// Fills the gaps between the files, so that they can be read one after the other. Returns their size.
+/// Fills gaps between the files, so that they can be read sequentially. Returns the segment size.
 pub(crate) fn prepare(disk: &Arc<dyn Disk>, directory: &Path, configured: u64) -> Result<u64, StoreError> {
     if !disk.exists(directory) {
         return Ok(configured);
@@ -66,7 +65,7 @@ fn log_file(entry: &DirectoryEntry) -> Option<LogFile> {
     Some(LogFile { start, bytes: entry.bytes })
 }
 
-/// The size of a log's files. It was configured when the log began, and the configuration may have changed since.
+/// The size of the existing segments, which may differ from the configured size.
 fn detect_segment_size(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -100,7 +99,7 @@ fn is_full(disk: &Arc<dyn Disk>, directory: &Path, start: u64, bytes: u64) -> Re
     Ok(reader.position() == start + bytes)
 }
 
-/// Makes the missing files, and gives the short ones their size.
+/// Creates the missing files and extends the truncated ones.
 fn fill_gaps(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -146,7 +145,7 @@ fn fill_gaps(
     changed.into_iter().try_for_each(|start| pad_file(&segments, start))
 }
 
-/// Puts a filler behind the last message of a file.
+/// Writes a filler after a file's last message.
 fn pad_file(segments: &Segments, start: u64) -> Result<(), StoreError> {
     let end = start + segments.segment_bytes();
     let mut reader = LogReader::new(segments, start, end).skip_corrupt();

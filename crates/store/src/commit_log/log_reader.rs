@@ -1,12 +1,11 @@
-//! Reads the messages of a commit log, one after the other.
+//! Sequential reader for a commit log, classic or Raft.
 //!
-//! It reads every log that a broker can have: messages and the fillers at the ends of files, and in a Raft group's log the
-//! entries. It enters the entries that hold messages and skips the others, and the spacers of an imported log. Every message is
-//! checked: magic, lengths, position, its checksums. Where a crash may have torn writes, it also looks for the traces of that in the parts without a checksum.
-//! A walk on which something is built also checks each entry against its checksum.
+//! It descends into Raft entries that hold messages, and skips other entries, fillers and import spacers. Each
+//! message's magic, lengths, position and checksums are verified. Where a crash may have torn writes, the unchecksummed
+//! parts are checked for tearing too. Scans that rebuild derived data also verify each entry's checksum.
 //!
-//! A walk ends at the first thing that is no message, or skips it when sound ones follow: see `damage`. A replica's log is whole,
-//! and a slave waits for the rest of what its master sends; recovery and searches skip damage.
+//! By default a walk stops at the first invalid record: a replica's log is complete, and a slave waits for more bytes
+//! from its master. Recovery and searches skip ahead to the next intact record instead (see `corruption`).
 
 use std::ops::Range;
 
@@ -30,25 +29,26 @@ pub(crate) const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes the head of the next record or entry needs.
 const PEEK_BYTES: usize = if ENTRY_HEADER_BYTES > HEAD_BYTES { ENTRY_HEADER_BYTES } else { HEAD_BYTES };
 
-/// Takes the place of an entry header in a log that was imported from DLedger, so that messages keep their physical offsets
-/// (docs/adr/0046-import.md). It begins with a size and a magic like any record, and has no zeros that could pass for a lost write.
+/// Replaces an entry header in a log imported from DLedger, so that messages keep their physical offsets
+/// (docs/adr/0046-import.md). It starts with a size and a magic like any record, and has no zeros that could pass for a
+/// lost write.
 pub const SPACER: [u8; 48] = *b"\0\0\0\x30TRIS........................................";
 
 /// What a walk finds.
 #[derive(Debug)]
 pub(crate) enum LogItem<'a> {
-    /// A sound message.
+    /// An intact message.
     Message(&'a StoredRecord<'a>),
-    /// The changes of tables in an entry of a Raft group's log.
+    /// A Raft entry with changes to the replicated tables.
     Changes {
         /// Where the entry begins.
         position: u64,
-        /// Its body.
+        /// The entry's body.
         changes: &'a [u8],
     },
 }
 
-/// A walk through a log.
+/// A sequential scan ("walk") of a log.
 #[derive(Debug)]
 pub(crate) struct LogReader<'a> {
     segments: &'a Segments,
@@ -56,29 +56,27 @@ pub(crate) struct LogReader<'a> {
     position: u64,
     /// The walk ends here.
     limit: u64,
-    /// Whether the walk goes on behind damage.
     skips_corruption: bool,
-    /// Whether the walk checks entries, and fails at damage that another replica can repair.
+    /// Whether to verify entries, and fail at corruption that another replica can repair.
     awaits_repair: bool,
-    /// Whether the walk also finds the damaged messages that a repair can put back into their queues.
+    /// Whether to also yield corrupt messages that were fully written.
     includes_corrupt: bool,
-    /// Writes at or behind this position may have been torn by a crash.
+    /// Writes from this position on may have been torn by a crash.
     torn_from: u64,
     /// The end of the segment that holds `position`, or the limit.
     end: u64,
-    /// Some of the bytes before that end.
+    /// Read buffer, within that segment.
     bytes: Bytes,
-    /// Where in them `position` is.
+    /// Offset of `position` in `bytes`.
     at: usize,
-    /// Between the damage at which an earlier walk ended and this position, nothing sound begins.
+    /// An earlier walk found no intact record between the corruption that ended it and this position.
     scanned_to: u64,
-    /// The walk ended because the log's writer has files of another size.
+    /// The walk ended because the log was written with another segment size.
     has_size_mismatch: bool,
-    /// Where the walk has met damage.
     corrupt_positions: Vec<u64>,
     /// Where the first entry of a Raft group began.
     first_entry: Option<u64>,
-    /// Whether the walk reads the entries that hold changes of tables. It skips them otherwise.
+    /// Whether to yield table-change entries instead of skipping them.
     includes_changes: bool,
     /// What the walk logs at the end of each segment.
     progress: Option<&'static str>,
@@ -106,43 +104,43 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    /// The same for a log that may be damaged: the walk ends only where no sound message follows.
+    /// Skips corruption: the walk ends only where no intact message follows.
     pub(crate) fn skip_corrupt(self) -> Self {
         Self { skips_corruption: true, ..self }
     }
 
-    /// The same for a walk that must miss no message that another replica has: it fails at such damage, and requests its repair.
+    /// Like `skip_corrupt`, but requests a repair and fails if another replica may have the corrupt data.
     pub(crate) fn repair_or_skip(self) -> Self {
         Self { awaits_repair: !planted(Bug::RebuildUnverified), ..self.skip_corrupt() }
     }
 
-    /// The same for a walk that only puts messages into their queues. A damaged message keeps its place there if it was written whole:
-    /// each read checks it again, and can have it repaired.
+    /// Also yields corrupt messages that were fully written, so that they keep their queue offsets. Only for building
+    /// queues: each read verifies the message again and can trigger a repair.
     pub(crate) fn include_corrupt(self) -> Self {
         Self { includes_corrupt: true, ..self }
     }
 
-    /// The same for a log of which a crash may have torn everything from a position on.
+    /// Treats everything from `position` on as possibly torn by a crash.
     pub(crate) fn torn_from(self, position: u64) -> Self {
         Self { torn_from: position, ..self }
     }
 
-    /// The same, where an earlier walk has found nothing up to a position.
+    /// Avoids searching again where an earlier walk found nothing, up to `position`.
     pub(crate) fn scanned_to(self, position: u64) -> Self {
         Self { scanned_to: position, ..self }
     }
 
-    /// The same for a walk that may take long. It logs this text with its position after each segment.
+    /// Logs `progress` with the position after each segment.
     pub(crate) fn with_progress_log(self, progress: &'static str) -> Self {
         Self { progress: Some(progress), ..self }
     }
 
-    /// Whether the walk ended because the log's writer has files of another size: the rest makes no sense with this size.
+    /// Whether the walk ended because the log was written with another segment size.
     pub(crate) fn has_size_mismatch(&self) -> bool {
         self.has_size_mismatch
     }
 
-    /// Whether the walk has passed damage, or ended at it.
+    /// Whether the walk skipped corruption or ended at it.
     pub(crate) fn has_seen_corruption(&self) -> bool {
         !self.corrupt_positions.is_empty()
     }
@@ -157,7 +155,7 @@ impl<'a> LogReader<'a> {
         self.first_entry
     }
 
-    /// Calls `found` with each sound message until there is none; `found` may end the walk by answering false.
+    /// Calls `visit` for each intact message, until the log ends or `visit` returns false.
     pub(crate) fn walk(
         &mut self,
         visit: &mut dyn FnMut(&StoredRecord<'_>) -> Result<bool, StoreError>,
@@ -169,7 +167,7 @@ impl<'a> LogReader<'a> {
         })
     }
 
-    /// The same, also with the changes of tables between the messages. The walk ends at the first position that `may_read` refuses.
+    /// Like `walk`, but also yields table changes. Stops at the first position that `may_read` rejects.
     pub(crate) fn walk_with_changes(
         &mut self,
         may_read: impl FnMut(u64) -> bool,
@@ -232,7 +230,7 @@ impl<'a> LogReader<'a> {
                     step
                 }
                 RecordHead::Unknown { .. } if rest.starts_with(&SPACER) => Some(SPACER.len()),
-                // An entry may leave less room in its file than a filler needs.
+                // An entry may leave too little space in its segment for a filler.
                 RecordHead::End if self.left() < FILLER_BYTES_MIN && self.end == self.segment_end() => {
                     Some(self.left())
                 }
@@ -249,7 +247,7 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    /// Checks the entry here and reads it, as far as the walk needs that.
+    /// Verifies and buffers the current entry, if the walk needs that.
     fn visit_entry(&mut self, len: u32) -> Result<(), StoreError> {
         if self.awaits_repair && !is_intact_entry(self.segments, self.position, len)? {
             handle_corrupt_entry(self.segments, self.position)?;
@@ -258,12 +256,12 @@ impl<'a> LogReader<'a> {
         if self.should_read_changes() { self.fill_buffer(len as usize) } else { Ok(()) }
     }
 
-    /// Whether the entry here holds changes of tables, and the walk reports these.
+    /// Whether the current entry holds table changes that the walk must yield.
     fn should_read_changes(&self) -> bool {
         self.includes_changes && self.rest().get(ENTRY_KIND_AT) == Some(&ENTRY_KIND_CHANGES)
     }
 
-    /// Goes on in the segment that holds the next thing; false at the end of the log.
+    /// Moves to the segment that holds `position`; false at the end of the log.
     fn enter_segment(&mut self) -> bool {
         self.end = self.segment_end().min(self.limit);
         self.position < self.end && self.position < self.segments.end()
@@ -273,7 +271,7 @@ impl<'a> LogReader<'a> {
     fn fill_buffer(&mut self, len: usize) -> Result<(), StoreError> {
         let left = self.left();
         if self.rest().len() < len.min(left) {
-            // What the disk cannot read counts as damaged.
+            // Unreadable sectors count as corruption.
             self.bytes = self.segments.salvage(self.position, left.min(len.max(READ_BYTES)))?;
             self.at = 0;
         }
@@ -285,10 +283,10 @@ impl<'a> LogReader<'a> {
         self.end.saturating_sub(self.position) as usize
     }
 
-    /// Goes on at the next sound record behind damage; false when the log ends here.
+    /// Skips to the next intact record; false if the log ends here.
     fn skip_corruption(&mut self) -> Result<bool, StoreError> {
         let (from, head) = (self.position, self.rest());
-        // Where a write may be missing, zeros are the end of the log, as a rule with gigabytes of zeros behind them.
+        // In the torn range, zeros mark the log's end. Avoid scanning the gigabytes of zeros that usually follow.
         let is_unwritten = || head.iter().take(HEAD_BYTES).all(|byte| *byte == 0);
         if self.awaits_repair && self.segments.request_repair(from) {
             return Err(StoreError::RepairPending { position: from });
@@ -328,12 +326,12 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    /// What is read and not walked yet.
+    /// The buffered bytes not yet consumed.
     fn rest(&self) -> &[u8] {
         &self.bytes[self.at..]
     }
 
-    /// The end of the segment that holds the next thing.
+    /// The end of the current segment.
     fn segment_end(&self) -> u64 {
         self.segments.segment_start(self.position) + self.segments.segment_bytes()
     }
@@ -352,8 +350,7 @@ impl<'a> LogReader<'a> {
             if is_only_queued { record.was_fully_written() } else { record.is_intact() }
         })?;
         let after = &rest[record.bytes.len()..];
-        // The record's position is known. One wrong bit in the position that it bears is damage, if the next record begins where
-        // this one ends.
+        // Tolerate one flipped bit in the stored position if the next record starts where this one ends.
         let is_at_position = record.physical_offset == self.position
             || (record.is_within_one_bit(self.position) && self.is_followed(after));
         if !is_at_position {
@@ -365,7 +362,8 @@ impl<'a> LogReader<'a> {
         (!is_torn).then_some(StoredRecord { physical_offset: self.position, ..record })
     }
 
-    /// Whether the next record, which begins `behind` the present one, bears its own position, or is the filler of this file.
+    /// Whether `after`, the bytes that follow the current record, start with a correctly positioned record, a spacer,
+    /// or this segment's filler.
     fn is_followed(&self, after: &[u8]) -> bool {
         let position = self.position + (self.rest().len() - after.len()) as u64;
         match record_head(after) {
@@ -375,8 +373,8 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    /// Whether the next record crosses the end of its file, or is a filler for a file of another size, and the log goes on right
-    /// behind it: then the log was written with files of another size.
+    /// Whether the log was written with another segment size: the record or filler does not fit this segment's end, yet
+    /// the log continues right after it.
     fn is_size_mismatch(&self, next: u64) -> bool {
         let end = self.segment_end();
         match record_head(self.rest()) {
@@ -387,7 +385,7 @@ impl<'a> LogReader<'a> {
     }
 }
 
-/// Where the entries and records begin that are damaged between two positions of a log that does not run.
+/// The positions of corrupt entries and records in a range of an offline log.
 pub fn find_corruption(segments: &Segments, positions: Range<u64>) -> Result<Vec<u64>, StoreError> {
     let mut reader = LogReader::new(segments, positions.start, positions.end).repair_or_skip();
     reader.walk(&mut |_| Ok(true))?;
@@ -395,8 +393,8 @@ pub fn find_corruption(segments: &Segments, positions: Range<u64>) -> Result<Vec
     Ok(reader.corrupt_positions)
 }
 
-/// How far the next record is from the beginning of a Raft group's entry: behind its header when it holds messages, behind the
-/// whole entry when it holds something else. `None` when the entry is longer than the bytes that are left.
+/// How far to advance from a Raft entry's start: past the header if it holds messages, otherwise past the whole entry.
+/// `None` if the entry exceeds `left`.
 fn entry_step(rest: &[u8], len: u32, left: usize) -> Option<usize> {
     let len = len as usize;
     let kind = rest.get(ENTRY_KIND_AT).filter(|_| (ENTRY_HEADER_BYTES..=left).contains(&len))?;
@@ -418,7 +416,6 @@ mod tests {
     /// A kind of entry that holds no messages.
     const KIND_OTHER: u8 = 3;
 
-    /// A log in the making.
     struct TestLog {
         segments: Segments,
         end: u64,

@@ -1,4 +1,4 @@
-//! The commit log: how messages get into it, and how it is read from one end to the other.
+//! The commit log: the append path and sequential reading.
 
 mod append_queue;
 mod append_window;

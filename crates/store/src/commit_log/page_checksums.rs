@@ -1,7 +1,7 @@
-//! A checksum for each page of a Raft group's log, so that a read from the disk checks a record without the rest of its entry.
+//! Per-page checksums of a Raft log, so that a disk read can verify a record without reading its whole entry.
 //!
-//! The files are a cache, and are never synced: where a checksum is missing or differs, the entry decides. Always true: records
-//! go into a checksum only as they are applied, when the log has just written or checked them.
+//! The files are a cache and are never synced: if a checksum is missing or differs, the entry's checksum decides.
+//! Invariant: records are checksummed only as they are applied, just after the log wrote or verified them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use crc_fast::{CrcAlgorithm, Digest};
 use disk::{Disk, OpenMode, Segments};
 use parking_lot::Mutex;
 
-/// So many bytes of the log have one checksum.
+/// Log bytes per checksum.
 pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 const CRC: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
 const CRC_BYTES: u64 = 4;
-/// The checksums of so much of the log are written together, and fill a page.
+/// Log bytes whose checksums fill one page and are written together.
 const WRITE_SPAN_BYTES: u64 = PAGE_BYTES / CRC_BYTES * PAGE_BYTES;
-/// A file has the checksums of so much of the log, big-endian. Its name is the first position.
+/// Log bytes covered by one file of big-endian checksums, which is named after its first position.
 const FILE_SPAN_BYTES: u64 = 64 * WRITE_SPAN_BYTES;
-/// Headers and changes of tables lie between the records. If they are longer, their pages get no checksums.
+/// Longest gap between records (entry headers, table changes) that is still checksummed.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
 /// The checksums of one log.
@@ -35,9 +35,9 @@ pub(crate) struct PageChecksums {
 #[derive(Debug)]
 struct ContiguousRun {
     end: u64,
-    /// The running checksum of the page that holds `end`. That of a first, partial page matches no page.
+    /// Running checksum of the page that holds `end`. For a partial first page it never matches.
     state: u64,
-    /// The checksums of the pages before that one, as far as they are not written.
+    /// Checksums of completed pages, not yet written.
     unwritten: Vec<u8>,
 }
 
@@ -66,12 +66,12 @@ impl PageChecksums {
         self.extend(run, records);
     }
 
-    /// Notes that records become visible which are not added.
+    /// Ends the current run, because records become visible without being added.
     pub(crate) fn interrupt(&self) {
         *self.run.lock() = None;
     }
 
-    /// Whether these are the bytes of the whole pages from a position on.
+    /// Whether `pages`, whole pages from `position` on, match their stored checksums.
     pub(crate) fn verify(&self, position: u64, pages: &[u8]) -> bool {
         let (path, at) = self.locate(position);
         let Ok(file) = self.disk.open(&path, OpenMode::Read) else { return false };
@@ -127,7 +127,7 @@ impl PageChecksums {
         run.unwritten.clear();
     }
 
-    /// The file with the checksum of the page that holds a position, and its place there.
+    /// The file and offset of the checksum for the page at `position`.
     fn locate(&self, position: u64) -> (PathBuf, u64) {
         let inside = position % FILE_SPAN_BYTES;
         (self.directory.join(format!("{:020}", position - inside)), inside / PAGE_BYTES * CRC_BYTES)

@@ -1,6 +1,7 @@
-//! The sends that wait for room in a master's window, and which of them have waited too long. Rules without I/O.
+//! The FIFO queue of sends that wait for capacity in a master's append window, and the rule for rejecting overdue ones.
+//! No I/O.
 //!
-//! Always true: sends leave in the order of their arrival. Only a send whose producer waits for the outcome is here.
+//! Invariant: it holds only sends whose producer waits for a response.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -9,7 +10,7 @@ use disk::{SEND_WAIT_MAX, SendBacklog};
 
 use super::append_window::WindowCapacity;
 
-/// The most bytes that wait, besides those of one round.
+/// Limit on pending bytes, in addition to one round.
 const BYTES_MAX: u64 = 256 << 20;
 
 /// The waiting sends, oldest first, each with its size and the time of its arrival.
@@ -50,11 +51,11 @@ impl<T> PendingSends<T> {
         Some((send, arrived_at))
     }
 
-    /// Takes the oldest send if it has to be refused, while the log ends at `end`.
+    /// Pops the oldest send if it must be rejected. `end` is the log's end.
     pub(super) fn pop_late(&mut self, end: u64, capacity: WindowCapacity, now: Instant) -> Option<T> {
         let (.., arrived_at) = self.sends.front()?;
         let excess_bytes = self.bytes.saturating_sub(capacity.limit.saturating_sub(end));
-        // The rounds grow if the disk takes more, so the number of further batches does not show how long they will take.
+        // Rounds grow with the disk's throughput, so a larger batch count would not predict the wait.
         let batches = if self.sends.len() > 1 && excess_bytes > capacity.queued_bytes_max { 2 } else { 1 };
         let waited = now.saturating_duration_since(*arrived_at);
         let backlog = SendBacklog { waited, batches, pipeline_slots: 1, commit_time: capacity.commit_time };

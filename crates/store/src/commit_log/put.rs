@@ -1,4 +1,4 @@
-//! A request to store messages, and its answer.
+//! A request to store messages, and its result.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
 
-/// Receives the outcome of a put, once. Called by a thread that appends or flushes: it must not wait for the store, nor for
-/// a peer. Closures implement it; with a type of its own the caller saves a second allocation for each message.
+/// Receives a put's outcome, once. Runs on an append or flush thread, so it must not block on the store or a peer.
+/// Closures implement it; a custom type saves a second allocation per message.
 pub trait OnPut: Send {
     /// The outcome.
     fn on_complete(self: Box<Self>, outcome: Result<PutResult, StoreError>);
@@ -34,14 +34,14 @@ pub struct Put {
     pub records: BytesMut,
     /// Wait for the disk (SYNC_FLUSH) and for the slave (SYNC_MASTER): the message property `WAIT`, true when absent.
     pub wait: bool,
-    /// Called with the answer.
+    /// Called with the outcome.
     pub done: PutCallback,
 }
 
-/// Who has asked for a put.
+/// Where a put comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PutSource {
-    /// A producer that waits for the outcome, and can repeat a send that an overloaded master has refused.
+    /// A producer that waits for the response, and can retry if an overloaded master rejects the send.
     Producer,
     /// A one-way producer, a consumer that returns a message, or the broker itself.
     Other,
@@ -56,14 +56,14 @@ impl fmt::Debug for Put {
     }
 }
 
-/// How far a message got within the time that its producer waits. It is stored in every case.
+/// The durability that a message reached before the timeout. It is stored in every case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PutStatus {
-    /// As far as the flush mode and the replication mode ask for.
+    /// Both the flush mode and the replication mode are satisfied.
     Ok,
-    /// The disk did not answer within `syncFlushTimeout`.
+    /// The sync did not finish within `syncFlushTimeout`.
     FlushDiskTimeout,
-    /// The slave did not answer within `slaveTimeout`.
+    /// The slave did not acknowledge within `slaveTimeout`.
     FlushSlaveTimeout,
     /// No slave follows closely enough.
     SlaveNotAvailable,
@@ -72,7 +72,7 @@ pub enum PutStatus {
 /// Where the messages of a put are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutResult {
-    /// How far the messages got.
+    /// The durability reached.
     pub status: PutStatus,
     /// The physical offset of each record.
     pub physical_offsets: SmallVec<u64, 1>,

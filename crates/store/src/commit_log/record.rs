@@ -17,7 +17,7 @@ const PHYSICAL_OFFSET_AT: usize = 28;
 const SYS_FLAG_AT: usize = 36;
 const BORN_HOST_AT: usize = 48;
 
-/// A hole of this many zero bytes inside properties is what a power cut leaves, not what a producer sends.
+/// This many consecutive zeros in the properties indicate a write torn by a power cut.
 const HOLE_BYTES: usize = 512;
 /// Longer properties are not searched for a flipped bit: the time grows with the square of their length.
 const BIT_SEARCH_BYTES_MAX: usize = 2048;
@@ -27,11 +27,11 @@ const BIT_SEARCH_BYTES_MAX: usize = 2048;
 pub struct StoredRecord<'a> {
     /// The record's bytes, exactly.
     pub bytes: &'a [u8],
-    /// Its queue.
+    /// The queue id.
     pub queue_id: u32,
-    /// The offset that it bears.
+    /// The stored queue offset.
     pub queue_offset: u64,
-    /// The position that it bears.
+    /// The stored physical offset.
     pub physical_offset: u64,
     pub(crate) sys_flag: i32,
     /// When it was stored, in ms.
@@ -53,7 +53,7 @@ impl<'a> StoredRecord<'a> {
         let bytes = &bytes[..len];
         let flag = read_u32(bytes, SYS_FLAG_AT)? as i32;
         let (store_timestamp_at, body_len_at) = (store_timestamp_at(flag), body_len_at(flag));
-        // RocketMQ's clients cannot read a port above 65535, nor anything behind it.
+        // RocketMQ's clients stop decoding at a port above 65535.
         let ports = [store_timestamp_at - 4, body_len_at - 16];
         if ports.iter().any(|at| read_u32(bytes, *at).is_none_or(|port| port > u32::from(u16::MAX))) {
             return None;
@@ -89,7 +89,7 @@ impl<'a> StoredRecord<'a> {
         self.has_intact_body() && (!self.has_checksum() || self.matches_checksum())
     }
 
-    /// Whether one of its two checksums shows that the record was written whole, although a disk may have damaged it since.
+    /// Whether either checksum shows that the record was fully written, even if it was corrupted later.
     pub(crate) fn was_fully_written(&self) -> bool {
         self.has_intact_body() || (self.has_checksum() && self.matches_checksum() && !has_hole(self.body))
     }
@@ -114,19 +114,18 @@ impl<'a> StoredRecord<'a> {
         RecordLayout { body: body_at..body_at + self.body.len(), properties_at }
     }
 
-    /// Whether the position that the record bears differs from this one in one bit at most, as it does when a disk flips one.
+    /// Whether the stored position differs from `position` by at most one flipped bit.
     pub(crate) fn is_within_one_bit(&self, position: u64) -> bool {
         (self.physical_offset ^ position).count_ones() <= 1
     }
 
-    /// Whether the properties, which may have no checksum, look as if a power cut had taken a part of them. The store refuses such
-    /// properties from producers: after a crash a recovery could not tell the two apart.
+    /// Whether the properties, which may lack a checksum, look torn by a power cut. The store rejects such properties
+    /// from producers, because recovery could not tell the two apart.
     pub(crate) fn has_hole(&self) -> bool {
         has_hole(self.properties)
     }
 
-    /// Whether the record's last byte is one that no writer ends with: a torn write leaves zeros there. Used for the last record
-    /// of a log only, since no other can be torn.
+    /// Whether the properties end in a zero byte, which indicates a torn write. Only used for a log's last record.
     pub(crate) fn ends_in_zero(&self) -> bool {
         !self.properties.is_empty() && self.bytes.last() == Some(&0)
     }
@@ -153,14 +152,14 @@ impl<'a> StoredRecord<'a> {
         if is_first { read_u64(self.bytes, reconsume_times_at + 4) } else { None }
     }
 
-    /// The hash of its tags.
+    /// The hash of the record's tags.
     pub fn tags_code(&self) -> i64 {
         IndexedProperties::parse(self.properties).tags_hash()
     }
 
-    /// Whether its tags differ from the code in its unit because the record is damaged: a flipped bit of the properties explains the
-    /// difference, and one of the code does not. In doubt the unit is the damaged one, and the message is kept. A sound
-    /// record with a checksum for its properties has no damaged tags.
+    /// Whether a mismatch with the unit's `tags_code` is the record's fault: one flipped bit in the properties explains
+    /// it, and one in the code does not. In doubt the unit is blamed and the message is kept. Always false for
+    /// checksummed properties.
     pub(crate) fn has_corrupt_tags(&self, tags_code: i64) -> bool {
         // A code of 0 proves nothing: a disk also leaves zeros.
         let is_hash = tags_code != 0 && i32::try_from(tags_code).is_ok();
@@ -179,7 +178,7 @@ impl<'a> StoredRecord<'a> {
         })
     }
 
-    /// Calls `found` with the hash of each of its keys, which [`KeyQuery::hash`](crate::KeyQuery::hash) repeats.
+    /// Calls `visit` with the hash of each key, as [`KeyQuery::hash`](crate::KeyQuery::hash) computes it.
     pub fn for_each_key(&self, visit: impl FnMut(u64)) {
         IndexedProperties::parse(self.properties).for_each_key(KeyHash::for_topic(self.topic_text()), visit);
     }
@@ -239,14 +238,14 @@ impl<'a> IndexedProperties<'a> {
         self.tags.map_or(0, tags::tags_code)
     }
 
-    /// The delay level from 1 on, the highest for those beyond it.
+    /// The 1-based delay level, capped at `level_max`.
     fn delay_level(&self, level_max: usize) -> Option<usize> {
         let level: i32 = self.delay?.trim().parse().ok()?;
         let level = usize::try_from(level).ok()?.min(level_max);
         (level > 0).then_some(level)
     }
 
-    /// Calls `found` with the hash of each key of the message.
+    /// Calls `visit` with the hash of each key of the message.
     pub(crate) fn for_each_key(&self, topic: KeyHash, mut visit: impl FnMut(u64)) {
         if let Some(key) = self.unique_key {
             visit(topic.hash_key(key));
@@ -267,7 +266,7 @@ impl<'a> IndexedProperties<'a> {
     }
 }
 
-/// Fills in the checksum of a record whose other fields are final, if it has room for one.
+/// Fills in the checksum placeholder, if any, once the record's other fields are final.
 #[inline]
 pub(crate) fn fill_checksum(record: &mut [u8], position: u64) {
     if let Some(parts) = StoredRecord::parse(record).map(|record| record.parts()) {
@@ -299,7 +298,7 @@ fn body_len_at(flag: i32) -> usize {
     store_timestamp_at(flag) + 8 + store_host + 4 + 8
 }
 
-/// The queue offset that a record bears.
+/// A record's stored queue offset.
 pub(crate) fn queue_offset(record: &[u8]) -> Option<u64> {
     read_u64(record, QUEUE_OFFSET_AT)
 }
@@ -309,7 +308,6 @@ pub(crate) fn set_queue_offset(record: &mut [u8], offset: u64) {
     record[QUEUE_OFFSET_AT..QUEUE_OFFSET_AT + 8].copy_from_slice(&offset.to_be_bytes());
 }
 
-/// Gives a record another position.
 pub(crate) fn set_physical_offset(record: &mut [u8], position: u64) {
     record[PHYSICAL_OFFSET_AT..PHYSICAL_OFFSET_AT + 8].copy_from_slice(&position.to_be_bytes());
 }

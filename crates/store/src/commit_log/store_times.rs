@@ -1,10 +1,9 @@
-//! Store times, and the positions in the log where they go back because the machine's clock was set back.
+//! Store times, and the log positions where they go backwards because the clock was set back.
 //!
-//! A message bears the time that the clock showed. After a clock was ahead for a while, later messages have earlier times than
-//! those before them, and a search by time would go wrong. So the store keeps the positions where that happened: in a search,
-//! a message counts as stored no later than the time to which the clock was set back behind it. These times never go back.
+//! Such a rollback would break searches by time. So the store tracks these positions, and a search caps each message's
+//! time at the time of the next rollback after it. The capped times are monotonic.
 
-/// A clock that goes back by no more is being adjusted: store times stand still until it has caught up.
+/// A smaller step back is a clock adjustment: store times stand still until the clock catches up.
 pub(crate) const CLOCK_TOLERANCE_MS: i64 = 1000;
 
 /// At most this many positions are kept; with a clock that is set back more often, searches among older messages are
@@ -16,12 +15,12 @@ pub(crate) const ROLLBACKS_MAX: usize = 100;
 pub(crate) struct ClockRollback {
     /// The first message after the clock was set back.
     pub(crate) position: u64,
-    /// Its store time.
+    /// That message's store time.
     pub(crate) time: i64,
 }
 
-/// The positions where store times go back, in the order of the log. Their times rise: a position whose time is not below the
-/// next one's is not needed.
+/// Clock rollbacks in log order. Their times increase: a rollback is dropped once a later one goes back at least as
+/// far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClockRollbacks(Vec<ClockRollback>);
 
@@ -37,7 +36,7 @@ impl ClockRollbacks {
         rollbacks
     }
 
-    /// Notes the first message behind a place where the clock was set back.
+    /// Records a rollback, dropping those that it supersedes.
     pub(crate) fn add(&mut self, rollback: ClockRollback) {
         self.0.retain(|earlier| earlier.position < rollback.position && earlier.time < rollback.time);
         self.0.push(rollback);
@@ -52,12 +51,12 @@ impl ClockRollbacks {
         self.0.get(next).map_or(store_time, |rollback| store_time.min(rollback.time))
     }
 
-    /// Forgets the places before the start of the log.
+    /// Drops the rollbacks before the start of the log.
     pub(crate) fn trim(&mut self, log_start: u64) {
         self.0.retain(|rollback| rollback.position > log_start);
     }
 
-    /// The places before a position of the log.
+    /// The rollbacks before `position`.
     pub(crate) fn before(&self, position: u64) -> impl Iterator<Item = ClockRollback> {
         self.0.iter().copied().filter(move |rollback| rollback.position < position)
     }

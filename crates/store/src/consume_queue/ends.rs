@@ -1,8 +1,8 @@
-//! Where each consume queue ended when the last checkpoint was stored, in one file.
+//! The file `queueends`: where each consume queue ended at the last checkpoint, so that startup need not open every
+//! queue's files.
 //!
-//! Without it a start would have to open the files of every queue to find their ends. The checkpoint names the checksum of the file
-//! that belongs to it, and a file with another checksum is ignored. Only when the checkpoint is lost, the newest file says how far
-//! the log was on the disk, and which offsets were given out.
+//! The checkpoint stores this file's checksum, and a file that does not match is ignored. If the checkpoint is lost,
+//! the newest file tells how far the log was durable and which offsets were issued.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.
 const MAGIC: [u8; 8] = *b"TRIQEND2";
-/// The same with buffered units, whose length and bytes follow the position. A complete close leaves none.
+/// Format with buffered units, whose length and bytes follow the position. A full close leaves none.
 const MAGIC_BUFFERED: [u8; 8] = *b"TRIQEND3";
-/// The same without a position.
+/// Legacy format without a position.
 const MAGIC_OLD: [u8; 8] = *b"TRIQEND1";
 /// Queue id, first kept offset, end, and where the last message ends in the log.
 const ENTRY_BYTES: usize = 4 + 3 * 8;
 const CRC_BYTES: usize = 4;
 
-/// The end of one queue, at a moment for which the log's end is known too.
+/// One queue's end, consistent with a known end of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueueEnd {
     pub(crate) topic: Arc<str>,
     pub(crate) queue_id: u32,
-    /// The first offset whose message is kept.
+    /// The first retained offset.
     pub(crate) min: u64,
     /// The offset after the last message.
     pub(crate) end: u64,
@@ -47,7 +47,6 @@ pub(crate) struct QueueEnds {
     pub(crate) crc: u32,
 }
 
-/// The file.
 #[derive(Debug)]
 pub(crate) struct QueueEndsFile {
     disk: Arc<dyn Disk>,
@@ -88,7 +87,7 @@ pub(crate) struct EncodedEnds {
 }
 
 impl EncodedEnds {
-    /// Topics follow one another, each with its queues: length and bytes of the name, count of queues, the queues.
+    /// Encodes the ends by topic: name length, name, queue count, then the queues.
     pub(crate) fn new(position: u64, ends: &[QueueEnd], BufferedUnits(buffered): &BufferedUnits) -> Self {
         let head_bytes = MAGIC.len() + 2 * 8 + buffered.len();
         let mut bytes = Vec::with_capacity(head_bytes + ends.len() * (ENTRY_BYTES + 8) + CRC_BYTES);

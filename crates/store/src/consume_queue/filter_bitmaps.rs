@@ -1,8 +1,8 @@
-//! Filter bitmaps: which messages of a queue passed a filter, so that the filter looks at each message only once.
+//! Caches which messages of a queue matched a filter, so that each message is evaluated once.
 //!
-//! Running a filter costs little, but the properties that it reads lie far apart in the log, and the processor waits for memory at
-//! each message. So the filters of live consumers run when messages arrive, while these are in the cache. Members of a
-//! broadcasting group, groups with the same condition, and consumers that read a second time use these results.
+//! Filters are cheap, but the properties lie far apart in the log and cost a CPU cache miss per message. So live
+//! consumers' filters run on arrival, while the messages are still cached. Broadcast consumers, groups with the same
+//! expression, and re-reads share the results.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::read_request::PropertiesFilter;
 
-/// A word of bits stands for this many messages, beginning at a multiple of it. Callers ask about messages of one word at a time.
+/// Messages per bitmap word. A call must stay within one aligned word.
 pub(crate) const WORD_MESSAGES: u64 = u64::BITS as u64;
 const PAGE_WORDS: usize = 16;
 const PAGE_MESSAGES: u64 = WORD_MESSAGES * PAGE_WORDS as u64;
@@ -18,17 +18,17 @@ const PAGE_MESSAGES: u64 = WORD_MESSAGES * PAGE_WORDS as u64;
 const PAGES_MAX: usize = 1024;
 /// For each queue.
 const FILTERS_MAX: usize = 4;
-/// How long a filter runs on new messages after its last reader, which may come back soon and have much to read then.
+/// How long a filter keeps running on new messages after its last read. The consumer may return with a backlog.
 const FILTER_TTL: Duration = Duration::from_secs(60 * 60);
-/// A filter with a longer name, which is its condition, may take long to run: it does not run when messages arrive, because
-/// producers would wait for it.
+/// A filter with a longer name (its expression) may be slow. It does not run on arrival, where it would delay
+/// producers.
 const EAGER_NAME_BYTES_MAX: usize = 256;
 
 /// The filter bitmaps of one queue.
 #[derive(Debug, Default)]
 pub(crate) struct FilterBitmaps {
     bitmaps: Vec<FilterBitmap>,
-    /// How many times the queue got other messages at offsets that it had before.
+    /// Incremented whenever existing offsets get different messages.
     generation: u64,
 }
 
@@ -54,12 +54,13 @@ struct BitmapWord {
 }
 
 impl FilterBitmaps {
-    /// Names the queue's present messages. A reader takes it before it reads units, and passes it to `passed` and `note`.
+    /// Identifies the queue's current contents. A reader takes it before reading units, and passes it to `lookup` and
+    /// `record`.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Notes that a consumer reads with this filter. Its results are kept from now on, if it has a name.
+    /// Starts or keeps caching the results of this filter, if it has a name.
     pub(crate) fn register(&mut self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
         let Some(name) = filter.name() else { return };
         if let Some(existing) = self.bitmap(name) {
@@ -74,8 +75,7 @@ impl FilterBitmaps {
         self.bitmaps.push(FilterBitmap { filter: Arc::clone(filter), used_at: now, pages: VecDeque::new() });
     }
 
-    /// Which of `count` messages passed the filter: a bit for each, the first one's is the lowest. `None` unless the filter has
-    /// looked at all of them.
+    /// A bitmask of which of `count` messages matched, first message lowest. `None` unless all were evaluated.
     pub(crate) fn lookup(&mut self, name: &str, generation: u64, offset: u64, count: usize) -> Option<u64> {
         if generation != self.generation {
             return None;
@@ -85,7 +85,7 @@ impl FilterBitmaps {
         (word.evaluated >> shift & bits == bits).then_some(word.matched >> shift & bits)
     }
 
-    /// Keeps the filter's results for `count` messages.
+    /// Caches the filter's results for `count` messages.
     pub(crate) fn record(&mut self, name: &str, generation: u64, offset: u64, count: usize, matched: u64) {
         if generation != self.generation {
             return;
@@ -97,8 +97,8 @@ impl FilterBitmaps {
         word.matched |= (matched & low_bits(count)) << shift;
     }
 
-    /// The filters that have to look at the messages of a word that has just become full. A filter that has looked at some of them
-    /// has a reader that keeps up, and runs on the others when that consumer reads.
+    /// The filters to run on a word that just became full. A filter with partial results is left out: its consumer
+    /// keeps up, and evaluates the rest when it reads.
     pub(crate) fn unevaluated(&self, offset: u64) -> Vec<Arc<dyn PropertiesFilter>> {
         let is_cheap = |filter: &Arc<dyn PropertiesFilter>| {
             filter.name().is_some_and(|name| name.len() <= EAGER_NAME_BYTES_MAX)
@@ -109,13 +109,13 @@ impl FilterBitmaps {
         unevaluated.filter(|filter| is_cheap(filter)).cloned().collect()
     }
 
-    /// Forgets all results: the queue gets other messages.
+    /// Invalidates all results, because the queue's messages change.
     pub(crate) fn clear(&mut self) {
         self.generation += 1;
         self.bitmaps.iter_mut().for_each(|bitmap| bitmap.pages = VecDeque::new());
     }
 
-    /// Forgets the filters that no consumer has read with for long.
+    /// Evicts filters unused for `FILTER_TTL`.
     pub(crate) fn drop_unused(&mut self, now: Instant) {
         self.bitmaps.retain(|bitmap| now.saturating_duration_since(bitmap.used_at) < FILTER_TTL);
     }
@@ -142,7 +142,7 @@ impl FilterBitmap {
         Some((self.pages[self.find_page(offset).ok()?].words[word], shift))
     }
 
-    /// The page of this message. When there are too many pages, one of those that are farthest from it makes room.
+    /// Gets or creates the page for `offset`. At the limit, evicts the page at the far end.
     fn page(&mut self, offset: u64) -> &mut BitmapPage {
         let mut slot = self.find_page(offset);
         if slot.is_err() && self.pages.len() == PAGES_MAX {

@@ -1,4 +1,4 @@
-//! What filter bitmaps know, forget and ask for.
+//! Tests of filter bitmap lookup and eviction.
 
 use super::*;
 

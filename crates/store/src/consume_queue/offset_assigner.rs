@@ -20,8 +20,8 @@ impl QueueOffsetAssigner {
         Self { queues }
     }
 
-    /// Takes the next `count` offsets of a queue and returns the first. If the queue was deleted since the caller looked it up,
-    /// they are taken from its successor: two counters would give one offset out twice.
+    /// Reserves a queue's next `count` offsets and returns the first. If the queue was deleted since the lookup, uses
+    /// its successor, because two counters would issue an offset twice.
     pub fn assign(&self, queue: &ConsumeQueue, count: u64) -> u64 {
         let successor = if queue.is_deleted() {
             self.queues.get_or_create(queue.topic(), queue.queue_id()).ok()
@@ -38,7 +38,7 @@ impl QueueOffsetAssigner {
         first
     }
 
-    /// Forgets the offsets that were assigned and not applied: every queue goes on where its visible messages end.
+    /// Discards offsets that were assigned but not applied: every queue resumes after its last visible message.
     pub fn reset(&self) {
         for queue in self.queues.list().iter() {
             queue.set_next_offset(queue.max_offset());

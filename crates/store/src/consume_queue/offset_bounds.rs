@@ -1,9 +1,10 @@
-//! Which offsets consumers may have seen although their messages are not on the disk yet. Offsets of messages that a power cut takes
-//! away are never given out a second time.
+//! Persists bounds on the offsets that consumers may have seen before the sync, so that offsets lost in a power cut are
+//! never reissued.
 //!
-//! With ASYNC_FLUSH a message is read before it is synced. So a file names a bound for each queue that is read at its end, some way
-//! ahead, and is synced before the first offset beyond it is handed out. After a power cut the queues go on at their bounds; after a
-//! kill nothing is lost, and the bounds are ignored. The file also has the queue ends that a slave received from its master.
+//! With ASYNC_FLUSH a message is readable before it is synced. So each queue that is read at its tail has a bound some
+//! way ahead, and this file is synced before any offset beyond it is exposed. After a power cut queues resume at their
+//! bounds; after a process kill nothing is lost, and the bounds are ignored. The file also holds the queue ends that a
+//! slave received from its master.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,15 +25,14 @@ pub(crate) type QueueBounds = BTreeMap<(Arc<str>, u32), u64>;
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct OffsetBounds {
-    /// The life of the disk in which `shown` was written.
+    /// The disk's mount epoch when `exposed` was written.
     pub(crate) mount_epoch: Option<u128>,
     /// Consumers may have seen offsets below these bounds. Some of them may belong to lost messages.
     pub(crate) exposed: QueueBounds,
-    /// Offsets below these bounds were given out, whatever the log has.
+    /// Offsets below these bounds were issued, whatever the log contains.
     pub(crate) issued: QueueBounds,
 }
 
-/// The file.
 #[derive(Debug)]
 pub(crate) struct OffsetBoundsFile {
     disk: Arc<dyn Disk>,

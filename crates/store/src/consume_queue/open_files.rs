@@ -1,4 +1,4 @@
-//! How many files of consume queues stay open: there may be more queues than a process may have files.
+//! Limits the open consume queue files: there may be more queues than file descriptors.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,7 +1,7 @@
-//! All consume queues of the store, by topic and number.
+//! All consume queues of the store, by topic and queue id.
 //!
-//! Always true: a queue in the table is not deleted. A queue that is deleted leaves the table first, and its topic can be created
-//! again only while the old files are not being removed. A new queue removes the files that it finds in its directory.
+//! Invariant: no queue in the table is deleted. Deletion removes the queue from the table first, and the topic cannot
+//! be recreated while its old files are being removed. A new queue removes any files in its directory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -28,13 +28,12 @@ const REBUILD_EXTENSION: &str = "built";
 /// The queues of one topic, by number.
 type TopicQueues = BTreeMap<u32, Arc<ConsumeQueue>>;
 
-/// The queues by topic. Requests find a topic by its hash. Loops over all queues follow the order of the names, so that a
-/// simulation can be repeated.
+/// Queues by topic. Lookups use the hash map; iteration is in name order, to keep simulations deterministic.
 #[derive(Debug, Default)]
 struct TopicMap {
     queues: HashMap<Arc<str>, TopicQueues>,
     names: BTreeSet<Arc<str>>,
-    /// All queues in that order, until one is added or removed. A loop over this list needs no lock, and finds each queue at once.
+    /// Cached list of all queues in name order, for iterating without a lock.
     list: OnceLock<QueueList>,
 }
 
@@ -67,7 +66,6 @@ impl TopicMap {
     }
 }
 
-/// All queues of a store.
 #[derive(Debug)]
 pub(crate) struct QueueTable {
     disk: Arc<dyn Disk>,
@@ -76,11 +74,11 @@ pub(crate) struct QueueTable {
     file_bytes: u64,
     open_files: Arc<OpenFiles>,
     topics: RwLock<TopicMap>,
-    /// Topics whose files are being removed. A thread that wants one of them anew blocks until `delete_topic` has returned, as it
-    /// would for a lock.
+    /// Topics whose files are being removed. Recreating one blocks until the removal ends.
     deleting: Mutex<HashSet<Arc<str>>>,
     removed: Condvar,
-    /// Deleted topics of a replica whose files still exist, each with the position that a checkpoint has to reach before they go.
+    /// A replica's deleted topics that still have files, each with the position that a checkpoint must reach before
+    /// their removal.
     retired: Mutex<BTreeMap<Arc<str>, u64>>,
     /// Where the log of a Raft group ended after the last power cut that may have taken entries; 0 for none.
     pub(crate) power_cut_at: AtomicU64,
@@ -134,8 +132,8 @@ impl QueueTable {
         Ok(count)
     }
 
-    /// Restores the queues as they were at a checkpoint, without reading their files. `is_trimmed` says that the log has deleted
-    /// messages since, and the queues their files. Returns whether a topic has lost its directory.
+    /// Restores the queues from a checkpoint without reading their files. `is_trimmed` means that retention has run
+    /// since. Returns whether any topic's directory is missing.
     pub(crate) fn restore(
         &self,
         ends: &[QueueEnd],
@@ -180,7 +178,7 @@ impl QueueTable {
         Ok(is_any_missing)
     }
 
-    /// Forgets all queues, and removes their files.
+    /// Removes all queues and their files.
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
         *self.topics.write() = TopicMap::default();
         let removed = self
@@ -199,7 +197,7 @@ impl QueueTable {
         self.topics.read().queues.get(topic)?.get(&queue_id).cloned()
     }
 
-    /// The queue; in memory only until its first units are written out.
+    /// Gets or creates a queue. A new one has no files until its first write-out.
     pub(crate) fn get_or_create(&self, topic: &str, queue_id: u32) -> Result<Arc<ConsumeQueue>, StoreError> {
         if let Some(queue) = self.find(topic, queue_id) {
             return Ok(queue);
@@ -223,12 +221,12 @@ impl QueueTable {
         topics.queues.get(topic).map(|queues| queues.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// All queues for which `wanted` holds, by topic and number.
+    /// The queues that satisfy `predicate`, ordered by topic and id.
     pub(crate) fn filter(&self, predicate: impl Fn(&ConsumeQueue) -> bool) -> Vec<Arc<ConsumeQueue>> {
         self.list().iter().filter(|queue| predicate(queue)).cloned().collect()
     }
 
-    /// Removes a topic's queues and their files. Returns whether there were any. A thread that wants the topic again waits
+    /// Removes a topic's queues and their files, and returns whether there were any. Recreating the topic blocks
     /// meanwhile.
     pub(crate) fn delete_topic(&self, topic: &str) -> Result<bool, StoreError> {
         let Some((topic, queues)) = self.take_topic(topic) else { return Ok(false) };
@@ -291,7 +289,6 @@ impl QueueTable {
         deleting
     }
 
-    /// Ends the removal of a topic's files.
     fn finish_removal(&self, topic: &str) {
         self.deleting.lock().remove(topic);
         self.removed.notify_all();
@@ -309,8 +306,8 @@ impl QueueTable {
         Some((topic, queues))
     }
 
-    /// A queue whose next offset is ahead of its visible messages has more messages under way. Its successor goes on behind these,
-    /// or one offset would be given out twice.
+    /// Replaces each deleted queue that has messages in flight with a successor that resumes after them, so that no
+    /// offset is issued twice.
     fn create_successors(&self, deleted: &[Arc<ConsumeQueue>]) {
         for queue in deleted.iter().filter(|queue| queue.next_offset() > queue.max_offset()) {
             let successor = self.create(queue.topic().clone(), queue.queue_id());
@@ -328,7 +325,7 @@ impl QueueTable {
         Ok(())
     }
 
-    /// Closes files that were not used since the last call, and forgets filters that no consumer uses.
+    /// Closes files unused since the last call, and evicts unused filters.
     pub(crate) fn close_unused(&self, now: Instant) {
         self.list().iter().for_each(|queue| queue.close_unused(now));
     }
@@ -338,7 +335,7 @@ impl QueueTable {
         self.open_files.is_exhausted()
     }
 
-    /// An empty queue that can be built beside this one.
+    /// An empty queue in a sibling directory, for rebuilding `queue`.
     pub(crate) fn create_for_rebuild(&self, queue: &ConsumeQueue) -> ConsumeQueue {
         let name = format!("{}.{REBUILD_EXTENSION}", queue.queue_id());
         self.create_in(&name, queue.topic().clone(), queue.queue_id(), queue.raw_files.file_bytes())

@@ -1,4 +1,4 @@
-//! The end of a consume queue, which is in memory until the maintenance writes it out.
+//! The in-memory tail of a consume queue, which maintenance writes out.
 
 use std::collections::VecDeque;
 
@@ -11,19 +11,17 @@ pub(super) struct Tail {
     pub(super) units: VecDeque<ConsumeQueueUnit>,
     /// Where in the log the last message before `start` ends.
     pub(super) log_end_before: u64,
-    /// How many of the units stand for offsets that the log left out.
+    /// How many of the units are holes.
     pub(super) holes: usize,
-    /// The log has given offsets out twice.
+    /// Whether the log has duplicate offsets.
     pub(super) is_shifted: bool,
-    /// The end was found by a search in the files, and units may be missing behind it.
+    /// The end was found by searching the files, so later units may be missing.
     pub(super) is_end_inferred: bool,
-    /// The last message that was read from the log, with the offset that it bears, while that offset does not follow the one
-    /// before.
+    /// During a replay: an out-of-sequence message and its stored offset, held until the next message.
     pub(super) deferred: Option<(u64, ConsumeQueueUnit)>,
 }
 
 impl Tail {
-    /// Without units; the next one will be at `start`.
     pub(super) fn new(start: u64, log_end_before: u64) -> Self {
         Self { start, log_end_before, ..Self::default() }
     }

@@ -3,8 +3,8 @@
 /// Physical offset 8, size 4, tags code 8. Source: RocketMQ 5.3.3 `ConsumeQueue.CQ_STORE_UNIT_SIZE`.
 pub const UNIT_BYTES: u64 = 8 + 4 + 8;
 
-/// The size in a unit that stands before the first message of a queue that does not begin at 0.
-/// Source: RocketMQ `ConsumeQueue.fillPreBlank`.
+/// The size field of a hole, such as the units before the first message of a queue that starts above 0. Source:
+/// RocketMQ `ConsumeQueue.fillPreBlank`.
 const PREFILL_BYTES: u32 = 0x7FFF_FFFF;
 
 /// One unit of a consume queue.
@@ -45,7 +45,7 @@ impl ConsumeQueueUnit {
         self.physical_offset.saturating_add(u64::from(self.bytes))
     }
 
-    /// Where its record lies in the log.
+    /// The record's range in the log.
     pub(crate) fn range(&self) -> std::ops::Range<u64> {
         self.physical_offset..self.end()
     }
@@ -59,7 +59,7 @@ impl ConsumeQueueUnit {
         bytes
     }
 
-    /// Reads the stored form. Numbers that no message can have make a blank unit.
+    /// Decodes the stored form. Out-of-range values yield a blank unit.
     pub fn decode(bytes: &[u8; UNIT_BYTES as usize]) -> Self {
         let [p0, p1, p2, p3, p4, p5, p6, p7, s0, s1, s2, s3, tags @ ..] = *bytes;
         let physical_offset = u64::from_be_bytes([p0, p1, p2, p3, p4, p5, p6, p7]);

@@ -30,7 +30,7 @@ const SEARCH_ENTRIES: u64 = 1024;
 /// A search bisects after this many interpolations, because a key that many messages share misleads them.
 const INTERPOLATIONS_MAX: u32 = 4;
 
-/// Where a message with a key of this hash lies.
+/// A key's hash and the position of a message with that key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexEntry {
     pub(crate) hash: u64,
@@ -56,14 +56,14 @@ pub(crate) struct TimeSpan {
 }
 
 impl TimeSpan {
-    /// Every time: for entries whose times are not known any more.
+    /// Matches every time; for entries whose times are unknown.
     pub(crate) const ALL: Self = Self { first: i64::MIN, last: i64::MAX };
 
     pub(crate) fn at(time: i64) -> Self {
         Self { first: time, last: time }
     }
 
-    /// The span of both, with everything between them.
+    /// The smallest span that covers both.
     pub(crate) fn union(self, other: Self) -> Self {
         Self { first: self.first.min(other.first), last: self.last.max(other.last) }
     }
@@ -87,7 +87,7 @@ pub(crate) struct IndexFile {
     filter: RwLock<Option<HashFilter>>,
 }
 
-/// What memory knows about the hashes of a file.
+/// The in-memory Bloom filter of a file.
 #[derive(Debug)]
 enum HashFilter {
     /// Has all hashes.
@@ -115,7 +115,7 @@ impl IndexFile {
         {
             footer.extend_from_slice(&number.to_le_bytes());
         }
-        // A part of the file would keep the last space of a full disk.
+        // Remove a partial file, which would hold a full disk's last space.
         let crc = write_atomically(&**disk, &path, entries, footer)
             .inspect_err(|_| drop(disk.remove(&path.with_extension("tmp"))))?;
         let count = entries.len() as u64;
@@ -156,7 +156,7 @@ impl IndexFile {
         Ok(footer[FOOTER_BYTES - 8..FOOTER_BYTES - 4] == crc32fast::hash(entries).to_le_bytes())
     }
 
-    /// False means that the file lacks this hash, at least for messages that were sent to the given topic. Reads only memory.
+    /// False if the file has no such hash, at least for messages sent to the topic `sent_to`. No I/O.
     pub(super) fn may_contain(&self, hash: u64, sent_to: Option<KeyHash>) -> bool {
         match &*self.filter.read() {
             None => true,
@@ -217,7 +217,7 @@ impl IndexFile {
         *self.filter.write() = None;
     }
 
-    /// Calls `found` with the physical offsets under a hash, newest first.
+    /// Calls `visit` with the physical offsets under a hash, newest first.
     pub(crate) fn find(
         &self,
         hash: u64,
@@ -249,8 +249,8 @@ impl IndexFile {
         self.physical_first..self.physical_last.saturating_add(1)
     }
 
-    /// Finds the end of the entries with this hash or a lower one. Returns the last of them, as far as it has read them, and where
-    /// those begin. Hashes are spread evenly, so this usually takes one read.
+    /// Interpolation search for the end of the entries with hashes up to `hash`; usually one read. Returns the entries
+    /// read just before that end, and the index of the first.
     fn search_upper_bound(
         &self,
         file: &dyn DiskFile,
@@ -298,7 +298,7 @@ impl IndexFile {
         }
     }
 
-    /// Calls `each` with all entries, a piece at a time.
+    /// Calls `visit` with all entries, in chunks.
     fn scan(&self, mut visit: impl FnMut(&[IndexEntry])) -> Result<(), StoreError> {
         let file = self.disk.open(&self.path, OpenMode::Read);
         let file = file.map_err(|error| DiskError::io("read", &self.path, error))?;
@@ -317,8 +317,8 @@ impl IndexFile {
     }
 }
 
-/// A sealed file is whole: it gets its name only after its bytes are on the disk. The footer comes without its two
-/// checksums; the last of them is the result.
+/// Writes and syncs a temporary file, then renames it. Appends the two checksums to `footer`, and returns the footer's
+/// own.
 fn write_atomically(
     disk: &dyn Disk,
     path: &Path,

@@ -1,6 +1,7 @@
-//! What the index knows of a hash without a read from the disk. Only a store that looks for the key of every send has the filters.
+//! In-memory lookups for the key index: a hash table over the unsealed entries (the "run"), and Bloom filters for
+//! sealed files. Only a store that looks up every send's key has the filters.
 //!
-//! Always true: neither denies a hash that it was given.
+//! Invariant: neither has false negatives.
 
 use super::file::IndexEntry;
 
@@ -31,7 +32,7 @@ impl RunTable {
         table
     }
 
-    /// Begins anew, with the same memory.
+    /// Rebuilds the table for `run`, reusing its memory.
     pub(super) fn reset(&mut self, run: &[IndexEntry]) {
         self.newest.fill(NONE);
         self.previous.clear();
@@ -108,12 +109,12 @@ impl BloomFilter {
     }
 }
 
-/// Follows from the high bits of the hash, so that sorted entries fill a filter from its beginning to its end.
+/// Uses the hash's high bits, so that sorted entries fill a filter sequentially.
 fn slot(hash: u64, slots: usize) -> usize {
     ((u128::from(hash) * slots as u128) >> 64) as usize
 }
 
-/// Follows from the low bits of the hash.
+/// Uses the hash's low bits.
 fn bits(hash: u64) -> u64 {
     (0..BITS_SET).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63))
 }

@@ -1,7 +1,7 @@
-//! Messages by key: entries gathered in memory, sealed into sorted files when there are enough.
+//! The key index. Entries accumulate in an in-memory run, which is sealed into a sorted file when full.
 //!
-//! Always true: an entry may be missing only for messages that a recovery dispatches again. An entry may be there twice, or for a
-//! message that is gone: a search compares the message itself. One thread extends, one persists, any thread searches.
+//! Invariant: entries are missing only for messages that recovery dispatches again. Duplicate and stale entries are
+//! harmless, because a search checks the message itself. One thread extends, one persists, and any thread searches.
 
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -45,14 +45,13 @@ pub(crate) struct IndexQuery {
     pub(crate) before: u64,
 }
 
-/// The index of one store.
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     run_max: usize,
     inner: RwLock<Inner>,
-    /// Held while entries go to the disk.
+    /// Held while entries are persisted.
     persisting: Mutex<PersistState>,
 }
 
@@ -75,7 +74,7 @@ struct Inner {
     added_times: Option<TimeSpan>,
     /// Oldest first.
     sealed: Vec<Arc<IndexFile>>,
-    /// The same files by their last store time, latest first, so that a send looks only at those of its window.
+    /// The sealed files by last store time, latest first, so that a send checks only those in its window.
     by_time: Vec<Arc<IndexFile>>,
     /// Store time and physical offset of the newest message that was indexed.
     newest: (i64, u64),
@@ -93,7 +92,7 @@ struct RunFile {
     file: Arc<dyn DiskFile>,
     /// How many entries of the run are written.
     written: usize,
-    /// Their checksum.
+    /// The checksum of the written entries.
     crc: crc32fast::Hasher,
 }
 
@@ -123,8 +122,8 @@ impl KeyIndex {
         let sealed_end = sealed.last().map_or(0, |file| file.physical_last + 1);
         let mut run = load_run(&*disk, &directory.join(RUN_NAME))?;
         let is_intact = covers_checkpoint(checkpoint, &sealed, &run);
-        // Entries that were written after the checkpoint may be torn in a crash. Entries that were sealed just before it are here
-        // twice, and stay: a sealed file may describe a log that lost its end since, and then other messages lie at its positions.
+        // Entries written after the checkpoint may be torn. Entries sealed just before it are duplicates, but must
+        // stay: the log may have lost its tail since the seal, so other messages may be at those positions.
         run.truncate(run.iter().take_while(|entry| entry.physical_offset < log_end).count());
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
@@ -138,13 +137,12 @@ impl KeyIndex {
             sealed,
             newest,
         };
-        // The run's file is written again with the next checkpoint. Until then it still holds the entries that were cut off here,
-        // and an earlier start cuts them off again.
+        // The next checkpoint rewrites the run's file. Until then it keeps the truncated entries, and a restart
+        // truncates them again.
         let (inner, persisting) = (RwLock::new(inner), Mutex::default());
         Ok((Self { disk, directory, run_max, inner, persisting }, is_intact))
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
         let sealed = {
             let mut inner = self.inner.write();
@@ -157,7 +155,7 @@ impl KeyIndex {
         ignore_disk_full(self.rewrite_run(), "the index's run")
     }
 
-    /// Adds the entries of messages that lie before all those of the index in memory, as a sealed file of their own.
+    /// Writes entries that precede all in-memory entries to a sealed file of their own.
     pub(crate) fn add_sealed(&self, entries: &mut [IndexEntry], times: TimeSpan) -> Result<(), StoreError> {
         let Some(first) = entries.iter().map(|entry| entry.physical_offset).min() else { return Ok(()) };
         entries.sort_unstable();
@@ -187,7 +185,6 @@ impl KeyIndex {
         self.inner.read().run.len() >= self.run_max
     }
 
-    /// Whether there are no entries.
     pub(crate) fn is_empty(&self) -> bool {
         let inner = self.inner.read();
         inner.run.is_empty() && inner.sealed.is_empty()
@@ -214,8 +211,8 @@ impl KeyIndex {
         })
     }
 
-    /// Calls `found` with the physical offsets of messages whose key may have the hash, newest first. Before that, `choose` gets
-    /// the positions of each sealed file, newest first, and returns whether to read it.
+    /// Calls `visit` with the physical offsets of candidate messages, newest first. `choose` first gets each sealed
+    /// file's position range, newest first, and returns whether to read it.
     pub(crate) fn find(
         &self,
         query: IndexQuery,
@@ -253,7 +250,7 @@ impl KeyIndex {
         Ok(())
     }
 
-    /// False means that `find` has nothing for this hash from `begin` on. Reads only memory.
+    /// False if `find` has nothing for this hash from store time `start` on. No I/O.
     pub(crate) fn may_contain(&self, hash: u64, sent_to: KeyHash, start: i64) -> bool {
         let inner = self.inner.read();
         let mut recent = inner.by_time.iter().take_while(|file| file.times.last >= start);
@@ -304,7 +301,7 @@ impl KeyIndex {
         outcome
     }
 
-    /// Removes the files that only know messages before `log_start`.
+    /// Removes the files that index only messages before `log_start`.
     pub(crate) fn trim(&self, log_start: u64) -> Result<usize, StoreError> {
         let expired: Vec<_> = {
             let mut inner = self.inner.write();
@@ -341,7 +338,7 @@ impl KeyIndex {
         self.directory.join(format!("{first:020}.{SEALED_EXTENSION}"))
     }
 
-    /// Copies the run piece by piece: it goes on growing, and the thread that adds to it must not wait for a copy of megabytes.
+    /// Copies the run in chunks, so that the appending thread never waits for a copy of megabytes.
     fn copy_run(&self, into: &mut Vec<IndexEntry>) -> RunCopy {
         into.clear();
         loop {
@@ -374,7 +371,7 @@ impl KeyIndex {
         self.write_run(&mut persisting.run_file)
     }
 
-    /// Appends the new entries of the run to its file. A new file replaces the old one only when it is whole.
+    /// Appends the run's new entries to its file, or atomically replaces the file if none is open.
     fn write_run(&self, run_file: &mut Option<RunFile>) -> Result<(), StoreError> {
         let path = self.directory.join(RUN_NAME);
         let failed = |error| DiskError::io("write", &path, error);

@@ -1,4 +1,4 @@
-//! Messages by key: hashes of topic and key, and where the messages lie that may have them.
+//! The key index: maps a hash of topic and key to the positions of candidate messages.
 
 mod file;
 mod in_memory;

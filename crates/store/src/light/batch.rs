@@ -1,4 +1,4 @@
-//! What some records of the log mean for light queues, in the order of the log.
+//! Batches of light queue events (messages and expiries), in log order.
 
 use std::ops::Range;
 
@@ -8,8 +8,8 @@ use super::ends::{put_name, take_name};
 use super::memtable::LightUnit;
 use crate::consume_queue::ConsumeQueueUnit;
 
-/// The body of a message of `protocol::light::EXPIRY_TOPIC`. It deletes each of these queues whose last message still begins at the
-/// given position.
+/// Encodes the body of a `protocol::light_queue::EXPIRY_TOPIC` message, which deletes each listed queue whose last
+/// message is still at the given position.
 pub fn light_expiry_body<'a>(queues: impl IntoIterator<Item = (&'a str, u64)>) -> Vec<u8> {
     let mut body = Vec::new();
     for (name, last_position) in queues {
@@ -19,7 +19,6 @@ pub fn light_expiry_body<'a>(queues: impl IntoIterator<Item = (&'a str, u64)>) -
     body
 }
 
-/// Something that happens to one light queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum LightEvent {
     Message { unit: LightUnit, time_ms: i64 },
@@ -34,7 +33,7 @@ pub(crate) struct LightBatch {
 }
 
 impl LightBatch {
-    /// Adds a message, which bears this offset of the queue.
+    /// Adds a message with its stored offset.
     pub(crate) fn add_message(&mut self, name: &str, offset: u64, unit: ConsumeQueueUnit, time_ms: i64) {
         self.add(
             name,

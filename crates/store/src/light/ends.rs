@@ -10,25 +10,25 @@ use super::memtable::LightUnit;
 use super::sharded_map::ShardedMap;
 use crate::consume_queue::ConsumeQueueUnit;
 
-/// About what a queue takes in an encoding, beside its name.
+/// Approximate encoded size of a queue, excluding its name.
 const ENCODED_BYTES: usize = 32;
 
-/// One light queue. After its expiry, the next message begins another one of the same name.
+/// One light queue. After it expires, the next message starts a new queue of the same name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LightQueue {
-    /// Where in the log its first message began, which may be deleted by now.
+    /// The position of the queue's first message, which may have been deleted.
     pub first_position: u64,
-    /// The offset of that message.
+    /// The offset of the first message.
     pub first: u64,
     /// The offset that the next message will have.
     pub end: u64,
     /// Where in the log its last message begins.
     pub last_position: u64,
-    /// When that was stored.
+    /// The store time of the last message.
     pub last_time_ms: i64,
     /// The number of the run, written or not, with its newest unit; 0 if there is none.
     pub(super) run: u32,
-    /// The size of its last message; 0 if that is from before the start.
+    /// The size of the last message; 0 if it predates this process.
     pub(super) last_bytes: u32,
 }
 
@@ -73,12 +73,12 @@ impl LightEnds {
         self.queues.iter()
     }
 
-    /// The queues of one of [`ShardedMap::SHARD_RANGE`].
+    /// The queues of one shard; see [`ShardedMap::SHARD_RANGE`].
     pub fn shard(&self, number: usize) -> impl Iterator<Item = (&Arc<str>, &LightQueue)> {
         self.queues.shard(number)
     }
 
-    /// The parents that have lite topics, and how many.
+    /// The number of lite topics of each parent topic.
     pub fn parents(&self) -> &BTreeMap<Box<str>, usize> {
         &self.parents
     }
@@ -109,7 +109,7 @@ impl LightEnds {
         }
     }
 
-    /// Brings the sums up to date. An end of 0 stands for no queue.
+    /// Updates the totals. An end of 0 means no queue.
     fn update_totals(&mut self, name: &str, before: u64, after: u64) {
         let name_hash = mix(u64::from(crc32fast::hash(name.as_bytes())));
         let hash = |end: u64| if end == 0 { 0 } else { mix(name_hash.wrapping_add(end)) };
@@ -129,7 +129,7 @@ impl LightEnds {
         }
     }
 
-    /// Appends all queues for a snapshot, without what only this machine knows.
+    /// Encodes all queues for a snapshot, without the machine-local run numbers.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.bytes);
         self.iter().for_each(|(name, queue)| encode(name, &LightQueue { run: 0, ..*queue }, out));
@@ -141,7 +141,7 @@ impl LightEnds {
         ends.merge_encoded(bytes).map(|()| ends)
     }
 
-    /// Takes encoded queues over the known ones.
+    /// Merges encoded queues, which replace those of the same name.
     pub(super) fn merge_encoded(&mut self, mut bytes: &[u8]) -> Option<()> {
         while !bytes.is_empty() {
             let name = take_name(&mut bytes)?;
@@ -181,7 +181,7 @@ impl<'a> FromIterator<(&'a str, LightQueue)> for LightEnds {
     }
 }
 
-/// The name, and six numbers of seven bits to a byte. A queue of zeros stands for one that was deleted.
+/// Encodes the name and six varints. An all-zero queue is a tombstone.
 pub(super) fn encode(name: &str, queue: &LightQueue, out: &mut Vec<u8>) {
     put_name(name, out);
     let LightQueue { first_position, first, end, last_position, last_time_ms, run, .. } = *queue;

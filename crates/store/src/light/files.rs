@@ -1,7 +1,7 @@
-//! The directory `light`: runs, the ends of the queues, and the manifest that says which of these files count.
+//! The directory `light`: runs, queue ends, and the manifest that lists the live files.
 //!
-//! `N.ends` has all queues, or those that changed since the file before it. Each of these files and the manifest end with a CRC-32.
-//! Always true: the manifest names only files that are durable.
+//! `N.ends` has either all queues or the changes since the previous file. These files and the manifest end with a
+//! CRC-32. Invariant: the manifest lists only durable files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ const MANIFEST: &str = "manifest";
 /// What the files hold.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LightManifest {
-    /// They have all messages before this position of the log, and no later one.
+    /// The files cover exactly the messages before this log position.
     pub(super) position: u64,
     /// The highest number that a run or a file of ends has had.
     pub(super) number: u32,
@@ -81,7 +81,7 @@ impl LightFiles {
         self.disk.exists(&self.directory)
     }
 
-    /// The manifest and the queues; `None` if a file for them is missing or damaged.
+    /// Loads the manifest and the queues; `None` if a file is missing or corrupt.
     pub(super) fn load(&self) -> Option<(LightManifest, LightEnds)> {
         let manifest = LightManifest::decode(&self.read_checked(MANIFEST)?)?;
         let mut ends = LightEnds::default();
@@ -108,7 +108,7 @@ impl LightFiles {
         self.write_checked(MANIFEST, manifest.encode())
     }
 
-    /// From now on a start finds the index damaged, until there is another manifest.
+    /// Invalidates the files: startup treats them as corrupt until a new manifest is written.
     pub(super) fn remove_manifest(&self) -> Result<(), StoreError> {
         let path = self.directory.join(MANIFEST);
         if self.disk.exists(&path) {
@@ -118,7 +118,7 @@ impl LightFiles {
         Ok(())
     }
 
-    /// Removes all files but the manifest, its files of ends, and these runs. One that stays is removed the next time.
+    /// Removes all files except the manifest, its ends files and `runs`. Failures are retried by the next call.
     pub(super) fn remove_unreferenced(&self, manifest: &LightManifest, runs: impl Iterator<Item = u32>) {
         let ends = manifest.ends.iter().map(|(number, _)| ends_name(*number));
         let retained: BTreeSet<String> =

@@ -11,7 +11,7 @@ use crate::consume_queue::ConsumeQueueUnit;
 /// A message of a light queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LightUnit {
-    /// Its offset there.
+    /// The message's offset in the light queue.
     pub(crate) offset: u64,
     pub(crate) unit: ConsumeQueueUnit,
 }
@@ -19,7 +19,7 @@ pub(crate) struct LightUnit {
 /// The units of one queue in one run.
 #[derive(Debug, Default)]
 pub(super) struct QueueUnits {
-    /// No run between this number and this run has units of the queue; 0 if no earlier run has any.
+    /// The previous run that may have units of this queue; 0 if none.
     pub(super) previous: u32,
     pub(super) units: SmallVec<LightUnit, 1>,
 }
@@ -29,7 +29,7 @@ pub(super) struct QueueUnits {
 pub(crate) struct Memtable {
     pub(super) number: u32,
     pub(super) queues: IndexMap<Arc<str>, QueueUnits>,
-    /// How many messages and expiries it has taken.
+    /// The number of messages and expiries added.
     pub(super) events: usize,
     /// Where in the log its first message begins, and its last one ends.
     pub(super) span: Option<(u64, u64)>,
@@ -55,7 +55,7 @@ impl Memtable {
         self.events += 1;
     }
 
-    /// Takes a part of the log for a run that is written again. Which earlier runs have units of a queue is not known then.
+    /// Adds events while a run is rebuilt. The queues' previous runs are unknown, so each links to the preceding run.
     pub(crate) fn replay(&mut self, batch: &mut LightBatch) {
         for (name, _, event) in batch.events() {
             let last = self.queues.get(name).and_then(|queue_units| queue_units.units.last()).copied();

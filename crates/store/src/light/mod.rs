@@ -1,7 +1,8 @@
-//! One index for all light queues, without a file for any of them (docs/design/storage.md#light-queues).
+//! One shared index for all light queues, with no per-queue files (docs/design/storage.md#light-queues).
 //!
-//! Memory has the end of each queue, and the newest units. Older units are in *runs*: files for all queues of one stretch of the log,
-//! which are deleted with it. The log is the journal: a start reads it from where the files end.
+//! Each queue's end and the newest units are in memory. Older units are in *runs*: files that cover all queues for one
+//! range of the log, and are deleted with it. The commit log is the journal: startup replays it from where the files
+//! end.
 
 mod batch;
 mod ends;

@@ -1,15 +1,16 @@
-//! A run: the units of all light queues for one stretch of the log, in a file that never changes.
+//! A run: an immutable file with the units of all light queues for one range of the log.
 //!
-//! Queues are sorted into buckets by the hash of their names, so that a look-up needs nothing in memory. Numbers are big-endian.
+//! Queues are bucketed by the hash of their names, so that a lookup needs nothing in memory. Numbers are big-endian,
+//! and sizes in bytes.
 //!
 //! | part | content |
 //! |---|---|
 //! | bounds | where each bucket begins, and where the last one ends: 4 bytes each |
 //! | bucket | spans, then a CRC-32 |
-//! | span | length 1 and name, previous run 4, first offset 8, number of units 4, place of the first unit 4 |
+//! | span | length 1 and name, previous run 4, first offset 8, number of units 4, file offset of the first unit 4 |
 //! | units | as in a consume queue, each followed by a CRC-32 |
 //!
-//! The offsets of a span are consecutive. Each checksum also covers the run's number and the place of its bytes.
+//! The offsets of a span are consecutive. Each checksum also covers the run's number and the location of its bytes.
 
 use std::sync::Arc;
 
@@ -23,10 +24,10 @@ use crate::consume_queue::{ConsumeQueueUnit, UNIT_BYTES};
 const QUEUES_PER_BUCKET: usize = 8;
 const CRC_BYTES: usize = 4;
 const STORED_UNIT_BYTES: usize = UNIT_BYTES as usize + CRC_BYTES;
-/// The numbers of a span.
+/// Size of a span, excluding the name.
 const SPAN_BYTES: usize = 4 + 8 + 4 + 4;
 
-/// What memory has of a run.
+/// The metadata of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LightRun {
     pub(crate) number: u32,
@@ -102,7 +103,7 @@ impl LightRun {
     }
 }
 
-/// The open file of a run. Its methods return `None` if the file is damaged or cannot be read.
+/// A run's open file. Methods return `None` if it is corrupt or unreadable.
 pub(super) struct RunFile {
     pub(super) run: LightRun,
     pub(super) file: Arc<dyn DiskFile>,
@@ -116,7 +117,7 @@ impl RunFile {
         let mut bounds = &bounds[..];
         let (start, end) = (bounds.get_u32(), bounds.get_u32());
         let len = end.checked_sub(start)? as usize;
-        // A damaged bound must not decide how much memory is taken.
+        // A corrupt bound must not cause a huge allocation.
         if len > 1 << 16 && u64::from(end) > self.file.len().ok()? {
             return None;
         }

@@ -1,4 +1,4 @@
-//! A map for millions of names that no operation keeps busy for long.
+//! A sharded copy-on-write map, so that no operation takes long even with millions of names.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl<V: Clone> ShardedMap<V> {
         self.shards.get(shard_of(name))?.as_ref()?.get_key_value(name)
     }
 
-    /// The same for a change. A name that is missing is added, with the value that `new` returns.
+    /// The map's copy of `name` and its mutable value, inserted with `new` if missing.
     pub fn get_or_insert_with(&mut self, name: &str, new: impl FnOnce() -> V) -> (&Arc<str>, &mut V) {
         self.shards.resize(SHARDS, None);
         let shard = Arc::make_mut(self.shards[shard_of(name)].get_or_insert_default());
@@ -85,7 +85,7 @@ impl<V: Clone> ShardedMap<V> {
         self.shards.get(number).into_iter().flatten().flat_map(|shard| shard.iter())
     }
 
-    /// The same in the order of the names.
+    /// The names and values of one shard, sorted by name.
     pub fn sorted_shard(&self, number: usize) -> Vec<(&Arc<str>, &V)> {
         let mut sorted: Vec<_> = self.shard(number).collect();
         sorted.sort_unstable_by_key(|(name, _)| *name);

@@ -1,4 +1,4 @@
-//! Where the visible log and all queues end at one moment: what a checkpoint says.
+//! A consistent snapshot of where the visible log and all queues end, for a checkpoint.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ pub struct EndsSnapshot {
 }
 
 impl EndsSnapshot {
-    /// Reads the ends. `stop` is called just before the moment, and its result is returned.
+    /// Captures the ends. Calls `stop` just before the snapshot, and returns its result.
     pub(crate) fn capture<T>(state: &StoreState, stop: impl FnOnce() -> T) -> (Self, T) {
         let log_start = state.trimmed_to.load(Ordering::Acquire);
-        // Producers wait during the moment. So the queues are read before it, and again only if they have grown since.
+        // Producers block during the snapshot, so read the queues first and then re-read only those that grew.
         let before = state.queues.list();
         let mut ends: Vec<QueueEnd> = before.iter().map(|queue| queue.current_end()).collect();
         let stopped = stop();

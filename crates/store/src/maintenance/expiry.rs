@@ -1,6 +1,7 @@
-//! Which segments go without the loss of an unexpired message. This is the one rule for a classic store and for a Raft group.
+//! Decides which segments can be deleted without losing an unexpired message, for both classic stores and Raft groups.
 //!
-//! Always true: unread messages and the local copies of uploaded segments go only as far as a disk needs their space, oldest first.
+//! Invariant: unread messages and local copies of uploaded segments are deleted only as far as a disk needs their
+//! space, oldest first.
 
 /// The positions from which the rule decides. Each is the start of a segment. A store fills them in from its own disk, and a
 /// Raft leader from the reports of its group.
@@ -8,25 +9,26 @@
 pub struct ExpiryBounds {
     /// The segments before this position have expired.
     pub expired_before: u64,
-    /// Whether expired segments go now: at `deleteWhen`, above `diskMaxUsedSpaceRatio`, or at an operator's request.
+    /// Whether expired segments are deleted now: at `deleteWhen`, above `diskMaxUsedSpaceRatio`, or at an operator's
+    /// request.
     pub is_due: bool,
     /// The first segment with an unread message; `u64::MAX` without any, or with a fixed `fileReservedTime`.
     pub unread_from: u64,
     /// Tiered storage has all that is still needed of the segments before this position; 0 without it.
     pub uploaded_before: u64,
-    /// The segments before this position have to go for a disk to take its next one; 0 if none have to.
+    /// Segments before this position must be deleted to make space for the next one; 0 if none.
     pub reclaim_before: u64,
 }
 
 impl ExpiryBounds {
-    /// The position before which the log is deleted, unless waiting messages or uploads pin it.
+    /// The position before which the log is deleted, unless pending messages or uploads pin it.
     pub fn delete_before(&self) -> u64 {
         let for_age = if self.is_due { self.expired_before.min(self.unread_from) } else { 0 };
         let for_space = self.reclaim_before.min(self.reclaimable_before());
         for_age.max(for_space)
     }
 
-    /// The position up to which a disk can get space.
+    /// The position up to which space can be reclaimed.
     pub fn reclaimable_before(&self) -> u64 {
         self.expired_before.max(self.uploaded_before)
     }

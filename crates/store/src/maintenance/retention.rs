@@ -8,7 +8,8 @@ use super::expiry::ExpiryBounds;
 use super::periodic::disk_usage::{DiskLevel, DiskUsage};
 use crate::config::ConfigViolation;
 
-/// A shortage continues for so many checks after a refusal of messages: the dip that it causes ends with it.
+/// A shortage continues for this many checks after sends were rejected, because the resulting dip in usage is
+/// temporary.
 const REJECTION_TTL_CHECKS: u32 = 4;
 
 /// Retention keys of the broker's configuration. Source: RocketMQ 5.3.3 `MessageStoreConfig`.
@@ -18,7 +19,8 @@ pub struct RetentionConfig {
     pub delete_when: Vec<u8>,
     /// `fileReservedTime`, 72: hours that a segment is kept after its last write.
     pub reserved_hours: u64,
-    /// Whether expired segments stay for their unread messages while the disk has space: the user has set no fixed time.
+    /// Whether expired segments with unread messages stay while the disk has space. True unless the user set a fixed
+    /// time.
     pub retains_unread: bool,
     /// `diskMaxUsedSpaceRatio`, 75 %: above, expired segments go at any hour.
     pub used_percent_max: u8,
@@ -49,7 +51,7 @@ impl Default for RetentionConfig {
 }
 
 impl RetentionConfig {
-    /// Everything that cannot be used.
+    /// Returns all invalid values.
     pub fn validate(&self) -> Vec<ConfigViolation> {
         let mut violations = Vec::new();
         for hour in self.delete_when.iter().filter(|hour| **hour > 23) {
@@ -97,13 +99,13 @@ impl RetentionConfig {
 pub(crate) struct SpaceShortage {
     /// The time between two checks.
     interval: Duration,
-    /// A replica that started with this store deletes nothing before this time.
+    /// No shortage starts before this time, when a replica that started with this store first deletes.
     earliest: Instant,
     since: Option<Instant>,
-    /// The last check that found the disk short, and whether a later one has not.
+    /// The last check that found a shortage, and whether a later one found none.
     last_low_at: Instant,
     has_dipped: bool,
-    /// When a shortage that had lasted last made this store refuse messages.
+    /// When a lasting shortage last made this store reject messages.
     rejected_at: Option<Instant>,
 }
 
@@ -119,7 +121,7 @@ impl SpaceShortage {
         }
     }
 
-    /// Notes a check of the disk. Returns whether a shortage has lasted from one check to the next.
+    /// Records a disk check. Returns whether a shortage has lasted from one check to the next.
     pub(crate) fn observe(&mut self, usage: &DiskUsage, now: Instant) -> bool {
         if usage.level() < DiskLevel::OverLimit {
             self.has_dipped = true;
@@ -173,7 +175,6 @@ impl RetentionView<'_> {
     }
 }
 
-/// The decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RetentionDecision {
     /// Delete the segments before this position.

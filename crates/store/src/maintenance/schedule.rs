@@ -1,4 +1,4 @@
-//! When the store's periodic work is done, on two threads.
+//! Schedules the store's periodic work on two threads: put timeouts and maintenance.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,27 +12,25 @@ use crate::consume_queue::WRITE_OUT_UNITS;
 use crate::error::StoreError;
 use crate::state::StoreState;
 
-/// How often expired puts are looked for, while puts wait, or arrive and may have to wait.
+/// How often timeouts are checked while puts wait or may have to.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often otherwise, unless a timeout is shorter: a new put is seen before its deadline.
+/// How often timeouts are checked when idle, unless a configured timeout is shorter.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unused files are closed.
 const CLOSE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// While the log grows fast, the pause behind a checkpoint is so many times as long as the checkpoint took, up to this length. Longer
-/// pauses leave more messages to a start after a crash.
+/// While the log grows fast, the pause after a checkpoint is this multiple of its duration, up to a maximum. Longer
+/// pauses lengthen crash recovery.
 const CHECKPOINT_BACKOFF_FACTOR: u32 = 20;
 const CHECKPOINT_BACKOFF_MAX: Duration = Duration::from_secs(3);
 
 /// The pause before the files of the next queues are checked after a start.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause between two steps that build damaged queues again, which leaves the disk to other work, and the pause after a step
-/// that failed.
+/// The pause between rebuild steps, which leaves the disk to other work, and the pause after a failed step.
 const REBUILD_INTERVAL: Duration = Duration::from_millis(20);
 const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Answers puts that have waited too long. This is a thread of its own, because the maintenance may wait for the same slow disk
-/// as the puts.
+/// Times out puts. Runs on its own thread, because maintenance may block on the same slow disk as the puts.
 pub(crate) struct TimeoutWork {
     state: Arc<StoreState>,
     /// Absent when the caller writes the log. No put waits in the store then.
@@ -50,7 +48,7 @@ impl TimeoutWork {
 impl Work for TimeoutWork {
     fn step(&mut self, now: Instant) -> NextStep {
         let Some(queue) = &self.queue else { return NextStep::OnWake };
-        // Messages that their thread wanted to append itself, and has not appended yet.
+        // Pick up deferred puts that their thread has not appended yet.
         queue.wake_if_pending();
         let has_grown = std::mem::replace(&mut self.written, self.state.written()) != self.written;
         if self.state.expire(now) || (has_grown && self.state.may_wait()) {
@@ -72,7 +70,7 @@ pub(crate) struct MaintenanceWork {
     clean_at: Instant,
     /// Absent when the files of all queues were checked.
     queue_check_at: Option<Instant>,
-    /// When the maintenance looks for damaged queues, or goes on to build them again.
+    /// When to look for corrupt queues or continue their rebuild.
     rebuild_at: Instant,
     close_at: Instant,
 }
@@ -145,7 +143,7 @@ impl MaintenanceWork {
         }
         self.rebuild_at = match self.maintenance.rebuild_step() {
             Ok(true) => self.state.now() + REBUILD_INTERVAL,
-            // One wake-up serves both.
+            // Share a wake-up with the write-out.
             Ok(false) => self.write_out_at,
             Err(error) => {
                 tracing::error!(%error, "failed to rebuild corrupt queues; will retry");

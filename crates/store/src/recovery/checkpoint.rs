@@ -1,8 +1,8 @@
-//! The checkpoint: up to which position log, queues and index are on the disk. A recovery reads the log from there.
+//! The checkpoint: the position up to which log, queues and index are durable. Recovery replays the log from there.
 //!
-//! The file has the layout of RocketMQ's `StoreCheckpoint`: 4096 bytes that begin with five numbers. Our own mark follows, with the
-//! exact position. It counts only while the five numbers are the ones we wrote: a Java broker that has worked on the store since
-//! changed them, and then only its times are known.
+//! The file has the layout of RocketMQ's `StoreCheckpoint`: 4096 bytes that begin with five numbers. Our extension
+//! follows, with the exact position. It is valid only while those numbers are the ones we wrote; after a Java broker
+//! has changed them, only its timestamps are known.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::index::IndexCheckpoint;
 const CHECKPOINT_BYTES: usize = 4096;
 /// Five longs.
 const JAVA_BYTES: usize = 40;
-/// Where our mark begins, far behind what a later RocketMQ may add.
+/// Where our extension begins, far past what a later RocketMQ may add.
 const EXTENSION_AT: usize = 2048;
-/// "TRIREME" and the version of the mark.
+/// "TRIREME" and the extension's version.
 const EXTENSION_MAGIC: [u8; 8] = *b"TRIREME2";
-/// Magic, position, last record, start of the log, count of queues, checksum of the queues' ends, two checksums and the length of
-/// the index, flags, count of places where the clock was set back.
+/// Magic, position, last record, log start, queue count, checksum of the queue ends, the index's two checksums and
+/// length, flags, count of clock rollbacks.
 const EXTENSION_HEAD_BYTES: usize = 10 * 8;
-/// Each of these places: position and time.
+/// Position and time.
 const ROLLBACK_BYTES: usize = 2 * 8;
 const CRC_BYTES: usize = 4;
 const EXTENSION_BYTES_MAX: usize = EXTENSION_HEAD_BYTES + ROLLBACKS_MAX * ROLLBACK_BYTES + CRC_BYTES;
@@ -35,15 +35,14 @@ const FLAG_RAFT_LOG: u64 = 1;
 const FLAG_CORRUPT: u64 = 2;
 /// The flag of a store that was closed.
 const FLAG_CLOSED: u64 = 4;
-/// The flag of a checkpoint that buffers units of queues. It comes with `FLAG_CORRUPT`: a version that does not know these units builds
-/// the queues again.
+/// The checkpoint buffers units. Always set with `FLAG_CORRUPT`, so that a release that cannot read them rebuilds the
+/// queues.
 const FLAG_BUFFERS_UNITS: u64 = 8;
 /// The flag of a store that has light queues, or had some.
 const FLAG_HAS_LIGHT: u64 = 16;
 /// The flag of a log whose messages of light queues are all indexed. A release without light queues drops it.
 const FLAG_LIGHT_INDEXED: u64 = 32;
 
-/// What a checkpoint says.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Checkpoint {
     /// The store time of the last message that is on the disk, in log, queues and index; 0 when nothing is known.
@@ -58,22 +57,22 @@ pub(crate) struct Checkpoint {
     pub(crate) queues: u64,
     /// The checksum of the file that says where the queues ended.
     pub(crate) queue_ends: u32,
-    /// If that file buffers units that the queues' files lack: the store time of the oldest of their messages.
+    /// The store time of the oldest unit that the queue ends file buffers, if any.
     pub(crate) buffered_since: Option<i64>,
     /// What the index had on the disk.
     pub(crate) index: IndexCheckpoint,
     /// Whether the log holds entries of a Raft group.
     pub(crate) is_raft_log: bool,
-    /// Whether the queues have to be built again. No checkpoint says so any more; those of older versions may.
+    /// Whether the queues must be rebuilt. Only older releases set this.
     pub(crate) is_corrupt: bool,
-    /// Whether the store was closed with this checkpoint, and no queue has leftovers of a crash. The file `abort` says the first
-    /// too, but files get lost.
+    /// Whether this checkpoint closed the store, with no stale units in any queue. The file `abort` also marks an
+    /// unclean stop, but can get lost.
     pub(crate) is_closed: bool,
     /// Whether the directory of the light queues must be there.
     pub(crate) has_light: bool,
-    /// Whether the light queues have all messages of the log. An earlier release may have copied or passed some.
+    /// Whether the light queues have all messages of the log. An earlier release may have copied or skipped some.
     pub(crate) is_light_indexed: bool,
-    /// Where store times go back before that position.
+    /// Clock rollbacks before `position`.
     pub(crate) clock_rollbacks: ClockRollbacks,
 }
 
@@ -133,7 +132,7 @@ impl Checkpoint {
         Some(Self::decode_extension(bytes, log_time, queues_time).unwrap_or_else(from_java))
     }
 
-    /// Reads our own mark; `None` when there is none, or when a Java broker has changed its numbers since.
+    /// Reads our extension; `None` if it is absent or a Java broker has written the file since.
     fn decode_extension(bytes: &[u8], timestamp: i64, queues_time: i64) -> Option<Self> {
         let extension = bytes.get(EXTENSION_AT..)?.strip_prefix(&EXTENSION_MAGIC)?;
         let (numbers, rest) = extension.split_at_checked(EXTENSION_HEAD_BYTES - EXTENSION_MAGIC.len())?;
@@ -174,7 +173,7 @@ impl Checkpoint {
     }
 }
 
-/// The mark's checksum covers Java's numbers too.
+/// The extension's checksum, which also covers Java's numbers.
 fn extension_crc(java: &[u8], extension: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(java);
@@ -182,7 +181,6 @@ fn extension_crc(java: &[u8], extension: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The checkpoint's file.
 #[derive(Debug)]
 pub(crate) struct CheckpointFile {
     disk: Arc<dyn Disk>,
@@ -194,8 +192,8 @@ impl CheckpointFile {
         Self { disk, path: root.join("checkpoint") }
     }
 
-    /// Reads the file, or the one before it when a crash came while it was replaced: what that one says is still true. Without
-    /// both, everything is read from the log.
+    /// Reads the file, or its still valid predecessor if a crash interrupted the replacement. Without either, the whole
+    /// log is replayed.
     pub(crate) fn load(&self) -> Result<Checkpoint, StoreError> {
         for path in [&self.path, &bak_path(&self.path)] {
             let content = read_file(&*self.disk, path)?;

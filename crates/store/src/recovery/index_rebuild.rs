@@ -1,7 +1,7 @@
-//! Builds the index again from the log when its files are missing, damaged or another broker's.
+//! Rebuilds the key index from the log when its files are missing, corrupt or another broker's.
 //!
-//! Messages that a start dispatches again go into the index as always. This work adds the messages before them, which may be
-//! hundreds of gigabytes: it reads them at a limited pace while the store serves, and seals them into files of their own.
+//! Messages that startup replays are indexed as usual. This task indexes the earlier ones, possibly hundreds of
+//! gigabytes, at a limited rate while the store serves, and seals them into separate files.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,6 @@ const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause while another replica repairs the log, or the disk is full.
 const BLOCKED_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The work.
 pub(crate) struct IndexRebuild {
     state: Arc<StoreState>,
     /// The part of the log that is not read yet.
@@ -31,7 +30,7 @@ pub(crate) struct IndexRebuild {
 }
 
 impl IndexRebuild {
-    /// Clears the index, and begins to build it again for the log before `end`.
+    /// Clears the index and starts rebuilding it for the log before `end`.
     pub(crate) fn start(state: &Arc<StoreState>, end: u64) -> Result<Self, StoreError> {
         if let Some(index) = &state.index {
             index.clear()?;
@@ -45,7 +44,6 @@ impl IndexRebuild {
         Ok(Self { state: state.clone(), position, end, entries: Vec::new(), times: None })
     }
 
-    /// Whether the work can continue later after this error.
     pub(crate) fn is_retryable(error: &StoreError) -> bool {
         matches!(error, StoreError::RepairPending { .. }) || error.is_full()
     }
@@ -55,7 +53,7 @@ impl IndexRebuild {
         let state = Arc::clone(&self.state);
         let Some(index) = &state.index else { return Ok(false) };
         let has_work = self.position < self.end || !self.entries.is_empty();
-        // Entries that a full disk has refused come first, so that they do not pile up.
+        // Write entries left over from a full disk first, so that they do not pile up.
         if self.position < self.end && self.entries.len() < index.run_max() {
             self.read()?;
         }
@@ -91,7 +89,7 @@ impl IndexRebuild {
             self.position = reader.position();
         }
         walked?;
-        // Where nothing sound follows, the walk stops before the limit.
+        // The walk stops before the limit if no intact record follows.
         self.position = if reader.position() < limit { self.end } else { reader.position() };
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Brings the light queues to the position at which a start begins to read the log.
+//! Brings the light queues up to the position at which recovery starts.
 
 use disk::Segments;
 use protocol::light_queue;
@@ -23,7 +23,7 @@ pub(crate) fn has_messages(segments: &Segments) -> bool {
     is_found || walked.is_err()
 }
 
-/// Reads the log between the files and the checkpoint. Returns false if the queues have to be built again.
+/// Replays the log from the end of the light queue files to the checkpoint. Returns false if a rebuild is needed.
 pub(crate) fn catch_up(
     light: &LightQueues,
     loaded: LightLoadResult,
@@ -48,7 +48,8 @@ pub(crate) fn catch_up(
     }
 }
 
-/// Builds the queues again from the log, up to the start. Those whose messages are all deleted keep their ends, if they are known.
+/// Rebuilds the light queues from the log, up to `start`. Queues whose messages are all deleted keep their ends, if
+/// known.
 pub(crate) fn rebuild(
     light: &LightQueues,
     segments: &Segments,

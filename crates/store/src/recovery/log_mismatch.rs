@@ -1,9 +1,10 @@
-//! Whether a commit log is the one that a store's root directory describes. The two may be on different volumes.
+//! Checks that a commit log belongs to the store's root directory, which may be on another volume.
 //!
-//! The directory of a log can hold no file with an identity: RocketMQ and earlier releases refuse it. So the log's content is the
-//! identity: the checkpoint names the position and the store time of its last message.
+//! RocketMQ and earlier releases reject extra files in the log's directory, so it cannot hold an identity file. Instead
+//! the log is compared with the position and store time of the checkpoint's last message.
 //!
-//! Always true: nothing is written or created here. Damage is no mismatch, unless it leaves exactly what an older copy has.
+//! Invariant: nothing is written or created here. Corruption is not a mismatch, unless it looks exactly like an older
+//! copy.
 
 use std::ops::Range;
 use std::path::Path;
@@ -47,7 +48,7 @@ pub fn checkpoint_position(disk: &Arc<dyn Disk>, root: &Path) -> Result<u64, Sto
     Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.position.unwrap_or_default())
 }
 
-/// Whether that checkpoint says that a Raft group has written the log.
+/// Whether the checkpoint under `root` says that a Raft group wrote the log.
 pub fn is_raft_log(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StoreError> {
     Ok(CheckpointFile::new(Arc::clone(disk), root).load()?.is_raft_log)
 }
@@ -64,7 +65,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
             || (checkpoint.position.is_some() && FlushMarker::read(&**disk, &config.root) > 0);
         return Ok(had_messages.then_some(LogMismatch::Empty));
     };
-    // Inside the root directory an operator has put it there.
+    // Only checked outside the root directory: a log inside it was put there by an operator.
     if checkpoint.is_closed && checkpoint.position == Some(0) && !directory.starts_with(&config.root) {
         let head = read(&**disk, &directory, first, first.start..first.start + HEAD_BYTES as u64)?;
         return Ok(head.iter().any(|byte| *byte != 0).then_some(LogMismatch::Unknown));
@@ -72,7 +73,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
     if checkpoint.timestamp == 0 || last_record >= position {
         return Ok(None);
     }
-    // Retention deletes nothing behind the checkpoint.
+    // Retention deletes nothing after the checkpoint.
     if position < first.start {
         return Ok(Some(LogMismatch::Later { start: first.start, position }));
     }
@@ -94,7 +95,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
 
 /// The last message before a checkpoint.
 struct LastMessage {
-    /// It begins where this begins, and no other message follows in it.
+    /// Starts at the message and contains no other.
     range: Range<u64>,
     /// Its store time, or that of an earlier message if the clock was adjusted between them.
     timestamp: i64,
@@ -127,7 +128,7 @@ impl LastMessage {
         Ok(is_blank.then_some(LogMismatch::Shorter { position: end }))
     }
 
-    /// No checksum covers the store time, so a disk may have flipped one of its bits.
+    /// Tolerates one flipped bit, because the record has not been verified.
     fn has_time_of(&self, record: &StoredRecord<'_>) -> bool {
         (self.timestamp - CLOCK_TOLERANCE_MS..=self.timestamp).contains(&record.store_timestamp)
             || (self.timestamp ^ record.store_timestamp).count_ones() == 1

@@ -1,7 +1,7 @@
-//! Builds consume queues again from the log when their files are missing or damaged, or could not be written to a full disk.
+//! Rebuilds consume queues from the log when their files are missing or corrupt, or a write to a full disk was lost.
 //!
-//! The log is read once for all of them, at a limited pace, while the store serves. New files are built beside the old ones and
-//! replace them when they are whole; until then a queue serves what it still has, and its newest units stay in memory.
+//! One rate-limited scan serves all queues while the store runs. New files are built beside the old ones and replace
+//! them when complete. Until then a queue serves what it still has, and its newest units stay in memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use crate::state::group_commit::UNWRITTEN_MAX;
 /// How much of the log is read at once.
 const STEP_BYTES: u64 = 8 << 20;
 
-/// The work.
 #[derive(Debug)]
 pub(crate) struct QueueRebuild {
     state: Arc<StoreState>,
@@ -35,12 +34,12 @@ struct RebuiltQueue {
     queue: ConsumeQueue,
     /// Where the part that has to be built ends.
     target: QueueEnd,
-    /// By how much the queue's offsets are higher than those that the messages bear: a log may have given offsets out twice.
+    /// Logical minus stored offset. Nonzero if the log has duplicate offsets.
     shift: u64,
 }
 
 impl QueueRebuild {
-    /// Begins with all queues that are damaged now; `None` when there are none.
+    /// Starts rebuilding all corrupt queues; `None` if there are none.
     pub(crate) fn start(state: &Arc<StoreState>) -> Option<Self> {
         let corrupt = state.queues.filter(|queue| queue.is_corrupt());
         if corrupt.is_empty() {
@@ -80,7 +79,7 @@ impl QueueRebuild {
             Ok(is_in_step)
         });
         walked.inspect_err(|_| self.position = reader.position())?;
-        // Where nothing sound follows, the walk stops before the limit.
+        // The walk stops before the limit if no intact record follows.
         self.position = if reader.position() < limit { self.end } else { reader.position() };
         if self.position < self.end {
             return Ok(true);
@@ -124,7 +123,7 @@ impl RebuiltQueue {
         if self.queue.unwritten() >= UNWRITTEN_MAX / 8 { self.queue.write_out() } else { Ok(()) }
     }
 
-    /// Replaces the damaged queue's files. The last messages may be lost, but their offsets are not given out again.
+    /// Replaces the corrupt queue's files. The last messages may be lost, but their offsets are not reissued.
     fn install(&self) -> Result<(), StoreError> {
         let target = self.target.end;
         if self.queue.max_offset() == 0 {

@@ -1,8 +1,7 @@
-//! What a store does when it opens: it finds the end of the log, and brings queues and index in line with the log.
+//! Startup recovery: finds the end of the log, and makes the queues and the index consistent with it.
 //!
-//! It begins at the checkpoint, up to which everything is on the disk, reads the log message by message, and dispatches each again.
-//! Damage is skipped. The log ends where nothing sound follows, or where a crash has lost a write; never before the checkpoint.
-//! Where queues or index contradict the log, the log counts.
+//! The log is replayed from the checkpoint, skipping corruption. It ends where no intact record follows or where a
+//! crash lost a write, but never before the checkpoint. Where the queues or the index contradict the log, the log wins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,7 @@ const SYNC_INTERVAL_MAX_MS: i64 = 60_000;
 
 /// How long a start checks the files of queues, and then the same time for the index. The rest is checked while the store serves.
 pub(crate) const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
-/// It checks no more queues than these, unless one of them is damaged.
+/// Startup checks at most this many queues, unless one is corrupt.
 const CHECKED_MAX: usize = 1_000;
 
 /// Where a recovery begins to read the log.
@@ -39,8 +38,7 @@ pub(crate) struct RecoveryStart {
     pub(crate) end: LogEnd,
     /// The position is exact and was written last: after a clean stop the queues need no second check.
     pub(crate) is_exact: bool,
-    /// The log was on the disk up to here: damage before this position is no end, because the log was whole there once. A crash may
-    /// have torn what lies behind.
+    /// The log was durable up to here, so earlier corruption does not end it. Later bytes may be torn.
     pub(crate) durable: u64,
 }
 
@@ -48,7 +46,7 @@ pub(crate) struct RecoveryStart {
 pub(crate) struct RecoveredQueues {
     /// Where to read the log from.
     pub(crate) start: RecoveryStart,
-    /// Where the queues ended at a checkpoint that cannot be used as it is: no offset before these ends is given out again.
+    /// Queue ends from a checkpoint that cannot be used directly. Offsets below them are not reissued.
     pub(crate) lost: Vec<QueueEnd>,
 }
 
@@ -88,7 +86,7 @@ pub(crate) fn find_queues(
     let is_trimmed = checkpoint.log_start != segments.start();
     let is_any_missing = queues.restore(ends, &input.buffered, is_crash, is_trimmed, !is_writer)?;
     let start = RecoveryStart { end, is_exact: true, durable: end.position.max(input.newest.position) };
-    // The queues have dropped the units of files that were missing at an earlier start, and are back.
+    // Segments that were missing at an earlier startup are back, but the queues have dropped their units.
     let has_grown = segments.start() < segments.segment_start(checkpoint.log_start);
     if !has_grown
         && (is_writer || !(is_any_missing || input.needs_light_rebuild))
@@ -105,8 +103,8 @@ pub(crate) fn find_queues(
     Ok(RecoveredQueues { start, lost: input.ends.unwrap_or_default() })
 }
 
-/// Checks the files of the first queues; a classic broker as many as time allows. Damaged queues are built again, see `QueueRebuild`. Returns false for a
-/// replica with damaged queues, which applies its log from the beginning.
+/// Checks the first queues' files; on a classic broker, as many as time allows. `QueueRebuild` repairs corrupt ones.
+/// Returns false for a replica with corrupt queues, which must reapply its whole log.
 fn check_queues(
     queues: &QueueTable,
     segments: &Segments,
@@ -116,7 +114,7 @@ fn check_queues(
     let deadline = runtime.now() + STARTUP_CHECK_TIMEOUT;
     let mut is_any_corrupt = false;
     for (checked, queue) in queues.list().iter().enumerate() {
-        // The log is read once for all damaged queues.
+        // After one corrupt queue, check all, so that a single log scan rebuilds them.
         if (checked >= CHECKED_MAX || (is_writer && runtime.now() > deadline)) && !is_any_corrupt {
             break;
         }
@@ -164,7 +162,8 @@ fn exact_start(
     Ok(None)
 }
 
-/// Finds the queues by their files, where no checkpoint of ours has their ends: after a Java broker, or after damage.
+/// Recovers the queues from their files when no checkpoint of ours has their ends: after a Java broker, or after
+/// corruption.
 fn search_queues(queues: &QueueTable, input: &RecoveryInput<'_>) -> Result<RecoveryStart, StoreError> {
     let RecoveryInput { segments, checkpoint, is_writer, .. } = *input;
     let found = match queues.load() {
@@ -223,8 +222,8 @@ fn durable_end(input: &RecoveryInput<'_>) -> Result<u64, StoreError> {
     Ok(found?.max(input.newest.position))
 }
 
-/// Whether the last record before the checkpoint's position is in the log and ends there, or before a filler that ends there.
-/// Damage between the two is no contradiction: then the record before it still ends where the damage begins.
+/// Whether the checkpoint's last record is in the log and ends at its position, directly or via a filler. Corruption
+/// between the two is no contradiction if the previous record ends where it begins.
 fn log_ends_at(segments: &Segments, end: &LogEnd) -> Result<bool, StoreError> {
     if end.position > segments.end() {
         return Ok(false);
@@ -310,7 +309,7 @@ pub(crate) fn first_store_time(segments: &Segments, start: u64) -> Result<Option
     Ok(time)
 }
 
-/// Cuts the queues back to the part that is on the disk.
+/// Truncates the queues to the recovery's start position.
 fn rewind_queues(queues: &QueueTable, segments: &Segments, start: &RecoveryStart) -> Result<(), StoreError> {
     for queue in queues.list().iter() {
         let matches_log_at = |unit: &ConsumeQueueUnit| matches_log(segments, queue, unit);
@@ -319,8 +318,8 @@ fn rewind_queues(queues: &QueueTable, segments: &Segments, start: &RecoveryStart
     Ok(())
 }
 
-/// Whether the log has a message of the queue where a unit says so. For a message that was deleted, or that the disk has damaged or
-/// cannot read, the unit counts as true. The message may bear another queue offset: see `ConsumeQueue::extend`.
+/// Whether `unit` points to a message of `queue`. Also true if the message is deleted or unreadable, or corrupt in the
+/// log's only copy. The stored offset may differ: see `ConsumeQueue::extend`.
 pub(crate) fn matches_log(
     segments: &Segments,
     queue: &ConsumeQueue,
@@ -353,8 +352,7 @@ pub(crate) fn matches_log(
     Ok(belongs_to_queue || (segments.is_only_copy() && is_corrupt()))
 }
 
-/// Walks the log from `start` on, dispatches its messages, and cuts off what lies behind its end. The last run synced the log up to
-/// `flushed` at least.
+/// Replays the log from `start`, and truncates whatever follows its end. The last run synced at least up to `flushed`.
 pub(crate) fn replay(
     state: &Arc<StoreState>,
     start: &RecoveryStart,
@@ -378,7 +376,7 @@ pub(crate) fn replay(
         let next = end_of(record);
         let is_rollback = next.timestamp < end.timestamp - CLOCK_TOLERANCE_MS;
         if let Some(back) = rollback.take() {
-            // If the next message is not older too, the time of this one is damaged.
+            // Unless the next message is old too, this timestamp is corrupt and not a clock rollback.
             let back = if is_rollback { back } else { LogEnd { timestamp: end.timestamp, ..back } };
             end = state.end_after(&end, &back);
         }
@@ -415,10 +413,10 @@ pub(crate) fn replay(
         end.position = durable;
     }
     if is_crash || has_trailing_bytes(segments, end.position)? {
-        // Bytes behind the end are of records that were never acknowledged. They must not follow the next ones.
+        // Bytes past the end were never acknowledged, and must not reappear after new records.
         segments.truncate(end.position)?;
     }
-    // Consumers see from now on what was recovered: the next power cut must not take it.
+    // Consumers will see the recovered messages, so they must survive the next power cut.
     if is_crash && !planted(Bug::CacheTrusted) {
         segments.rewrite(flushed.max(start.end.position).min(end.position), end.position)?;
     }
@@ -443,7 +441,8 @@ fn flush_batch(state: &StoreState, batch: &mut DispatchBatch<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Lets queues go on where they ended, although the log has lost their last messages: consumers have passed these offsets.
+/// Resumes queues at their known ends even if the log lost their last messages, because consumers have seen those
+/// offsets.
 pub(crate) fn resume_offsets(queues: &QueueTable, lost: &[QueueEnd]) -> Result<(), StoreError> {
     for QueueEnd { topic, queue_id, end, .. } in lost {
         let queue = queues.get_or_create(topic, *queue_id)?;
@@ -459,15 +458,15 @@ pub(crate) fn resume_offsets(queues: &QueueTable, lost: &[QueueEnd]) -> Result<(
     Ok(())
 }
 
-/// Lets the queues of a replica go on where they ended at `position`, if all of their messages have expired: the log from which the
-/// queues are built again does not name them, and the other replicas know these ends.
+/// Restores the ends at `position` of a replica's queues whose messages have all expired. A rebuild from the log cannot
+/// find them, but the other replicas have them.
 pub(crate) fn resume_expired(
     state: &StoreState,
     mut ends: Vec<QueueEnd>,
     position: u64,
 ) -> Result<(), StoreError> {
     let log_start = state.segments.start();
-    // A topic may have been deleted behind that position. Only a log that reaches back to it says so.
+    // A topic may have been deleted after `position`. Only a log that reaches back that far shows it.
     ends.retain(|end| end.log_end <= log_start && log_start <= position);
     resume_offsets(&state.queues, &ends)
 }

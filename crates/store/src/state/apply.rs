@@ -13,8 +13,8 @@ use crate::error::StoreError;
 use crate::state::{LogEnd, StoreState};
 
 impl StoreState {
-    /// Makes the messages in a master's bytes visible, up to `limit`. A record of which a part is missing waits for the rest.
-    /// What is damaged on the master's disk is damaged here too, and is passed over.
+    /// Dispatches a master's bytes up to `limit`. A partial record waits for its rest. Corruption copied from the
+    /// master's disk is skipped.
     pub(crate) fn apply_raw(&self, end: &mut LogEnd, limit: u64) -> Result<(), StoreError> {
         let reader = LogReader::new(&self.segments, end.position, limit);
         let mut reader = reader.skip_corrupt().scanned_to(self.scanned_to.load(Ordering::Relaxed));
@@ -53,7 +53,7 @@ impl StoreState {
         if reader.position() < to { Err(reader.stop_error()) } else { Ok(()) }
     }
 
-    /// Makes visible what a reader finds in the log, and calls `extended` with each queue that grew.
+    /// Dispatches what `reader` finds, and calls `on_extended` for each queue that grew.
     fn dispatch_log(
         &self,
         end: &mut LogEnd,
@@ -95,8 +95,8 @@ impl StoreState {
         publish(&mut batch, LogEnd { position: reader.position(), ..last })
     }
 
-    /// Empties the queues of topics that the entry at `position` deletes. A queue with messages behind it belongs to a later topic
-    /// of the same name, and is whole.
+    /// Empties the queues of topics that the entry at `position` deletes. A queue with later messages belongs to a
+    /// recreated topic and is kept.
     fn clear_deleted_queues(&self, topics: &[String], position: u64) -> Result<(), StoreError> {
         let is_deleted = |queue: &ConsumeQueue| topics.iter().any(|topic| **topic == **queue.topic());
         for queue in self.queues.filter(|queue| is_deleted(queue) && queue.log_end() <= position) {
@@ -139,7 +139,7 @@ impl StoreState {
         Ok(if is_readable { batch.result() } else { DispatchResult::Unreadable })
     }
 
-    /// Notes that the log was applied up to `position`, where an entry without messages ends.
+    /// Advances the applied position past an entry without messages.
     pub(crate) fn skip_to(&self, position: u64) {
         let mut end = self.group_commit.applying.lock();
         self.is_raft_log.store(true, Ordering::Release);

@@ -1,22 +1,22 @@
-//! Counts for operators: messages stored and read, and how long it took. No decision depends on them, so they are relaxed.
+//! Metrics: messages stored and read, and latencies. No decision depends on them, so relaxed ordering suffices.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Upper bounds of the put time classes in ms. Source: RocketMQ `StoreStatsService`.
+/// Upper bounds of the put latency buckets in ms. Source: RocketMQ `StoreStatsService`.
 const BUCKETS_MS: [u64; 12] = [1, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000];
 
-/// Upper bounds of the finer classes from which percentiles are read, in µs. Every bound of `BUCKETS_MS` is one of them.
+/// Upper bounds of the finer buckets used for percentiles, in µs. They include every bound of `BUCKETS_MS`.
 pub const PUT_TIME_BOUNDS: [u64; 31] = [
     50, 100, 200, 300, 500, 700, 1_000, 1_500, 2_000, 3_000, 5_000, 7_000, 10_000, 15_000, 20_000, 30_000,
     50_000, 70_000, 100_000, 150_000, 200_000, 300_000, 500_000, 700_000, 1_000_000, 2_000_000, 3_000_000,
     4_000_000, 5_000_000, 7_000_000, 10_000_000,
 ];
 
-/// Puts by time to completion: one class below each of [`PUT_TIME_BOUNDS`], and one for all that took longer.
+/// A put latency histogram: one bucket below each of [`PUT_TIME_BOUNDS`], and one for the rest.
 pub type PutTimes = [u64; PUT_TIME_BOUNDS.len() + 1];
 
-/// RocketMQ's classes from the finer ones.
+/// Sums the fine buckets into RocketMQ's.
 fn to_buckets(fine: &PutTimes) -> [u64; 13] {
     let mut buckets = [0; 13];
     for (index, count) in fine.iter().enumerate() {
@@ -41,7 +41,7 @@ pub(crate) struct Counters {
     get_missed: AtomicU64,
     get_bytes: AtomicU64,
     get_nanos_max: AtomicU64,
-    /// When the append under way began, in ns since `opened`, plus one; 0 when there is none.
+    /// Start of the append in progress, in ns since `opened`, plus one; 0 if none.
     append_started: AtomicU64,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Counters {
 pub struct StoreStats {
     /// Messages stored since the start.
     pub put_messages: u64,
-    /// Their bytes.
+    /// Bytes stored since the start.
     pub put_bytes: u64,
     /// Puts that were refused or failed.
     pub put_failed: u64,
@@ -58,7 +58,7 @@ pub struct StoreStats {
     pub put_time_max: Duration,
     /// Puts by time to completion: <1, <10, <50, <100, <200, <500 ms, <1, <2, <3, <4, <5, <10 s, longer.
     pub put_times: [u64; 13],
-    /// The same in finer classes.
+    /// Put latencies in the finer buckets.
     pub put_times_fine: PutTimes,
     /// Messages read since the start.
     pub get_messages: u64,
@@ -74,7 +74,7 @@ pub struct StoreStats {
     pub dispatch_behind: u64,
     /// Bytes written and not yet on the disk.
     pub flush_behind: u64,
-    /// The first kept byte of the commit log.
+    /// The first retained byte of the commit log.
     pub commit_log_min: u64,
     /// The end of the commit log.
     pub commit_log_max: u64,
@@ -88,11 +88,11 @@ pub struct StoreStats {
     pub disk_used: u64,
     /// Size of the commit log's disk.
     pub disk_total: u64,
-    /// Free bytes of it.
+    /// Free bytes of the commit log's disk.
     pub disk_available: u64,
     /// Puts that wait to be appended.
     pub puts_waiting: usize,
-    /// How long the append now under way has been under way (the page cache is busy).
+    /// How long the current append has been running (a busy page cache).
     pub append_stalled: Duration,
 }
 
@@ -156,7 +156,7 @@ impl Counters {
         self.append_started.store(0, Ordering::Relaxed);
     }
 
-    /// How long the append under way has been under way.
+    /// How long the current append has been running.
     pub(crate) fn append_stalled(&self, now: Instant) -> Duration {
         match self.append_started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -167,7 +167,7 @@ impl Counters {
         }
     }
 
-    /// The counts; what the rest of the store knows is left at its default.
+    /// The counters' values; all other fields are left at their defaults.
     pub(crate) fn stats(&self, now: Instant) -> StoreStats {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let put_times_fine = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
@@ -192,7 +192,7 @@ impl Counters {
 
 fn update_max(max: &AtomicU64, took: Duration) {
     let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-    // Few puts are the longest one: a read costs less than a write, for which other threads have to wait.
+    // A new maximum is rare, and a load is cheaper than a contended write.
     if max.load(Ordering::Relaxed) < nanos {
         max.fetch_max(nanos, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
-//! Makes sure that an offset which a consumer has seen never shows another message later, even if the message is lost in a power cut
-//! or stays behind on a lost master.
+//! Ensures that an offset which a consumer has seen is never reused, even if its message is lost in a power cut or with
+//! a master.
 //!
-//! Always true: before a message that is not on the disk is handed out, a file on the disk has a bound above its offset. Bounds are
-//! set far ahead, and the maintenance raises them before they are reached: as a rule a read compares two numbers.
+//! Invariant: before an unsynced message is exposed, a bound above its offset is persisted. Bounds are set far ahead
+//! and maintenance raises them early, so a read normally just compares two numbers.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,7 @@ pub(crate) struct ExposedOffsets {
 }
 
 impl ExposedOffsets {
-    /// Reads the bounds that were stored before. If a power cut may have come since, all offsets that were shown count as given out.
+    /// Loads the bounds. After a possible power cut, all exposed offsets count as issued.
     pub(crate) fn open(
         file: OffsetBoundsFile,
         mount_epoch: Option<u128>,
@@ -46,7 +46,7 @@ impl ExposedOffsets {
         Ok(Self { file, mount_epoch, persisted: Mutex::new(persisted) })
     }
 
-    /// Lets queues go on above all offsets that were given out.
+    /// Resumes queues above all issued offsets.
     pub(crate) fn resume_queues(&self, queues: &QueueTable) -> Result<(), StoreError> {
         let mut persisted = self.persisted.lock();
         for ((topic, queue_id), bound) in &persisted.issued {
@@ -61,7 +61,7 @@ impl ExposedOffsets {
         Ok(())
     }
 
-    /// Notes offsets that a master gave out, durably.
+    /// Persists the offsets that a master has issued.
     pub(crate) fn record_issued_offsets(
         &self,
         issued: QueueBounds,
@@ -77,7 +77,7 @@ impl ExposedOffsets {
         self.replace(&mut persisted, next)
     }
 
-    /// Forgets topics that were deleted: their queues begin anew.
+    /// Drops the bounds of deleted topics, whose queues restart.
     pub(crate) fn remove_topics(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
         let mut persisted = self.persisted.lock();
         let mut next = persisted.clone();
@@ -86,7 +86,7 @@ impl ExposedOffsets {
         self.replace(&mut persisted, next)
     }
 
-    /// Stores that everything shown is on the disk, when the store closes.
+    /// Clears the exposed bounds on close, when everything is synced.
     pub(crate) fn close(&self, queues: &QueueTable) -> Result<(), StoreError> {
         let mut persisted = self.persisted.lock();
         let mut next = OffsetBounds { exposed: QueueBounds::new(), ..persisted.clone() };
@@ -144,7 +144,7 @@ fn remove_reached(bounds: &mut QueueBounds, queues: &QueueTable) {
 }
 
 impl StoreState {
-    /// Called before messages up to `next` of a queue are handed out, of which the last ends at `log_end`.
+    /// Called before a queue's offsets below `next` are exposed. `log_end` is the end of the last message.
     pub(crate) fn before_expose(
         &self,
         queue: &ConsumeQueue,
@@ -154,7 +154,7 @@ impl StoreState {
         if self.config.flush == FlushDiskType::Sync || next <= queue.exposed_bound.load(Ordering::SeqCst) {
             return Ok(());
         }
-        // A filter leads its consumer past messages that it does not get.
+        // A filter also advances the consumer past messages that it does not receive.
         let log_end = if next >= queue.max_offset() { queue.log_end() } else { log_end };
         match &self.exposed {
             Some(exposed) if log_end > self.flushed() => {

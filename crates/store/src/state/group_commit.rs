@@ -1,9 +1,8 @@
-//! Group commit: written batches wait here until the flush mode confirms them. Then their messages become visible and their
-//! puts are answered.
+//! Group commit: written batches wait here until the flush mode confirms them. Then their messages become visible and
+//! their puts are acknowledged.
 //!
-//! Always true: batches become visible in the order of the log, one thread at a time. A put is answered after its messages are
-//! visible, unless its producer did not want to wait or the timeout is over. Two positions decide: a batch becomes visible
-//! when the flush has passed it, and a put that waits for a slave is answered when the slave has passed it.
+//! Invariant: batches become visible in log order, on one thread at a time. A put is acknowledged only once it is
+//! visible and, if it waits for a slave, replicated. The exceptions are timeouts and producers that do not wait.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,21 +26,22 @@ use crate::state::{LogEnd, StoreState};
 /// A queue with this many units in memory is written out at once; as a rule the maintenance writes it out much earlier.
 pub(crate) const UNWRITTEN_MAX: usize = 65_536;
 
-/// Any put but a producer's send waits for the slave until this long after it began. Its request succeeds without the slave too, and a
-/// client that gives up, after 3 s, stores a second copy.
+/// How long a put other than a producer's send waits for the slave. It succeeds without the slave too, and a client
+/// that times out (3 s) would store a duplicate.
 const OTHER_PUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A slave that has acknowledged nothing for this long hangs. It limits no send then, so that it soon is too far behind to be awaited.
+/// A slave without an ack for this long is stalled. It then stops throttling sends, and soon lags too far to be
+/// awaited.
 const SLAVE_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether puts wait for a slave (SYNC_MASTER).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicationMode {
-    /// They do not.
+    /// Puts do not wait for a slave.
     Off,
-    /// They wait until `replicated` passes them or `slaveTimeout` is over.
+    /// Puts wait until the slave acknowledges them or `slaveTimeout` expires.
     Awaited,
-    /// They should, but no slave follows closely enough: they are answered SLAVE_NOT_AVAILABLE.
+    /// No slave is close enough, so puts get SLAVE_NOT_AVAILABLE.
     Unavailable,
 }
 
@@ -53,13 +53,13 @@ pub(crate) struct AppendedBatch {
     pub(crate) units: Vec<QueuedUnit>,
     /// The index entries of all puts.
     pub(crate) keys: Vec<IndexEntry>,
-    /// What the puts mean for light queues.
+    /// The puts' light queue events.
     pub(crate) light: LightBatch,
     /// The batch is a master's bytes: its messages are found by walking the log.
     pub(crate) is_raw: bool,
     /// The callbacks that wait for a master's bytes to be confirmed.
     pub(crate) raw: Vec<RawCallback>,
-    /// When the batch's puts are answered FLUSH_DISK_TIMEOUT.
+    /// When the batch's puts time out with FLUSH_DISK_TIMEOUT.
     pub(crate) deadline: Instant,
 }
 
@@ -68,23 +68,23 @@ pub(crate) struct AppendedPut {
     pub(crate) queue: Arc<ConsumeQueue>,
     /// How many of the batch's units are its own.
     pub(crate) units: usize,
-    /// The log's end after it.
+    /// The log's end after this put.
     pub(crate) end: u64,
     /// Whether it waits for the slave.
     pub(crate) wait: bool,
     pub(crate) completion: Option<Completion>,
 }
 
-/// A unit and its place in the queue.
+/// A unit and its queue offset.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueuedUnit {
     pub(crate) offset: u64,
     pub(crate) unit: ConsumeQueueUnit,
-    /// Where the half message lies that this message commits.
+    /// The position of the half message that this message commits.
     pub(crate) committed_half_offset: Option<u64>,
 }
 
-/// A put that is not answered yet.
+/// A put that is not acknowledged yet.
 pub(crate) struct Completion {
     pub(crate) done: PutCallback,
     pub(crate) result: PutResult,
@@ -107,7 +107,7 @@ pub(crate) struct GroupCommit {
     replication: Mutex<ReplicationState>,
     /// Locked after `applying`, and before `replication`.
     pub(crate) window: Mutex<AppendWindow>,
-    /// The queue of the appender, which has the sends that wait for room in the window.
+    /// The appender's queue, for resuming sends that wait for window capacity.
     pub(crate) queue: OnceLock<Weak<AppendQueue<CommitLogAppender>>>,
 }
 
@@ -120,7 +120,7 @@ struct ReplicationState {
 }
 
 impl ReplicationState {
-    /// The position of the oldest put that waits for a slave which does not hang.
+    /// The position of the oldest put that waits for the slave, unless the slave is stalled.
     fn oldest_unreplicated(&self, now: Instant) -> Option<u64> {
         let is_stalled = self.unacked_since.is_some_and(|since| now >= since + SLAVE_STALL_TIMEOUT);
         self.puts.front().filter(|_| !is_stalled)?.completion.result.physical_offsets.first().copied()
@@ -174,19 +174,20 @@ impl GroupCommit {
         *self.window.lock() = AppendWindow::new(end.position);
     }
 
-    /// How many sends wait for room in the window.
+    /// How many sends wait for window capacity.
     pub(crate) fn pending_sends(&self) -> usize {
         self.window.lock().pending()
     }
 
-    /// Has the appender look at the sends that wait. A queue that is full or closed refuses this, but then an append follows anyway.
+    /// Makes the appender recheck the pending sends. Failure is harmless: a full or closed queue is followed by an
+    /// append anyway.
     fn resume_appends(&self) {
         if let Some(queue) = self.queue.get().and_then(Weak::upgrade) {
             let _ = queue.push(AppendRequest::Resume, AppendedBy::AppendThread);
         }
     }
 
-    /// Answers everything that waits with an error: the disk failed, and what it kept is unknown.
+    /// Fails everything that waits, after a disk failure.
     pub(crate) fn fail(&self) {
         let batches: Vec<_> = self.pending.lock().drain(..).collect();
         for batch in batches {
@@ -211,7 +212,7 @@ impl StoreState {
         action(*end)
     }
 
-    /// Makes visible what the flush mode confirms, in order, and answers the puts.
+    /// Makes confirmed batches visible, in order, and acknowledges their puts.
     pub(crate) fn advance(&self) {
         let mut end = self.group_commit.applying.lock();
         let mut is_unchanged = true;
@@ -226,13 +227,13 @@ impl StoreState {
             };
             let Some(mut batch) = batch else { break };
             for done in batch.raw.drain(..) {
-                // The master gets its answer before the messages are visible here: it needs the bytes to be kept, no more.
+                // Acknowledge to the master before dispatch: it only needs the bytes to be stored.
                 done(Ok(batch.end.position));
             }
             let result = self.make_visible(&mut end, &mut batch);
             if let Err(error) = result {
                 drop(end);
-                // Put back into the queue, which `fail` answers.
+                // Requeue the batch, so that `fail` completes it.
                 self.group_commit.pending.lock().push_front(batch);
                 return self.fail(&error);
             }
@@ -245,12 +246,12 @@ impl StoreState {
         }
     }
 
-    /// Notes that the log is about to be synced up to this position.
+    /// Records that a sync up to `position` is starting.
     pub(crate) fn on_sync_start(&self, position: u64) {
         self.update_window(|window| window.record_sync_start(position));
     }
 
-    /// Changes the window, notes which puts still wait for the slave, and lets waiting sends in if that has made room.
+    /// Applies `change`, updates the confirmed position, and resumes pending sends if the window has capacity.
     pub(crate) fn update_window(&self, change: impl FnOnce(&mut AppendWindow)) {
         let now = self.now();
         let mut window = self.group_commit.window.lock();
@@ -263,7 +264,7 @@ impl StoreState {
         }
     }
 
-    /// Answers puts that no longer wait for the slave.
+    /// Completes puts that no longer wait for the slave.
     fn release(&self, released: Vec<UnreplicatedPut>, status: PutStatus, now: Instant) {
         if !released.is_empty() {
             released.into_iter().for_each(|put| self.complete(put.completion, status, now));
@@ -271,7 +272,6 @@ impl StoreState {
         }
     }
 
-    /// Makes the messages of a batch visible.
     fn make_visible(&self, end: &mut LogEnd, batch: &mut AppendedBatch) -> Result<(), StoreError> {
         if batch.is_raw {
             return self.apply_raw(end, batch.end.position);
@@ -301,7 +301,7 @@ impl StoreState {
         Ok(())
     }
 
-    /// Answers the puts of a visible batch.
+    /// Completes a visible batch's puts, or holds them for the slave.
     fn complete_batch(&self, batch: AppendedBatch) {
         let now = self.now();
         for put in batch.puts {
@@ -326,7 +326,7 @@ impl StoreState {
             return Ok(());
         }
         match queue.write_out() {
-            // The units stay in memory until the disk has room. Messages are refused long before that is too much.
+            // On a full disk the units stay in memory. Sends are rejected long before that grows too large.
             Err(error) if error.is_full() => Ok(()),
             other => other,
         }
@@ -372,7 +372,6 @@ impl StoreState {
         self.complete(completion, status, now);
     }
 
-    /// Answers one put.
     pub(crate) fn complete(&self, mut completion: Completion, status: PutStatus, now: Instant) {
         completion.result.status = status;
         self.counters.record_completed(now.saturating_duration_since(completion.started_at));
@@ -394,7 +393,7 @@ impl StoreState {
         self.release(released, PutStatus::Ok, now);
     }
 
-    /// Sets whether puts wait for a slave. Puts that wait already are answered by the new mode.
+    /// Sets whether puts wait for a slave. The new mode also applies to puts that already wait.
     pub(crate) fn set_replication(&self, mode: ReplicationMode) {
         let released: Vec<UnreplicatedPut> = {
             let mut replication = self.group_commit.replication.lock();
@@ -418,7 +417,7 @@ impl StoreState {
             || self.group_commit.replication.lock().mode == ReplicationMode::Awaited
     }
 
-    /// Answers puts that have waited too long. Returns whether others still wait.
+    /// Times out overdue puts. Returns whether others still wait.
     pub(crate) fn expire(&self, now: Instant) -> bool {
         let mut timed_out = Vec::new();
         let mut has_pending = false;
@@ -449,14 +448,14 @@ impl StoreState {
         has_pending
     }
 
-    /// Answers the puts that wait for a slave, because the store closes.
+    /// Completes the puts that wait for a slave, because the store is closing.
     pub(crate) fn release_unreplicated(&self) {
         let puts: Vec<UnreplicatedPut> = self.group_commit.replication.lock().puts.drain(..).collect();
         self.release(puts, PutStatus::FlushSlaveTimeout, self.now());
     }
 }
 
-/// The log's end behind a record.
+/// The log's end after a record.
 pub(crate) fn end_of(record: &StoredRecord<'_>) -> LogEnd {
     LogEnd {
         position: record.physical_offset + record.bytes.len() as u64,

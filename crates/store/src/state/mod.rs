@@ -70,7 +70,7 @@ pub(crate) struct StoreState {
     pub(crate) exposed: Option<ExposedOffsets>,
     /// Bytes of the log are written up to here.
     pub(crate) written: AtomicU64,
-    /// They are on the disk up to here.
+    /// The log is synced up to here.
     pub(crate) flushed: AtomicU64,
     /// `sync_log` has made the log of a Raft group durable up to here.
     pub(crate) synced: AtomicU64,
@@ -80,9 +80,9 @@ pub(crate) struct StoreState {
     pub(crate) trimmed_to: AtomicU64,
     /// The used percentage of the disk when it was found too full; 0 while it is not.
     pub(crate) disk_full: AtomicU8,
-    /// The position before which retention would delete the log, were it not for waiting messages; 0 while they pin nothing.
+    /// Where retention would delete up to without pending messages; 0 while they pin nothing.
     pub(crate) pinned_before: AtomicU64,
-    /// The position up to which passes of retention may delete as things are.
+    /// How far further retention passes could currently delete.
     pub(crate) retention_horizon: AtomicU64,
     /// The end of the expired segments while they may stay for unread messages; 0 while none may.
     pub(crate) retained_expired_end: AtomicU64,
@@ -95,7 +95,7 @@ pub(crate) struct StoreState {
     /// Wakes the thread that makes these checks.
     pub(crate) maintenance_wake: Wake,
     pub(crate) on_disk_pressure: OnceLock<OnDiskPressure>,
-    /// No message waited before this position when a check last found the disk nearly full.
+    /// The retention pin at the last check that found space scarce.
     pub(crate) last_pin: AtomicU64,
     pub(crate) read_limits: RwLock<ReadLimits>,
     pub(crate) retention: RwLock<RetentionConfig>,
@@ -105,7 +105,7 @@ pub(crate) struct StoreState {
     pub(crate) checkpoint_ends: Mutex<Option<(u64, Vec<QueueEnd>)>>,
     /// Whether the log holds entries of a Raft group.
     pub(crate) is_raft_log: AtomicBool,
-    /// Whether the index has all messages, or is being built again.
+    /// Whether the index has all messages; false during a rebuild.
     pub(crate) is_index_complete: AtomicBool,
     /// Queues whose files were not checked since the store opened.
     pub(crate) unchecked_queues: Mutex<Vec<Arc<ConsumeQueue>>>,
@@ -179,15 +179,14 @@ impl StoreState {
         }
     }
 
-    /// Takes no more bytes of a master whose files have another size, which shows at `position`. Messages before it stay
-    /// readable. A restart cuts the rest off and requests it again.
+    /// Stops accepting bytes from a master with another segment size, detected at `position`. Earlier messages stay
+    /// readable. A restart truncates the rest and requests it again.
     pub(crate) fn reject_raw_from(&self, position: u64) {
         if self.size_mismatch_at.swap(position, Ordering::AcqRel) == u64::MAX {
             tracing::error!("{}", self.size_mismatch_error(position));
         }
     }
 
-    /// The error for the bytes of such a master.
     pub(crate) fn size_mismatch_error(&self, position: u64) -> StoreError {
         StoreError::SegmentSizeMismatch { position, segment_bytes: self.segments.segment_bytes() }
     }
@@ -205,7 +204,7 @@ impl StoreState {
         }
     }
 
-    /// The log's end behind a message, which follows `before`. Notes when store times go back there.
+    /// The log's end after `message`, which follows `before`. Records a clock rollback, if any.
     pub(crate) fn end_after(&self, before: &LogEnd, message: &LogEnd) -> LogEnd {
         let (last, time) = (before.timestamp, message.timestamp);
         if time >= last - CLOCK_TOLERANCE_MS {
@@ -277,13 +276,13 @@ impl StoreState {
         }
     }
 
-    /// Asks for a check of retention before the next periodic one.
+    /// Requests a retention check before the next periodic one.
     pub(crate) fn request_check(&self) {
         self.check_at.store(0, Ordering::Relaxed);
         self.maintenance_wake.wake();
     }
 
-    /// Whether such a check was asked for since the last call, or the log has entered another segment.
+    /// Whether a retention check was requested since the last call, or the log has entered another segment.
     pub(crate) fn take_check_request(&self) -> bool {
         let applied = self.applied();
         let next = self.segments.segment_start(applied) + self.segments.segment_bytes();
@@ -299,7 +298,7 @@ impl StoreState {
         self.is_failed.load(Ordering::Acquire)
     }
 
-    /// Called when the disk failed and what it kept is unknown: answers everything that waits, and ends the process.
+    /// Handles a disk failure: fails everything that waits, and ends the process.
     pub(crate) fn fail(&self, error: &StoreError) {
         if self.is_failed.swap(true, Ordering::AcqRel) {
             return;
@@ -324,6 +323,6 @@ pub(crate) struct LogEnd {
     pub(crate) position: u64,
     /// Where the last record before it begins; the end itself when there is none.
     pub(crate) last_record: u64,
-    /// When that was stored.
+    /// The last record's store time.
     pub(crate) timestamp: i64,
 }

@@ -1,7 +1,7 @@
-//! The floor that waiting messages set for retention, and the bound that unread messages set for expiry.
+//! Limits on retention: the pin set by pending messages, and the bound set by unread messages.
 //!
-//! Always true: no decision deletes the segment of a waiting message, however full the disk is. Unread messages pin nothing that
-//! a disk needs, and no waiting message moves out of a segment that they pin until the disk is near its limits.
+//! Invariant: a segment with a pending message is never deleted, however full the disk is. Unread messages pin nothing
+//! that the disk needs, and pending messages leave segments with unread messages only when the disk nears its limits.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,13 +21,13 @@ use crate::state::StoreState;
 use crate::unread::LocalQueues;
 
 impl StoreState {
-    /// The position of the first message that waits; `u64::MAX` without any.
+    /// The position of the first pending message; `u64::MAX` without any.
     pub(crate) fn first_pending_position(&self) -> u64 {
         let pending = self.hooks.pending.as_ref().filter(|_| !planted(Bug::WaitingDeleted));
         pending.map_or(u64::MAX, |pending| pending.first_position(self))
     }
 
-    /// Asks the store's owner to move the waiting messages that pin these segments.
+    /// Asks the store's owner to move the pending messages that pin these segments.
     pub(crate) fn move_pending(&self, pinned: PinnedSegments) {
         if let Some(pending) = &self.hooks.pending {
             pending.move_forward(PinnedSegments {
@@ -37,7 +37,7 @@ impl StoreState {
         }
     }
 
-    /// The position before which the last decision would have deleted the log, if waiting messages kept it from that.
+    /// Where the last decision would have deleted up to, if pending messages prevented that.
     pub(crate) fn pinned_before(&self) -> Option<u64> {
         Some(self.pinned_before.load(Relaxed)).filter(|before| *before > 0)
     }
@@ -50,7 +50,7 @@ impl StoreState {
         }
     }
 
-    /// Reports the unread messages that a deletion for a crowded disk is about to take.
+    /// Reports the unread messages that disk pressure is about to delete.
     pub(crate) fn report_unconsumed_before(&self, position: u64) {
         // Uploaded messages stay readable until they expire.
         let position = if self.is_tiered() { expired_before(self, position) } else { position };
@@ -66,14 +66,14 @@ impl StoreState {
         self.segments.segment_start(end.min(self.slaves_need_from.load(Relaxed)))
     }
 
-    /// The bytes of the segments that stay only while the disk is not crowded.
+    /// The bytes that are retained only until there is disk pressure.
     pub(crate) fn reclaimable_bytes(&self) -> u64 {
         let end = self.retained_expired_end.load(Relaxed).max(self.uploaded_before());
         end.saturating_sub(self.segments.start())
     }
 
-    /// Decides what retention deletes below the floor, and fills in `view.unread_from` for that. The floor is read after
-    /// `view.keep_from`, so a message that begins to wait meanwhile lies after both.
+    /// Decides what retention deletes below the pin, and fills in `view.unread_from`. The pin is read after
+    /// `view.retain_from`, so a message that becomes pending meanwhile lies after both.
     pub(crate) fn decide_with_pin(
         &self,
         config: &RetentionConfig,
@@ -182,7 +182,7 @@ fn first_position(segments: &Segments, queue: &ConsumeQueue, from: u64) -> Resul
         unit = queue.unit(offset)?;
     }
     match unit {
-        // A damaged unit must not lift the floor.
+        // A corrupt unit must not advance the pin.
         Some(unit) if matches_log(segments, queue, &unit)? => Ok(unit.physical_offset),
         _ => Ok(0),
     }

@@ -1,7 +1,9 @@
-//! What `exposed_offsets` does for a classic broker, for a replica of a Raft group with ASYNC_FLUSH (docs/design/consumers.md#when-the-log-loses-its-end).
+//! The counterpart of `exposed_offsets` for a Raft replica with ASYNC_FLUSH
+//! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: a replica hands out no offset beyond the reach of a message that is on its own disk. A committed message on one disk
-//! survives a power cut of all machines, so the gap that the next leader leaves covers every offset that a consumer has seen.
+//! Invariant: a replica exposes no offset beyond the `exposure_limit` of what it has synced. A committed message synced
+//! on one disk survives a power cut of all machines, so the next leader's offset gap covers every offset that a
+//! consumer has seen.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +12,7 @@ use crate::error::StoreError;
 use crate::state::StoreState;
 
 impl StoreState {
-    /// Called before offsets below `next` are handed out, which is beyond the queue's bound.
+    /// Called before offsets below `next`, which exceeds the queue's bound, are exposed.
     pub(crate) fn before_expose_raft(&self, queue: &ConsumeQueue, next: u64) -> Result<(), StoreError> {
         if !queue.has_consumers() {
             queue.exposed_bound.store(u64::MAX, Ordering::SeqCst);
@@ -72,7 +74,7 @@ impl StoreState {
     }
 }
 
-/// Notes that a queue is durable up to `end`.
+/// Records that a queue is durable up to `end`.
 fn raise_bound(queue: &ConsumeQueue, end: u64) {
     queue.exposed_end.fetch_max(end, Ordering::Relaxed);
     queue.exposed_bound.fetch_max(exposure_limit(end), Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! What a broker needs to look for an earlier copy of every message that it gets.
+//! Key lookups that let a broker check every incoming message for a duplicate.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use crate::state::read::key_scope::KeyScope;
 use crate::state::read::lookup::{KeyQuery, KeyResult};
 use crate::store::MessageStore;
 
-/// The topics in which a message waits for its time.
+/// The topics that hold delayed messages.
 const DELAY_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
 
 impl MessageStore {
@@ -41,7 +41,7 @@ impl MessageStore {
         self.state.query(query, Some(KeyHash::for_topic(topic)), &KeyScope::ALL)
     }
 
-    /// The status for a producer that waits for a slave, and whose visible message ends at this position.
+    /// The replication status of a visible message that ends at `end`.
     pub fn replication_status(&self, end: u64) -> PutStatus {
         self.state.group_commit.status_at(end)
     }

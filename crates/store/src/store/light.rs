@@ -20,8 +20,8 @@ impl MessageStore {
         self.or_remote(request, self.state.read_light(request))
     }
 
-    /// A light queue and its first messages from an offset on, for a consumer whose progress is kept behind the log: it does not wait
-    /// for the disk as a read with ASYNC_FLUSH does. The first message comes whatever its size.
+    /// A light queue and its messages from `from` on, for a consumer whose progress is recorded later in the same log.
+    /// Unlike a read with ASYNC_FLUSH, it needs no sync. The first message is returned whatever its size.
     pub fn light_messages(
         &self,
         name: &str,
@@ -30,7 +30,7 @@ impl MessageStore {
         bytes_max: usize,
     ) -> Result<Option<(LightQueue, Vec<LightMessage>)>, StoreError> {
         let Some(queue) = self.light().get(name) else { return Ok(None) };
-        // A session that was idle has one new message as a rule, and then no run is opened.
+        // Fast path without opening a run: an idle session usually has just one new message.
         let last = queue
             .last_unit()
             .filter(|last| last.offset == from && queue.last_position >= self.commit_log_min());
@@ -55,7 +55,7 @@ impl MessageStore {
             && let Some(tiered) = self.tiered_at(name, 0, from)?
         {
             let remote = tiered.messages(from, count_max, bytes_max)?;
-            // The queue may have expired meanwhile, and begun again.
+            // The queue may have expired and restarted meanwhile.
             let is_same =
                 self.light().get(name).is_some_and(|now| now.first_position == queue.first_position);
             if !remote.is_empty() && is_same {

@@ -41,7 +41,7 @@ use crate::state::read::key_scope::KeyScope;
 use crate::state::read::lookup::{KeyQuery, KeyResult};
 use crate::state::{OnReadable, StoreState};
 
-/// Messages on one machine.
+/// A local message store.
 #[derive(Debug)]
 pub struct MessageStore {
     pub(crate) state: Arc<StoreState>,
@@ -50,7 +50,7 @@ pub struct MessageStore {
     pub(crate) writer: Option<LogWriter>,
     /// What is released when the store closes.
     open: Mutex<Option<OpenResources>>,
-    /// Whether the last run did not close it.
+    /// Whether the last run ended without a close.
     is_after_crash: bool,
 }
 
@@ -64,14 +64,14 @@ pub(crate) struct LogWriter {
 #[derive(Debug)]
 struct OpenResources {
     workers: Vec<Worker>,
-    /// Stops last: it may have gigabytes to release then, and the last flush must not wait for that.
+    /// Stops last: it may have gigabytes to release, and must not delay the last flush.
     release: Option<Worker>,
     abort: PathBuf,
     _lock: DiskLock,
 }
 
 impl MessageStore {
-    /// Stops cleanly: everything accepted is answered and on the disk. Closing twice is no error.
+    /// Stops cleanly: every accepted put is completed and synced. Idempotent.
     pub fn close(&self) -> Result<(), StoreError> {
         let Some(open) = self.open.lock().take() else { return Ok(()) };
         if let Some(writer) = &self.writer {
@@ -88,7 +88,7 @@ impl MessageStore {
         self.maintenance.close()?;
         let (disk, root) = (&self.state.disk, &self.state.config.root);
         if self.writer.is_some() && self.maintenance.is_fast_close() {
-            // Only after a crash does RocketMQ read from the log what the files of the queues lack, so `abort` stays.
+            // Keep `abort`: RocketMQ recovers the unwritten units from the log only after a crash.
             tracing::info!(
                 "closed without writing all consume queues; before RocketMQ opens this store, start and stop it with \
                  flushConsumeQueuesPerCheckpoint=100000000"
@@ -101,7 +101,7 @@ impl MessageStore {
         Ok(())
     }
 
-    /// The queue to put into; it exists from now on.
+    /// Gets or creates a queue.
     pub fn queue(&self, topic: &str, queue_id: u32) -> Result<Arc<ConsumeQueue>, StoreError> {
         self.state.queues.get_or_create(topic, queue_id)
     }
@@ -132,22 +132,21 @@ impl MessageStore {
             .map_err(|(error, _)| error)
     }
 
-    /// Stores messages like `put`, but does not wake the append thread: the caller calls `append_inline` as soon as it has put all that
-    /// it has.
+    /// Like `put`, but does not wake the append thread. The caller must call `append_inline` after its last put.
     pub fn put_deferred(&self, put: Put) -> Result<(), StoreError> {
         self.try_put(put, AppendedBy::Caller, AdmissionClass::Send, PutSource::Producer)
             .map_err(|(error, _)| error)
     }
 
-    /// Appends the waiting puts on this thread, and answers them. If another thread appends already, that one does it. Not to be
-    /// called by an `ArrivalListener` or a `Done`.
+    /// Appends the queued puts on this thread, unless another thread is appending. Must not be called from an
+    /// `ArrivalListener` or a `PutCallback`.
     pub fn append_inline(&self) {
         if let Some(writer) = &self.writer {
             commit_log::append_inline(&writer.queue);
         }
     }
 
-    /// Stores messages; `done` gets every outcome, a refusal included. `is_appended_here` says that the caller appends them with
+    /// Stores messages; `done` gets every outcome, including a rejection. With `is_inline`, the caller must call
     /// `append_inline` soon.
     pub fn put_as(&self, admission: AdmissionClass, source: PutSource, put: Put, is_inline: bool) {
         let appended_by = if is_inline { AppendedBy::Caller } else { AppendedBy::AppendThread };
@@ -156,7 +155,7 @@ impl MessageStore {
         }
     }
 
-    /// Returns a request that is refused.
+    /// On rejection, returns the request with the error.
     fn try_put(
         &self,
         put: Put,
@@ -210,8 +209,8 @@ impl MessageStore {
         Ok(())
     }
 
-    /// Calls `readable` with the end of what `read_log` gives, each time it has moved. The call runs on threads of the store, which
-    /// wait for it. Only the first caller's function is kept.
+    /// Registers a callback for each advance of [`Self::readable`]. It runs on the store's threads and blocks them.
+    /// Only the first registration counts.
     pub fn on_readable(&self, readable: impl Fn(u64) + Send + Sync + 'static) {
         if self.state.readable.set(OnReadable(Box::new(readable))).is_ok() {
             self.state.notify_readable();
@@ -229,17 +228,17 @@ impl MessageStore {
         self.state.segments.segment_bytes()
     }
 
-    /// The visible message that begins at a physical offset, as it lies in the log. One that is damaged beyond repair counts as missing.
+    /// The visible message at a physical offset, as stored. One that is corrupt beyond repair counts as missing.
     pub fn message_at(&self, physical_offset: u64) -> Result<Option<Bytes>, StoreError> {
         self.state.message_at(physical_offset)
     }
 
-    /// A message of the log as its queue gives it: with its place there, which may differ from the offset in the log.
+    /// Patches a message's logical queue offset into it, which may differ from the stored offset.
     pub fn with_logical_offset(&self, message: Bytes) -> Result<Bytes, StoreError> {
         self.state.with_logical_offset(message)
     }
 
-    /// The place in its queue of the message that begins at a physical offset.
+    /// The logical queue offset of the message at a physical offset.
     pub fn logical_offset_of(
         &self,
         queue: &ConsumeQueue,
@@ -248,15 +247,15 @@ impl MessageStore {
         self.state.logical_offset_of(queue, physical_offset)
     }
 
-    /// Calls `found` with each visible message behind `from`, in the order of the log. A message must begin or end at `from`.
-    /// It skips what retention deletes meanwhile, and fails at damage that another replica can repair.
+    /// Calls `visit` for each visible message from `from` on, which must be a record boundary. Skips what retention
+    /// deletes meanwhile, and fails at corruption that another replica can repair.
     pub fn messages_since(&self, from: u64, visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
-        // The walk checks the entries that it enters, and may begin inside one.
+        // Verify the first entry here: the walk may start inside it, and checks only entries that it enters.
         self.message_at(from)?;
         self.walk_since(from, LogReader::repair_or_skip, visit)
     }
 
-    /// Like [`Self::messages_since`], but it skips all damage.
+    /// Like [`Self::messages_since`], but skips all corruption.
     pub fn intact_messages_since(&self, from: u64, visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         self.walk_since(from, LogReader::skip_corrupt, visit)
     }
@@ -287,7 +286,7 @@ impl MessageStore {
         Ok(self.state.message_at(at)?.map(|message| (at, message)))
     }
 
-    /// The store time of the log's first kept message.
+    /// The store time of the log's first retained message.
     pub fn earliest_log_time(&self) -> Result<Option<i64>, StoreError> {
         self.state.earliest_log_time()
     }
@@ -297,19 +296,19 @@ impl MessageStore {
         self.query_in(query, &KeyScope::ALL)
     }
 
-    /// The same, but it may omit messages outside of a scope.
+    /// Like [`Self::query`], but may omit messages outside `scope`.
     pub fn query_in(&self, query: &KeyQuery<'_>, scope: &KeyScope) -> Result<KeyResult, StoreError> {
         self.state.query(query, None, scope)
     }
 
-    /// Deletes the queues of a topic. Its messages stay in the log until retention deletes them. Puts that are under way into these
-    /// queues are refused, or, in a log that the caller writes, are the first messages of the queues that replace them.
-    /// There the files stay until a checkpoint covers the deletion: a power cut may still take it out of the log.
+    /// Deletes a topic's queues; its messages stay in the log until they expire. In-flight puts are rejected. On a log
+    /// that the caller writes, they instead go to successor queues, and the files stay until a checkpoint covers the
+    /// deletion, which a power cut could still undo.
     pub fn delete_topic(&self, topic: &str) -> Result<(), StoreError> {
         self.delete_topics(&[topic])
     }
 
-    /// The same for several topics, which share the two checkpoints that a deletion needs.
+    /// Like [`Self::delete_topic`] for several topics, which share a deletion's two checkpoints.
     pub fn delete_topics(&self, topics: &[&str]) -> Result<(), StoreError> {
         let deleting: HashSet<&str> = topics.iter().copied().filter(|topic| self.has_topic(topic)).collect();
         if deleting.is_empty() {
@@ -322,7 +321,7 @@ impl MessageStore {
             }
             return Ok(());
         }
-        // As in the maintenance: a later checkpoint would repeat a failed sync, and trust what the disk may have dropped.
+        // A failed sync is fatal: a later checkpoint would retry it and trust data that the disk may have dropped.
         let fail_unless_full = |error: &StoreError| {
             if !error.is_full() {
                 self.state.fail(error);
@@ -335,7 +334,7 @@ impl MessageStore {
                 .inspect_err(fail_unless_full)?;
         }
         let delete = |topic: &&str| self.state.queues.delete_topic(topic).map(drop);
-        // A topic that fails keeps no other one from being deleted.
+        // One topic's failure must not block the others.
         let deleted: Vec<_> = topics.iter().filter(|topic| deleting.contains(*topic)).map(delete).collect();
         // A recovery that begins at this checkpoint does not read the topics' messages again, which would bring the queues back.
         let stored = self.maintenance.checkpoint().inspect_err(fail_unless_full);
@@ -383,8 +382,8 @@ impl MessageStore {
         Ok(unused)
     }
 
-    /// Checks the disk now, as the maintenance does by itself: refuses or takes messages, and deletes what has expired, at any hour
-    /// when an operator asks for it. Returns how many segments were deleted.
+    /// Runs the periodic disk check now: accepts or rejects sends, and deletes expired segments (at any hour if
+    /// `is_manual`). Returns how many were deleted.
     pub fn clean(&self, is_manual: bool) -> Result<usize, StoreError> {
         self.maintenance.clean(is_manual)
     }
@@ -399,12 +398,12 @@ impl MessageStore {
         self.maintenance.checkpoint()
     }
 
-    /// Builds queues that were found damaged again from the log, as the maintenance does by itself.
+    /// Rebuilds corrupt queues from the log, as maintenance does periodically.
     pub fn rebuild_queues(&self) -> Result<(), StoreError> {
         self.maintenance.rebuild_queues(None)
     }
 
-    /// Answers puts that have waited too long by `now`, as the maintenance does by itself.
+    /// Times out the puts that are overdue at `now`, as a background thread does periodically.
     pub fn expire(&self, now: Instant) {
         self.state.expire(now);
     }
@@ -420,7 +419,7 @@ impl MessageStore {
         (position >= self.commit_log_min()).then_some(position)
     }
 
-    /// Numbers for operators.
+    /// The store's metrics.
     pub fn stats(&self) -> Result<StoreStats, StoreError> {
         let state = &self.state;
         let space = self.maintenance.log_space()?;
@@ -441,7 +440,7 @@ impl MessageStore {
         })
     }
 
-    /// How long the append now under way has been under way: above `osPageCacheBusyTimeOutMills` the broker refuses sends.
+    /// How long the current append has been running. Above `osPageCacheBusyTimeOutMills` the broker rejects sends.
     pub fn append_stalled(&self) -> std::time::Duration {
         self.state.counters.append_stalled(self.state.now())
     }

@@ -1,8 +1,9 @@
-//! What an offset means that RocketMQ has recorded, in a queue whose offsets it assigned twice (docs/adr/0063-rehearsed-move.md).
+//! Translates offsets that RocketMQ recorded, in a queue where it assigned offsets twice
+//! (docs/adr/0063-rehearsed-move.md).
 //!
-//! A RocketMQ broker that lost the last units of a queue counts on from those that it has. This store keeps every message, so from
-//! there on a message's place is higher than the offset that it bears. Always true: no RocketMQ broker had a message at a higher
-//! offset than its place here.
+//! A RocketMQ broker that lost a queue's last units reuses their offsets. This store keeps every message, so from there
+//! on logical offsets exceed stored ones by a "shift". Invariant: no RocketMQ broker had a message at a higher offset
+//! than its logical offset here.
 
 use std::ops::Range;
 
@@ -13,26 +14,26 @@ use crate::commit_log::queue_offset;
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 
-/// The places of a queue in runs, each with the difference between a place and the offset that its message bears.
+/// Ranges of a queue's logical offsets, each with its shift: logical minus stored offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OffsetShifts(Vec<(Range<u64>, i64)>);
 
 impl OffsetShifts {
-    /// Whether any message is not at the offset that it bears.
+    /// Whether any logical offset differs from the stored one.
     pub fn is_shifted(&self) -> bool {
         self.0.iter().any(|(_, shift)| *shift != 0)
     }
 
-    /// Where a reader continues that RocketMQ had at this offset. In doubt it repeats messages.
+    /// The logical offset at which a consumer with this RocketMQ offset resumes. Errs towards redelivery.
     pub fn resume_offset(&self, offset: u64) -> u64 {
         let nth = self.0.iter().position(|(range, shift)| apply_shift(offset, *shift) <= range.end);
-        // A lower shift later on shows that a broker has counted the places, and the offset may be one already.
+        // A later, lower shift shows that a broker used logical offsets, so `offset` may already be one.
         let from_there = &self.0[nth.unwrap_or_else(|| self.0.len().saturating_sub(1))..];
         apply_shift(offset, from_there.iter().map(|(_, shift)| *shift).min().unwrap_or(0))
     }
 
-    /// The places of all messages that RocketMQ may have had at this offset of its queue. The shift of a later run counts too: the
-    /// broker that caused it had lacked units since some earlier time.
+    /// The logical offsets of all messages that RocketMQ may have had at `offset`. Later ranges' shifts count too,
+    /// because the broker that caused one was missing units since some earlier time.
     pub fn candidates(&self, offset: u64) -> Vec<u64> {
         let mut found = Vec::new();
         for (nth, (range, own)) in self.0.iter().enumerate() {
@@ -56,21 +57,21 @@ impl OffsetShifts {
     }
 }
 
-/// A message that bears more than its place follows a gap, which RocketMQ's queues do not count either.
+/// Ignores a negative shift: it follows a gap, which RocketMQ's queues do not count either.
 fn apply_shift(offset: u64, shift: i64) -> u64 {
     offset.saturating_add_signed(shift.max(0))
 }
 
 impl MessageStore {
-    /// The shifts of a queue that RocketMQ still wrote when it ended at `end`. Later messages may be RocketMQ's, or already this
-    /// broker's, which bear their places again.
+    /// The shifts of a queue that RocketMQ was still writing at offset `end`. Later messages may be RocketMQ's, or this
+    /// broker's, which have no shift.
     pub fn shifts_around(&self, queue: &ConsumeQueue, end: u64) -> Result<OffsetShifts, StoreError> {
         let max = queue.max_offset();
         let later = (0..u64::BITS).map(|bit| end.saturating_add(1 << bit)).take_while(|end| *end < max);
         self.shifts(queue, [end.min(max)].into_iter().chain(later).chain([max]))
     }
 
-    /// The places of the messages before a position of the log that bear these offsets. An offset that several bear is left out.
+    /// Maps stored offsets of messages before `position` to logical offsets, omitting ambiguous ones.
     pub fn unique_logical_offsets(
         &self,
         queue: &ConsumeQueue,
@@ -92,7 +93,7 @@ impl MessageStore {
         Ok(found)
     }
 
-    /// The shifts up to the last of `ends`, which rise. Between two ends it bisects, so it reads few messages.
+    /// The shifts up to the last of the ascending `ends`. Bisects between them, to read few messages.
     fn shifts(
         &self,
         queue: &ConsumeQueue,
@@ -117,7 +118,7 @@ impl MessageStore {
         Ok(shifts)
     }
 
-    /// The shift of the first message from this place on; 0 if there is none.
+    /// The shift of the first message from `logical` on; 0 if there is none.
     fn shift_at(&self, queue: &ConsumeQueue, mut logical: u64) -> Result<i64, StoreError> {
         let mut unit = queue.unit(logical)?;
         if unit.is_some_and(|unit| unit.is_hole()) {
@@ -135,7 +136,7 @@ impl MessageStore {
 mod tests {
     use super::*;
 
-    /// The offsets 8 and 9 were assigned twice. This broker has written the messages from place 20 on.
+    /// Offsets 8 and 9 were assigned twice. This broker wrote the messages from logical offset 20 on.
     fn shifts() -> OffsetShifts {
         OffsetShifts(vec![(0..10, 0), (10..20, 2), (20..30, 0)])
     }

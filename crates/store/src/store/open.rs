@@ -1,7 +1,7 @@
-//! How a store is opened: which process may open it, what is recovered, and in which order its parts start.
+//! Opens a store: locks the directory, recovers, and starts the background threads.
 //!
-//! Always true: one process at a time works in a directory; while `abort` exists the store is open, was not closed, or
-//! lacks units in the files of its queues.
+//! Invariant: one process at a time uses a directory. While `abort` exists, the store is open, crashed, or has units
+//! missing from its queue files.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use crate::recovery::startup::{self, RecoveredQueues, RecoveryInput, STARTUP_CHE
 use crate::state::StoreState;
 use crate::state::exposed_offsets::ExposedOffsets;
 
-/// How long a start builds damaged queues again before the store serves. The rest is built meanwhile.
+/// How long startup rebuilds corrupt queues before it continues in the background.
 const STARTUP_REBUILD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl MessageStore {
@@ -41,7 +41,7 @@ impl MessageStore {
         Self::open_locked(lock(&config, &*disk)?, config, disk, hooks)
     }
 
-    /// The same for a caller that has the lock of the directory. The store keeps `lock` until it is closed.
+    /// Like [`Self::open`], for a caller that holds the directory's lock. The store keeps `lock` until it is closed.
     pub fn open_locked(
         lock: DiskLock,
         config: StoreConfig,
@@ -66,7 +66,7 @@ impl MessageStore {
         Self::open_locked_on(lock(&config, &*disk)?, segments, config, disk, hooks)
     }
 
-    /// The same for a caller that has the lock of the directory.
+    /// Like [`Self::open_on`], for a caller that holds the directory's lock.
     pub fn open_locked_on(
         lock: DiskLock,
         segments: Arc<Segments>,
@@ -90,6 +90,7 @@ impl MessageStore {
         let file = CheckpointFile::new(disk.clone(), &config.root);
         let checkpoint = file.load()?;
         let was_open = disk.exists(&abort);
+        // `abort` can get lost, so a checkpoint that is not marked closed also means a crash.
         let is_crash = was_open || (checkpoint.position.is_some() && !checkpoint.is_closed);
         if is_writer && checkpoint.is_raft_log {
             return Err(StoreError::RaftOwnedLog { position: checkpoint.position.unwrap_or_default() });
@@ -102,6 +103,7 @@ impl MessageStore {
             Some(newest) if newest.crc == checkpoint.queue_ends => {
                 Some((newest.queues.clone(), std::mem::take(&mut newest.buffered)))
             }
+            // A crash came between storing the ends and their checkpoint: find the file that matches.
             _ => queue_ends.load(Some(checkpoint.queue_ends))?.map(|ends| (ends.queues, ends.buffered)),
         }
         .unzip();
@@ -109,7 +111,7 @@ impl MessageStore {
         let ends_position =
             checkpoint.position.map_or(newest.position, |position| position.min(newest.position));
         let checkpoint_ends = ends.as_ref().filter(|_| !is_writer && !checkpoint.is_corrupt).cloned();
-        // A Raft group's version keeps earlier releases away from messages of light queues.
+        // In Raft mode, the group version prevents earlier releases from handling light queue messages.
         let is_light_indexed =
             !is_writer || checkpoint.is_light_indexed || segments.start() == segments.end();
         let uses_light = config.light_enabled || checkpoint.has_light;
@@ -153,6 +155,7 @@ impl MessageStore {
             *state.clock_rollbacks.write() = checkpoint.clock_rollbacks.clone();
         }
         state.is_raft_log.store(checkpoint.is_raft_log, Ordering::Release);
+        // Recovery may truncate below the marker, so remove it first. Creating `abort` syncs the directory.
         let flushed = FlushMarker::take(&*disk, &state.config.root)?;
         create_abort_file(&*disk, &abort)?;
         let mut rebuild =
@@ -173,6 +176,7 @@ impl MessageStore {
         state.restart_at(end);
         *state.unchecked_queues.lock() = state.queues.filter(|queue| !queue.is_verified());
         let deadline = state.now() + STARTUP_CHECK_TIMEOUT;
+        // Rebuild the index for a short time here; a background thread does the rest.
         while let Some(work) = &mut rebuild
             && (state.now() <= deadline || state.config.maintenance_paused)
         {
@@ -190,7 +194,7 @@ impl MessageStore {
         let maintenance = Arc::new(Maintenance::new(state.clone(), flush, files, checkpoint));
         ignore_disk_full(maintenance.mark_open(), "a checkpoint")?;
         if !start.is_exact {
-            // The maintenance stores one when there is room again; until then the old one counts.
+            // On a full disk the old checkpoint stays valid, and maintenance retries.
             ignore_disk_full(maintenance.checkpoint(), "a checkpoint")?;
         }
         let deadline = (!state.config.maintenance_paused).then(|| state.now() + STARTUP_REBUILD_TIMEOUT);
@@ -201,7 +205,8 @@ impl MessageStore {
             maintenance,
             writer,
             open: Mutex::new(Some(OpenResources { workers: Vec::new(), release: None, abort, _lock: lock })),
-            // A replica's short close may leave the blanking after an earlier crash to this run. It has answered every send.
+            // A replica's fast close may leave stale units, so `is_crash` can be set although every send was
+            // acknowledged.
             is_after_crash: if is_writer { is_crash } else { was_open },
         };
         store.start_workers(rebuild)?;
@@ -228,7 +233,7 @@ fn lock(config: &StoreConfig, disk: &dyn Disk) -> Result<DiskLock, StoreError> {
     })
 }
 
-/// While this file exists the store is open, was not closed, or lacks units in the files of its queues.
+/// Creates the marker of a store that is open, crashed, or has units missing from its queue files.
 fn create_abort_file(disk: &dyn Disk, path: &std::path::Path) -> Result<(), StoreError> {
     let failed = |error| DiskError::io("create", path, error);
     disk.open(path, OpenMode::Create).map_err(failed)?;

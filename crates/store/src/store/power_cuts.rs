@@ -7,7 +7,7 @@ use crate::error::StoreError;
 use crate::store::MessageStore;
 
 impl MessageStore {
-    /// Makes sure that no power cut takes a message that is visible now. State that is derived from messages may be written then.
+    /// Makes all visible messages durable, so that state derived from them may be persisted.
     pub fn sync_visible(&self) -> Result<(), StoreError> {
         match (self.state.config.flush, &self.writer) {
             (FlushDiskType::Sync, _) => Ok(()),
@@ -16,8 +16,8 @@ impl MessageStore {
         }
     }
 
-    /// Notes where the log ended after a power cut that may have taken entries (Raft mode, on the leader). Each queue that has had no
-    /// message since then leaves a gap before its next one.
+    /// Records where the log ended after a power cut that may have lost entries (Raft leader). Each queue without a
+    /// message since then leaves an offset gap before its next one.
     pub fn resume_after_power_cut(&self, position: u64) {
         // A queue that a snapshot brought does not know where its expired messages were.
         let position = if position < self.commit_log_min() { 0 } else { position };
@@ -30,8 +30,8 @@ impl MessageStore {
             .map_or_else(|| self.max_offset(topic, queue_id), |queue| queue.next_offset())
     }
 
-    /// Prepares a classic store for a group, which does not know such offsets: a queue without messages ends at its next offset
-    /// from now on, as if they had expired. Returns whether a queue with messages has yet to leave a gap.
+    /// Prepares a classic store for a Raft group, which does not know its pending offset gaps: each empty queue's end
+    /// moves past its gap. Returns whether a non-empty queue still has a pending gap.
     pub fn resolve_gaps(&self) -> Result<bool, StoreError> {
         let pending = self.state.queues.filter(|queue| queue.is_lost(queue.max_offset() + 1));
         let (empty, filled): (Vec<_>, Vec<_>) =

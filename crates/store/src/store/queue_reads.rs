@@ -42,7 +42,7 @@ impl MessageStore {
         self.or_remote(request, local).map(|(read, _)| read)
     }
 
-    /// The message at an offset of a queue. It bears that offset, unless the queue is a light one.
+    /// The message at an offset of a queue. It carries that offset, except in a light queue.
     pub fn message_in_queue(
         &self,
         topic: &str,
@@ -63,8 +63,9 @@ impl MessageStore {
         local
     }
 
-    /// Has the disk start to read messages that [`Self::message_in_queue`] will be asked for: at most
-    /// [`READ_AHEAD_REQUESTS`](crate::READ_AHEAD_REQUESTS), unless they are neighbours. Those reads report errors.
+    /// Starts disk reads for upcoming [`Self::message_in_queue`] calls: at most
+    /// [`READ_AHEAD_REQUESTS`](crate::READ_AHEAD_REQUESTS) messages, unless they are adjacent. Errors are left to those
+    /// calls.
     pub fn prefetch(&self, topic: &str, queue_id: u32, offsets: impl Iterator<Item = u64>) {
         let Some(queue) = self.find_queue(topic, queue_id) else { return };
         let units = offsets.filter_map(|offset| self.state.unit(&queue, offset).ok()?);
@@ -151,7 +152,7 @@ impl MessageStore {
         Ok(local)
     }
 
-    /// The store time of the queue's first kept message.
+    /// The store time of the queue's first retained message.
     pub fn earliest_time(&self, topic: &str, queue_id: u32) -> Result<Option<i64>, StoreError> {
         self.store_time(topic, queue_id, self.min_offset(topic, queue_id))
     }

@@ -1,7 +1,7 @@
-//! Reads below the local log, from tiered storage.
+//! Reads from tiered storage, for offsets below the local log.
 //!
-//! Always true: whether a read was local is decided after it. Retention may delete a segment at any moment, and a local read skips
-//! what is deleted.
+//! Invariant: whether a read was local is decided after the read, because retention may delete a segment at any moment
+//! and a local read skips deleted messages.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ pub(super) struct TieredQueue<'a> {
     store: &'a MessageStore,
     log: &'a dyn RemoteLog,
     queue: RemoteQueue<'a>,
-    /// Its first offset there; for a light queue it may be too low.
+    /// The first offset in tiered storage; for a light queue it may be too low.
     pub(super) min: u64,
 }
 
@@ -43,7 +43,7 @@ impl MessageStore {
         self.state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.unread_from())
     }
 
-    /// Lets a queue that never had a message here go on behind its uploaded ones. Only before the store takes messages.
+    /// Resumes a locally empty queue after its uploaded messages. Call it before the store accepts messages.
     pub fn resume_queue(&self, topic: &str, queue_id: u32, end: u64) -> Result<(), StoreError> {
         let queue = self.queue(topic, queue_id)?;
         if queue.max_offset() == 0 { queue.set_end(end) } else { Ok(()) }
@@ -104,8 +104,8 @@ impl MessageStore {
             return Ok(remote);
         }
         let (mut read, offsets) = local?;
-        // The offset that follows OFFSET_TOO_SMALL must not be below the first one, or consumers would ask again for ever. An offset
-        // above the first one is in a gap between the uploaded messages and the local ones.
+        // After OFFSET_TOO_SMALL the next offset must not be below `min_offset`, or consumers would loop forever. An
+        // offset above `tiered.min` is in a gap between uploaded and local messages.
         if read.status != GetStatus::OffsetTooSmall || from > tiered.min {
             read.min_offset = read.min_offset.min(tiered.min);
         }
@@ -177,7 +177,7 @@ impl TieredQueue<'_> {
         bytes_max: usize,
     ) -> Result<Vec<LightMessage>, StoreError> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
-        // A consumer's progress needs a position in its light queue, also behind a message that is gone.
+        // Consumer progress needs a position in the light queue, even for a deleted message.
         let first_position =
             if let RemoteQueue::Light { queue, .. } = self.queue { queue.first_position } else { 0 };
         self.log.read(

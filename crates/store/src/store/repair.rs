@@ -1,6 +1,7 @@
-//! Replaces the damaged records of a classic store by the copies of another broker (docs/design/storage.md#corruption-and-its-repair).
+//! Repairs a classic store's corrupt records with another broker's copies
+//! (docs/design/storage.md#corruption-and-its-repair).
 //!
-//! Always true: a copy is written only where the log is damaged, and only if it is sound and bears that position.
+//! Invariant: a copy is written only over corruption, and only if it is intact and has that stored position.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,30 +14,30 @@ use crate::commit_log::{HEAD_BYTES, StoredRecord, body_crc_of, next_record_after
 use crate::error::StoreError;
 
 impl MessageStore {
-    /// Sets whether another broker may have copies. While one may, a read of a damaged record fails with
-    /// [`StoreError::RepairPending`], and requests its repair.
+    /// Sets whether another broker may have copies. If so, reading a corrupt record requests its repair and fails with
+    /// [`StoreError::RepairPending`].
     pub fn offer_repair(&self, is_offered: bool) {
         self.state.segments.offer_repair(is_offered.then_some(0));
     }
 
-    /// Takes the positions of the damaged records that readers have met. A reader that still waits requests its record again.
+    /// Takes the positions of the corrupt records that readers have met. A waiting reader repeats its request.
     pub fn take_repair_requests(&self) -> BTreeSet<u64> {
         self.state.segments.take_repair_requests()
     }
 
-    /// Lets readers skip the damaged record at a position, because it has no intact copy.
+    /// Lets readers skip the corrupt record at `position`, because no intact copy exists.
     pub fn refuse_repair(&self, position: u64) {
         self.state.segments.refuse_repair(position);
     }
 
-    /// The part of a segment from a damaged record to the next sound one. It reads the disk.
+    /// The range from a corrupt record to the next intact one, within its segment. Reads the disk.
     pub fn corrupt_range_at(&self, position: u64) -> Result<Range<u64>, StoreError> {
         let segments = &self.state.segments;
         let limit = self.applied().min(segments.segment_start(position) + segments.segment_bytes());
         Ok(position..next_record_after(segments, position, limit)?.unwrap_or(limit))
     }
 
-    /// Whether these bytes can replace the first record of a damaged part. It reads the disk.
+    /// Whether `copy` can replace the first record of a corrupt range. Reads the disk.
     pub fn is_intact_copy(&self, corruption: &Range<u64>, copy: &[u8]) -> Result<bool, StoreError> {
         let position = corruption.start;
         let is_intact = StoredRecord::parse(copy).is_some_and(|record| {
@@ -54,8 +55,8 @@ impl MessageStore {
         Ok(!is_other_message && own != copy)
     }
 
-    /// Writes intact copies into one segment, durably. What else the disk cannot read there is damaged from then on, until a reader
-    /// requests its repair too.
+    /// Durably writes intact copies into one segment. Its other unreadable ranges become ordinary corruption, repaired
+    /// when a reader meets them.
     pub fn repair(&self, copies: &[(u64, Bytes)]) -> Result<(), StoreError> {
         let segments = &self.state.segments;
         let Some((first, _)) = copies.first() else { return Ok(()) };

@@ -28,7 +28,7 @@ use crate::store::MessageStore;
 pub enum QueueEndsPolicy {
     /// Queues whose messages have all expired keep their ends, and `clear_deleted_topics` may follow.
     Retain,
-    /// Nothing of them is used: the caller has the ends from a snapshot.
+    /// The old ends are dropped: the caller has ends from a snapshot.
     Discard,
 }
 
@@ -58,15 +58,15 @@ impl MessageStore {
         })
     }
 
-    /// Makes records that the log's owner wrote at `position` visible (Raft mode). Only the disk can make this fail: no entry may end
-    /// all replicas.
+    /// Makes visible the records that the log's owner wrote at `position` (Raft mode). Fails only on disk errors, so
+    /// that a bad entry cannot stop all replicas.
     pub fn apply(&self, position: u64, bytes: &[u8]) -> Result<DispatchResult, StoreError> {
         self.state.apply(position, bytes)
     }
 
-    /// Makes the messages of the log from one position to another visible, where entries are not applied one by one (Raft mode):
-    /// behind a snapshot, in what a classic store left, and when queues have to be built again. All of it must be committed.
-    /// `deleted_topics` returns the topics that an entry with changes of tables deletes; `None` if it cannot read the entry.
+    /// Dispatches a committed range of the log in bulk (Raft mode): after a snapshot, for a classic store's messages,
+    /// or to rebuild queues. `deleted_topics` returns the topics that a table-change entry deletes, or `None` if it is
+    /// unreadable.
     pub fn apply_log(
         &self,
         from: u64,
@@ -76,7 +76,7 @@ impl MessageStore {
         self.apply_checked_log(from, to, deleted_topics, &mut |_| true)
     }
 
-    /// The same, and asks `is_intact` about each position before it reads there. It fails at the first one that is not.
+    /// Like [`Self::apply_log`], but fails at the first position that `is_intact` rejects.
     pub fn apply_checked_log(
         &self,
         from: u64,
@@ -87,8 +87,8 @@ impl MessageStore {
         self.state.apply_log(from, to, deleted_topics, is_intact)
     }
 
-    /// Empties the queues of topics that were deleted before the last checkpoint, when `apply_log` has built all queues again (Raft
-    /// mode). The log of a group may begin with that of a classic store, which does not have the deletions of topics.
+    /// After `apply_log` has rebuilt all queues, empties those of topics deleted before the last checkpoint (Raft
+    /// mode). A Raft log may begin with a classic log, which records no deletions.
     pub fn clear_deleted_topics(&self) -> Result<(), StoreError> {
         let Some((position, ends)) = self.state.checkpoint_ends.lock().take() else { return Ok(()) };
         let with_messages = ends.iter().filter(|end| end.end > 0);
@@ -101,7 +101,7 @@ impl MessageStore {
         self.state.queues.filter(is_deleted).iter().try_for_each(|queue| queue.restart_at(0))
     }
 
-    /// Notes that everything before `position` is applied, where no message ends there (Raft mode).
+    /// Advances the applied position past entries without messages (Raft mode).
     pub fn skip_to(&self, position: u64) {
         self.state.skip_to(position);
     }
@@ -117,30 +117,31 @@ impl MessageStore {
         self.state.counters.record_rejected();
     }
 
-    /// Notes that the log's owner has deleted `files` segments, of which `early` had not expired (Raft mode).
+    /// Records that the log's owner deleted `files` segments, of which `early` had not expired (Raft mode).
     pub fn report_deleted(&self, files: usize, early: usize) {
         self.state.report_deleted(files, early);
     }
 
-    /// Notes that the log, and what its owner derives from it, is on the disk up to `position` (Raft mode): checkpoints go no further.
+    /// Records that the log, and what its owner derives from it, is durable up to `position` (Raft mode). Checkpoints
+    /// go no further.
     pub fn on_log_flushed(&self, position: u64) {
         self.state.flushed.fetch_max(position, Ordering::AcqRel);
     }
 
-    /// Reads where the log and the queues end, for `checkpoint_at` (Raft mode). The owner's `stop` keeps it from applying entries from
-    /// just before that moment on; its result is returned.
+    /// Captures where the log and the queues end, for `checkpoint_at` (Raft mode). Calls `stop` just before, for the
+    /// owner to pause applying entries, and returns its result.
     pub fn snapshot_ends<T>(&self, stop: impl FnOnce() -> T) -> (EndsSnapshot, T) {
         EndsSnapshot::capture(&self.state, stop)
     }
 
-    /// Stores a checkpoint of that moment, if `on_log_flushed` has reached it (Raft mode). Under load the present moment is never on the
-    /// disk.
+    /// Stores a checkpoint of `snapshot` if `on_log_flushed` has reached it (Raft mode). Under load the current end is
+    /// never durable.
     pub fn checkpoint_at(&self, snapshot: EndsSnapshot) -> Result<(), StoreError> {
         self.maintenance.checkpoint_at(snapshot)
     }
 
-    /// Lets the coming `close` keep the newest units of the queues in its checkpoint, if very many queues would need their files. The
-    /// store then writes no checkpoint before that one. Neither RocketMQ nor the first release reads such units.
+    /// Lets the coming `close` buffer the queues' newest units in its checkpoint if there are very many queues to
+    /// write. No other checkpoint is stored until then. RocketMQ and the first release cannot read buffered units.
     pub fn request_fast_close(&self) {
         self.maintenance.request_fast_close();
     }
@@ -157,7 +158,8 @@ impl MessageStore {
         fill_checksum(record, position);
     }
 
-    /// Forgets the offsets that were assigned and not applied: every queue continues where its visible messages end (Raft mode).
+    /// Discards offsets that were assigned but not applied: every queue resumes after its last visible message (Raft
+    /// mode).
     pub fn clear_assigned_offsets(&self) {
         self.queue_offsets().reset();
         self.state.light.clear_assigned();
@@ -207,7 +209,7 @@ impl MessageStore {
         if let Some(position) = self.state.size_mismatch_at() {
             return Err(self.state.size_mismatch_error(position));
         }
-        // The waiting messages that keep this log get out of the way only through the master's bytes.
+        // Only the master's bytes can move the pending messages that pin this log.
         match self.refusal(if self.pinned_before().is_some() {
             AdmissionClass::Move
         } else {
@@ -218,8 +220,8 @@ impl MessageStore {
         }
     }
 
-    /// Notes, durably, where queues of the master end (slave mode). This log may begin behind their messages, or end before them.
-    /// If the store is opened as a master's later, it gives out no offset again that consumers saw on the old master.
+    /// Persists where the master's queues end (slave mode), even if this log lacks their messages. If this store later
+    /// becomes a master, it reissues no offset that consumers saw on the old one.
     pub fn record_issued_offsets(
         &self,
         ends: impl IntoIterator<Item = (Arc<str>, u32, u64)>,
@@ -231,8 +233,8 @@ impl MessageStore {
             .map_or(Ok(()), |exposed| exposed.record_issued_offsets(ends, &self.state.queues))
     }
 
-    /// Bytes of the log as they are, for slaves: at most `len_max`, inside one segment, and only what the flush mode
-    /// confirms; empty at the end. What the disk cannot read is sent as damaged: the slave goes on behind it.
+    /// Raw log bytes for slaves: at most `len_max`, within one segment and up to [`Self::readable`]; empty at the end.
+    /// Unreadable ranges are sent as corrupt bytes, which the slave skips.
     pub fn read_log(&self, position: u64, len_max: usize) -> Result<Bytes, StoreError> {
         let segment_bytes = self.state.segments.segment_bytes();
         let segment_left = segment_bytes - position % segment_bytes;
@@ -246,7 +248,7 @@ impl MessageStore {
         self.state.set_replication(replication);
     }
 
-    /// Notes that a slave has everything before this position, and answers the puts that waited for that.
+    /// Records a slave's ack up to `position`, and completes the puts that waited for it.
     pub fn on_replicated(&self, position: u64) {
         self.state.on_replicated(position);
     }

@@ -1,4 +1,4 @@
-//! What waiting and unread messages keep from retention, and the space that waiting ones may use to get out of its way.
+//! The store's API for retention: pending and unread messages, disk pressure and admission.
 
 use std::sync::atomic::Ordering;
 
@@ -10,29 +10,29 @@ use crate::store::MessageStore;
 use crate::unread::LocalQueues;
 
 impl MessageStore {
-    /// The position of the first message that still waits: for a delay level, a delivery time, a redelivery or the end of its
-    /// transaction. `u64::MAX` without any. It may block briefly, and works on followers and slaves too.
+    /// The position of the first pending message (delayed, awaiting redelivery, or half); `u64::MAX` without any. May
+    /// block briefly. Works on followers and slaves too.
     pub fn first_pending_position(&self) -> u64 {
         self.state.first_pending_position()
     }
 
-    /// Notes that retention wants to delete everything before `position`, and that waiting messages pin it. Returns at once:
-    /// the leader or master moves them forward in the background.
+    /// Requests that pending messages before `position` be moved forward, so that retention can delete there. The
+    /// leader or master does so in the background.
     pub fn move_pending_before(&self, position: u64) {
         self.move_pending(PinnedSegments { before: position, horizon: position, is_low_on_space: false });
     }
 
-    /// The same for a deletion that the disks of other replicas may need.
+    /// Like [`Self::move_pending_before`], for a deletion that other replicas' disks may need.
     pub fn move_pending(&self, pinned: PinnedSegments) {
         self.state.move_pending(pinned);
     }
 
-    /// Notes that waiting messages have moved, so that a crowded disk gets their segments at once.
+    /// Triggers a retention check after pending messages have moved, to free their segments at once.
     pub fn on_pending_moved(&self) {
         self.state.request_check();
     }
 
-    /// The position before which the last check of this disk would have deleted the log, if waiting messages kept it from that.
+    /// Where the last retention check would have deleted up to, if pending messages prevented that.
     pub fn pinned_before(&self) -> Option<u64> {
         self.state.pinned_before()
     }
@@ -52,12 +52,13 @@ impl MessageStore {
         self.state.unconsumed_from()
     }
 
-    /// Reports the unread messages that a deletion for a crowded disk is about to take (Raft mode). It visits all consumer offsets.
+    /// Reports the unread messages that disk pressure is about to delete (Raft mode). Visits all consumer offsets.
     pub fn report_unconsumed_before(&self, position: u64) {
         self.state.report_unconsumed_before(position);
     }
 
-    /// The bytes of expired segments that may stay for unread messages, as of the last check. They go when the disk is crowded.
+    /// The bytes of expired segments that may stay for unread messages until there is disk pressure, as of the last
+    /// check.
     pub fn retained_expired_bytes(&self) -> u64 {
         self.state.retained_expired_end.load(Ordering::Relaxed).saturating_sub(self.state.segments.start())
     }
@@ -67,8 +68,8 @@ impl MessageStore {
         self.state.is_unread_at_risk.load(Ordering::Relaxed)
     }
 
-    /// Calls `crowded` whenever a check finds that this disk needs the space of expired or uploaded segments (Raft mode). The call
-    /// must return at once. Only the first caller's function is kept.
+    /// Registers a non-blocking callback for when this disk needs the space of expired or uploaded segments (Raft
+    /// mode). Only the first registration counts.
     pub fn on_disk_pressure(&self, callback: impl Fn() + Send + Sync + 'static) {
         self.state.on_disk_pressure.get_or_init(|| OnDiskPressure(Box::new(callback)));
     }
@@ -94,7 +95,7 @@ impl MessageStore {
         Ok(start.saturating_sub(headroom - headroom % self.segment_bytes()))
     }
 
-    /// Whether the disk has room for an append of this kind.
+    /// Whether the disk has space for an append of this class.
     #[inline]
     pub fn admits(&self, admission: AdmissionClass) -> bool {
         !self.is_disk_full()
@@ -105,7 +106,7 @@ impl MessageStore {
             }
     }
 
-    /// Measures the disk itself: deliveries can fill it between two checks of the maintenance.
+    /// Whether deliveries fit. Measures afresh, because they can fill the disk between two periodic checks.
     pub fn has_space_for_deliveries(&self) -> bool {
         self.disk_usage().is_ok_and(|usage| usage.accepts_deliveries)
     }
@@ -115,7 +116,7 @@ impl MessageStore {
         self.maintenance.disk_usage()
     }
 
-    /// Why no append of this kind is taken now.
+    /// The error for an append of this class, if it must be rejected.
     pub(super) fn refusal(&self, admission: AdmissionClass) -> Option<StoreError> {
         if self.state.is_failed() {
             return Some(StoreError::ShuttingDown);
@@ -124,8 +125,8 @@ impl MessageStore {
         (used_percent > 0 && !self.admits(admission)).then_some(StoreError::DiskFull { used_percent })
     }
 
-    /// Reports a message that a reader found damaged. Fails with [`StoreError::RepairPending`] if another replica can repair it:
-    /// the reader must not skip it then.
+    /// Reports a corrupt message. Fails with [`StoreError::RepairPending`] if another replica can repair it; the reader
+    /// must not skip it then.
     pub fn report_corruption(&self, position: u64) -> Result<(), StoreError> {
         if self.state.segments.request_repair(position) {
             return Err(StoreError::RepairPending { position });

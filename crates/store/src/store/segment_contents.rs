@@ -17,7 +17,7 @@ pub struct QueueRange {
     pub topic: Arc<str>,
     /// The queue.
     pub queue_id: u32,
-    /// From its first message there to its first one behind, or to its end.
+    /// The offsets of those messages.
     pub offsets: Range<u64>,
 }
 
@@ -43,14 +43,14 @@ impl MessageStore {
         Ok(ranges)
     }
 
-    /// Whether these offsets begin with the first message of a range, and end behind its last one.
+    /// Whether `offsets` covers exactly the messages of `range`, ignoring trailing holes.
     pub fn is_whole_range(&self, range: &QueueRange, offsets: Range<u64>) -> Result<bool, StoreError> {
         let Some(queue) = self.find_queue(&range.topic, range.queue_id) else { return Ok(false) };
         let is_inside = offsets.start == range.offsets.start && offsets.end <= range.offsets.end;
         Ok(is_inside && queue.skip_hole(offsets.end)? >= range.offsets.end)
     }
 
-    /// Checks the messages of a segment. Fails at damage that another replica can repair, and requests that repair.
+    /// Verifies a segment's messages. At corruption that another replica can repair, requests the repair and fails.
     pub fn check_segment(&self, positions: Range<u64>) -> Result<(), StoreError> {
         LogReader::new(&self.state.segments, positions.start, positions.end)
             .repair_or_skip()

@@ -1,4 +1,4 @@
-//! Which messages a crashed broker may have left unanswered: the last ones.
+//! Estimates which messages at the log's tail a crashed broker may not have acknowledged.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ const SEND_TIMEOUT_MS: i64 = 2_500;
 const SCAN_BYTES: Range<u64> = 1 << 20..64 << 20;
 
 impl MessageStore {
-    /// Where the messages begin that the last run may have left unanswered, of those before `position`: at `position` if it was closed.
+    /// The start of the messages before `position` that the last run may not have acknowledged; `position` after a
+    /// clean close.
     pub fn unacknowledged_before(&self, position: u64) -> Result<u64, StoreError> {
         if self.is_after_crash { search(&self.state.segments, position, SCAN_BYTES) } else { Ok(position) }
     }

@@ -47,7 +47,7 @@ impl MessageStore {
     }
 }
 
-/// Starts to append behind `end`, and to flush.
+/// Starts the flush thread and creates the appender at `end`.
 pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<LogWriter, StoreError> {
     let interval = match state.config.flush {
         FlushDiskType::Async => (!state.config.maintenance_paused).then_some(state.config.flush_interval),

@@ -1,4 +1,4 @@
-//! What a put does: places, order, bytes in the log, answers.
+//! Tests of puts: offsets, order, log bytes and acknowledgements.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
@@ -74,7 +74,7 @@ fn a_record_that_leaves_exactly_a_filler_fits_and_one_byte_more_does_not() {
     assert_eq!(fixture.send("T", 0, b"goes on").queue_offset, 0);
 }
 
-/// Puts three messages and appends them on this thread. Returns which threads answered.
+/// Puts three messages and appends them inline. Returns the threads that completed them.
 fn append_own(fixture: &StoreFixture, first_offset: u64) -> Vec<ThreadId> {
     let (sender, responses) = channel();
     for n in 0..3u8 {
@@ -109,7 +109,7 @@ fn a_thread_that_appends_its_own_puts_completes_them_itself() {
         rounds += 1;
     }
     assert_eq!(fixture.drain("T", 0).len() as u64, 3 * rounds);
-    // With SYNC_FLUSH the flush thread answers, unless this one finds the messages flushed.
+    // With SYNC_FLUSH the flush thread completes them, unless they are already flushed.
     let fixture = StoreFixture::new(FlushDiskType::Sync);
     append_own(&fixture, 0);
     assert_eq!(fixture.drain("T", 0).len(), 3);

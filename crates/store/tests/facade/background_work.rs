@@ -61,7 +61,7 @@ fn a_store_flushes_writes_out_checkpoints_and_prepares_by_itself() {
     let next = root.path().join("commitlog").join(format!("{:020}", 1 << 16));
     eventually("the next segment", || RealDisk.exists(&next));
     assert!(matches!(open(&config), Err(StoreError::Disk(_))), "a second process is refused");
-    // A put is counted when it is answered, a moment after its message is visible.
+    // A put is counted on completion, just after its message becomes visible.
     eventually("the last answer", || store.stats().unwrap().put_times.iter().sum::<u64>() >= 200);
     let stats = store.stats().unwrap();
     assert_eq!((stats.put_messages, stats.put_times.iter().sum::<u64>()), (200, 200));

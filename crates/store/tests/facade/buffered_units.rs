@@ -1,4 +1,4 @@
-//! A checkpoint buffers the newest units of most queues itself. No start, and no other broker, misses one of them.
+//! Tests that neither a restart nor a Java broker misses the units that a checkpoint buffers.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! What the machine's disk is asked for when a backlog has left the page cache.
+//! Tests of disk I/O for a backlog that has left the page cache.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -68,8 +68,8 @@ impl Backlog {
         Self::open(directory, sent)
     }
 
-    /// The bytes that this thread asks of the disk for some work; 0 where the kernel does not count them. It is the least of three
-    /// runs, because the first one also loads the program's code.
+    /// The bytes that this thread reads from the disk for `work`; 0 if the kernel does not count them. Minimum of three
+    /// runs, because the first also loads code.
     fn cost_of(&self, work: impl Fn()) -> u64 {
         let read_bytes = || -> u64 {
             let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();

@@ -1,7 +1,6 @@
-//! The log decides: whatever happens to the other files, a start serves every message of the log and gives no offset out
-//! twice.
+//! Tests that, whatever happens to the other files, startup serves every message of the log and reissues no offset.
 //!
-//! The table: each file or directory under the store × what can happen to it × how the store ended.
+//! The matrix: each file or directory × kind of corruption × kind of shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,19 +33,19 @@ enum Shutdown {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Corruption {
-    /// All of it is gone.
+    /// Deleted.
     Missing,
-    /// Its newest file has no bytes.
+    /// The newest file is empty.
     Empty,
-    /// It is from an earlier stop of the same store: behind the rest.
+    /// Copied from an earlier stop of the same store.
     Old,
-    /// Its newest file lost its second half.
+    /// The newest file lost its second half.
     Truncated,
-    /// Its newest file is there twice: under the next name, or behind itself.
+    /// The newest file is repeated: under the next name, or appended to itself.
     Duplicated,
-    /// It is another broker's.
+    /// Copied from another broker.
     Foreign,
-    /// It is from a later stop of the same store: ahead of the rest.
+    /// Copied from a later stop of the same store.
     Ahead,
 }
 
@@ -171,7 +170,7 @@ fn double(files: &mut Files, path: &str) {
     }
 }
 
-/// The messages of a log: queue, offset and body of each up to the first that is damaged.
+/// Queue, offset and body of each message of a log, up to the first corrupt one.
 fn messages_in(files: &Files) -> Vec<(u32, u64, Vec<u8>)> {
     let segments = files.iter().filter(|(path, _)| path.starts_with("/store/commitlog/"));
     let mut messages = Vec::new();
@@ -210,7 +209,7 @@ fn read_bodies(fixture: &StoreFixture, queue_id: u32) -> Vec<Vec<u8>> {
     bodies
 }
 
-/// Opens a store on damaged files and checks the rule; the error says what is wrong.
+/// Opens a store on corrupt files, and checks that it serves the log and reissues no offset.
 fn check(files: &Files, issued: [u64; 2]) -> Result<(), String> {
     let mut fixture = StoreFixture::new(FlushDiskType::Sync);
     fixture.store = None;
@@ -265,7 +264,7 @@ fn has_name(body: &[u8], key: &str) -> bool {
     format!("{}{}", words.next().unwrap_or_default(), words.next().unwrap_or_default()) == key
 }
 
-/// A start may end with one line that says what to do; then it has changed nothing.
+/// Startup may fail, but only with one line of advice and an unchanged log.
 fn check_refusal(error: &StoreError, fixture: &StoreFixture, files: &Files) -> Result<(), String> {
     let text = error.to_string();
     let says_what_to_do = ["restore", "move", "remove"].iter().any(|word| text.contains(word));

@@ -14,7 +14,7 @@ type PutReceiver = Receiver<Result<PutResult, StoreError>>;
 /// Queue, offset and body of every acknowledged message.
 type Acked = BTreeMap<(u32, u64), Vec<u8>>;
 
-/// With every second seed the checkpoints hold the units of two queues of three.
+/// For odd seeds, checkpoints buffer the units of two of the three queues.
 fn fixture_for(flush: FlushDiskType, seed: u64) -> StoreFixture {
     if seed.is_multiple_of(2) { StoreFixture::new(flush) } else { StoreFixture::buffering_units(flush) }
 }

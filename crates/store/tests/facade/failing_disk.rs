@@ -1,4 +1,4 @@
-//! Disks that do not keep what they were given: a sync that failed, an area that cannot be read.
+//! Tests of failed syncs and unreadable sectors.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn what_consumers_saw_after_a_failed_sync_outlives_the_next_power_cut() {
 
 #[test]
 fn a_start_does_not_write_again_what_was_synced() {
-    // The changes of the disk during a start, with so many segments behind the checkpoint.
+    // Counts the disk writes of a startup with this many segments after the checkpoint.
     let changes = |segments: u64| {
         let mut fixture = StoreFixture::new(FlushDiskType::Sync);
         fixture.store().checkpoint().unwrap();
@@ -72,7 +72,7 @@ fn lose(fixture: &StoreFixture, root: &str, range: Range<u64>) {
     fixture.disk.make_unreadable(path.as_ref(), range.start - start..range.end - start);
 }
 
-/// The offsets that a consumer gets when it reads on at each answer's next offset; it gives up at the first error.
+/// The offsets that a consumer reads until the end or the first error, and whether it reached the end.
 fn consume(store: &MessageStore, filter: Option<&Arc<dyn PropertiesFilter>>) -> (Vec<u64>, bool) {
     let (mut at, mut found) = (0, Vec::new());
     while at < store.max_offset("T", 0) {

@@ -8,7 +8,7 @@ use store::{FlushDiskType, MessageStore};
 use crate::fixture::{StoreFixture, exists, request};
 use crate::replicated_log::{apply_entries, open_on, raft_log};
 
-/// More than a complete close takes on, which is 16 in this rig.
+/// More than the 16 queues up to which this fixture closes completely.
 const MANY: u32 = 40;
 
 struct TestReplica {
@@ -49,7 +49,7 @@ impl TestReplica {
         self.fixture.disk.changes() - before
     }
 
-    /// Opens the store again, and applies the log behind its checkpoint. Returns the position of that checkpoint too.
+    /// Reopens the store and applies the log after its checkpoint. Also returns the checkpoint's position.
     fn reopen(self) -> (Self, u64) {
         let Self { fixture, store, queues, .. } = self;
         let end = store.applied();
@@ -148,7 +148,7 @@ fn a_power_cut_at_any_step_of_a_fast_close_loses_nothing() {
     }
 }
 
-/// A backup leaves them out.
+/// A backup omits the queue files.
 #[test]
 fn a_copy_without_the_files_of_queues_has_every_message() {
     for is_written in [false, true] {

@@ -17,7 +17,7 @@ use store::{
     ReadResult, StoreConfig, StoreError, StoreHooks,
 };
 
-/// No answer takes longer, however busy the machine is.
+/// Generous enough for a busy machine.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub const HOUR: i64 = 3_600_000;
@@ -40,7 +40,7 @@ impl Clock for ManualClock {
     }
 }
 
-/// Notes what arrived.
+/// Records arrivals.
 #[derive(Debug, Default)]
 pub struct Arrivals(pub Mutex<Vec<(String, u32, u64, i64)>>);
 
@@ -78,7 +78,7 @@ impl StoreFixture {
         Self::with_config(config)
     }
 
-    /// A store whose checkpoints write out one queue, and hold the units of the others.
+    /// A store whose checkpoints write out one queue and buffer the others' units.
     pub fn buffering_units(flush: FlushDiskType) -> Self {
         Self::with_config(StoreConfig { checkpoint_queues: 1, ..Self::new(flush).config.clone() })
     }
@@ -163,7 +163,7 @@ impl StoreFixture {
         Ok(receiver)
     }
 
-    /// Puts one message and waits for its answer.
+    /// Puts one message and waits for the result.
     pub fn send(&self, topic: &str, queue_id: u32, body: &[u8]) -> PutResult {
         let receiver = self.put(topic, queue_id, record(topic, queue_id, body, ""));
         receiver.recv_timeout(RESPONSE_TIMEOUT).expect("an answer").expect("stored")
@@ -194,7 +194,7 @@ impl StoreFixture {
         }
     }
 
-    /// The bodies that a consumer gets when it reads the whole queue, past whatever is damaged.
+    /// The bodies that a consumer gets from the whole queue, skipping corruption.
     pub fn read_bodies(&self, topic: &str, queue_id: u32) -> Vec<Vec<u8>> {
         let (mut offset, mut bodies) = (self.store().min_offset(topic, queue_id), Vec::new());
         while offset < self.store().max_offset(topic, queue_id) {
@@ -213,7 +213,7 @@ impl StoreFixture {
         bodies
     }
 
-    /// Writes bytes into a file of the log as a sick disk does.
+    /// Overwrites log bytes, as a faulty disk does.
     pub fn overwrite_log(&self, position: u64, bytes: &[u8]) {
         let segment = self.config.segment_bytes;
         let path = format!("/store/commitlog/{:020}", position / segment * segment);
@@ -300,7 +300,7 @@ pub fn add_record(
     encode_record(&fields, out).unwrap();
 }
 
-/// Whether a file is there.
+/// Whether a file exists.
 pub fn exists(disk: &MemDisk, path: &str) -> bool {
     disk.exists(path.as_ref())
 }

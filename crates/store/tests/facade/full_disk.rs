@@ -92,7 +92,7 @@ impl DiskFile for FullFile {
         self.file.read_bytes(position, len)
     }
     fn sync_data(&self) -> io::Result<()> {
-        // A log that cannot be synced ends the process.
+        // A failed sync of the log would be fatal.
         if !self.path.starts_with("/store/commitlog")
             && let Err(full) = self.on.change()
         {
@@ -134,7 +134,7 @@ fn a_disk_that_fills_at_any_step_refuses_puts_loses_nothing_and_resumes() {
             let response = fixture.try_put("T", 0, record("T", 0, &body, ""), true);
             match response.and_then(|response| response.recv_timeout(RESPONSE_TIMEOUT).unwrap()) {
                 Ok(_) => acked.push(body),
-                // The next check of the disk finds room.
+                // The next disk check finds free space.
                 Err(error) => assert!(error.is_full() && fixture.store().clean(false).is_ok(), "{error}"),
             }
             if n % 10 == 9 {

@@ -1,4 +1,4 @@
-//! Memory shows that a key is new to a topic, however many keys other topics store.
+//! Tests that in-memory filters rule out a topic's new keys, however many keys other topics store.
 
 use protocol::topic::{SCHEDULE, TIMER};
 use store::{FlushDiskType, KeyQuery, KeyWindow};

@@ -1,4 +1,4 @@
-//! Light queues: one index for all of them, which follows the log through crashes, retention and damage.
+//! Tests of the light queue index across crashes, retention and corruption.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ fn expire(fixture: &StoreFixture, queue: &str, last_position: u64) {
     put(fixture, light_queue::EXPIRY_TOPIC, &light_expiry_body([(queue, last_position)]), &[]);
 }
 
-/// The offset and the number of each kept message, which bears that offset.
+/// The offset and number of each retained message. Checks the stored offsets.
 fn drain(fixture: &StoreFixture, queue: &str) -> Vec<(u64, u64)> {
     let (mut next, mut found) = (fixture.store().min_offset(queue, 0), Vec::new());
     loop {

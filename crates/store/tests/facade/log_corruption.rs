@@ -1,4 +1,4 @@
-//! Damage in the middle of a log, and missing files of it: the store serves everything that is left.
+//! Tests that the store serves whatever is left of a log with corruption or missing files.
 
 use disk::{Disk, OpenMode};
 use store::FlushDiskType;
@@ -48,8 +48,8 @@ fn end(fixture: &mut StoreFixture, how: Shutdown) {
     fixture.store = None;
 }
 
-/// Opens the store again, twice, and checks that it serves every message except those that `is_hit` names, and gives no offset
-/// out again.
+/// Reopens the store three times, and checks that it serves every message except those that `is_hit`, and reissues no
+/// offset.
 fn check(
     fixture: &mut StoreFixture,
     sent: &[SentMessage],
@@ -124,7 +124,7 @@ fn corruption_loses_only_the_messages_that_it_hits() {
                     bytes.clone().for_each(|at| fixture.flip_log(sent[*nth].start + at, 0x10));
                 }
                 remove(&fixture, removed);
-                // Without any mark, a damaged last message looks like one that was never written whole.
+                // Without a checkpoint, a corrupt last message looks like a torn write.
                 if removed == REMOVED[4] && hits.iter().any(|(nth, _)| *nth == 119) {
                     continue;
                 }
@@ -225,7 +225,8 @@ fn a_wrong_bit_in_any_field_of_a_messages_head_hides_no_other_message() {
             let missing: Vec<_> = sent.iter().filter(|message| !found.contains(&message.body)).collect();
             let is_served = missing.iter().all(|message| message.start == hit.start);
             assert!(is_served, "byte {byte}, bits {bits:#x}: {} are missing", missing.len());
-            // An offset, a time, a place: the field is damaged, the message is whole. No client can read a port above 65535.
+            // A corrupt offset, time or position still leaves the message readable. No client can read a port above
+            // 65535.
             let is_port = (52..54).contains(&byte) || (68..70).contains(&byte);
             if !is_port && ((16..36).contains(&byte) || (40..80).contains(&byte)) {
                 assert!(missing.is_empty(), "byte {byte}, bits {bits:#x}");

@@ -1,4 +1,4 @@
-//! The store through its facade, on a disk that forgets and fails: what is promised, kept.
+//! Tests of the store's guarantees through its public API, on a disk that loses writes and fails.
 
 mod appending;
 mod background_work;

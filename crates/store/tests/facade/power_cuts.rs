@@ -1,4 +1,4 @@
-//! What consumers saw before a power cut, or on another master, is never the offset of another message.
+//! Tests that offsets seen before a power cut, or on another master, are never reused.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use store::{FlushDiskType, GetStatus};
 
 use crate::fixture::{StoreFixture, request};
 
-/// A consumer that survives the store: where it goes on, and the messages that it got.
+/// A consumer that outlives the store: its next offset and the messages that it got.
 #[derive(Default)]
 struct Consumer {
     next: u64,

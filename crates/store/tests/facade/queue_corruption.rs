@@ -1,5 +1,4 @@
-//! Queues whose files are damaged are built again from the log while the store serves; offsets without messages hide no
-//! message.
+//! Tests that corrupt queues are rebuilt online, and that holes hide no message.
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,5 @@
-//! Random files of a store are damaged, cut short and removed, with stops, kills and power cuts in between: every other
-//! message is served, once and in order. The same seed gives the same run.
+//! Seeded test that corrupts, truncates and removes random files between stops, kills and power cuts. Every unaffected
+//! message must be served, once and in order.
 
 use std::collections::HashSet;
 
@@ -31,7 +31,7 @@ struct SentMessage {
     body: Vec<u8>,
     start: u64,
     end: u64,
-    /// Damage has hit it: it may be served or not.
+    /// Affected by corruption, so it may or may not be served.
     is_hit: bool,
 }
 
@@ -87,7 +87,7 @@ impl Scenario {
         }
     }
 
-    /// Damages one file. Zeros where no checkpoint was stored look like what a power cut leaves, and are not tried there.
+    /// Corrupts one file. Never zeroes unsynced bytes, which would look like a power cut.
     fn corrupt(&mut self, synced: u64) {
         let log_end = self.sent.last().unwrap().end;
         let at = self.rng.below(log_end);

@@ -273,7 +273,7 @@ fn what_a_recovery_makes_visible_survives_the_next_power_cut() {
     fixture.send("T", 0, b"acknowledged");
     let end = fixture.store().commit_log_max();
     write_unsynced(&fixture, end, &stored(end, 1, b"written, never synced"));
-    // The same in two segments: both must be synced.
+    // Add a record in a second segment: both must be synced.
     let written = stored(end, 1, b"written, never synced");
     let filler_at = end + written.len() as u64;
     let filler =
@@ -363,7 +363,7 @@ fn read_bodies(fixture: &StoreFixture) -> Vec<String> {
 
 #[test]
 fn a_log_that_holds_a_queue_offset_twice_is_served_whole() {
-    // Java lost an offset, began again at what it had, and gave the next one out twice.
+    // Java lost a unit, resumed from those it had, and so issued an offset twice.
     let with_hole: Vec<u64> = (0..99).chain([100]).chain(100..105).collect();
     let twice: Vec<u64> = (0..=100).chain(100..105).collect();
     for (offsets, end) in [(with_hole, 105), (twice, 106)] {
@@ -392,7 +392,7 @@ fn consumers_get_the_logical_offset_of_a_message_whatever_offset_it_stores() {
                 let message = fixture.store().message_in_queue("T", 0, *queue_offset).unwrap().unwrap();
                 let message = protocol::message::MessageView::parse(&message).unwrap();
                 assert_eq!((message.queue_offset, message.body), (*queue_offset, &body[..]));
-                // Found by its position, it bears another offset in the log.
+                // Looked up by position, the record has a different stored offset.
                 let found = fixture.store().message_at(message.physical_offset).unwrap().unwrap();
                 let found = fixture.store().with_logical_offset(found).unwrap();
                 assert_eq!(
@@ -414,8 +414,8 @@ fn consumers_get_the_logical_offset_of_a_message_whatever_offset_it_stores() {
     }
 }
 
-/// A store whose queue has 5 units, and after a gap some that lie behind the log's end: the disk kept a later piece of the
-/// queue's file in a power cut, and not the one before it. Then it was killed.
+/// A killed store whose queue has 5 units, a gap, and then stale units past the log's end: a power cut persisted a
+/// later chunk of the file but not the one before.
 fn torn_queue() -> StoreFixture {
     let mut config = StoreFixture::new(FlushDiskType::Async).config.clone();
     config.queue_file_bytes = 64 * 20;

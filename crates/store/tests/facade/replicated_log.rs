@@ -102,7 +102,7 @@ fn a_slave_may_start_in_the_middle_of_its_masters_log() {
     }
 }
 
-/// Gives a slave what it lacks of these bytes, in pieces.
+/// Sends a slave the part of `bytes` that it is missing, in chunks.
 fn follow(slave: &StoreFixture, bytes: &[u8], chunk: usize) {
     let mut position = slave.store().commit_log_max();
     while let Some(rest) = bytes.get(position as usize..).filter(|rest| !rest.is_empty()) {
@@ -160,7 +160,7 @@ fn one_corrupt_byte_anywhere_in_a_masters_log_costs_its_slave_one_message_at_mos
     }
     let good = master.log(master.store().commit_log_max());
     for at in (0..good.len() - 200).step_by(41) {
-        // No checksum covers the fields that say to which queue and place the message belongs.
+        // No checksum covers the queue id and the queue offset.
         if is_location_field(&good, at) {
             continue;
         }
@@ -264,7 +264,7 @@ fn write_entry(
     write_entry_of(segments, store, position, &queue, count)
 }
 
-/// The same for a leader that looked the queue up before.
+/// Like `write_entry`, for a leader that looked the queue up earlier.
 fn write_entry_of(
     segments: &Segments,
     store: &MessageStore,
@@ -304,7 +304,7 @@ pub fn raft_log(fixture: &StoreFixture) -> Arc<Segments> {
     Arc::new(Segments::open(Arc::new(fixture.disk.clone()), "/raft/log".into(), 1 << 20).unwrap())
 }
 
-/// A store beside it.
+/// Opens a store on a replica's log.
 pub fn open_on(fixture: &StoreFixture, segments: &Arc<Segments>) -> Arc<MessageStore> {
     let mut config = fixture.config.clone();
     config.root = "/raft".into();
@@ -343,7 +343,7 @@ fn on_a_raft_log_the_store_only_applies_and_resumes_from_its_checkpoint() {
     let (base, bytes) = &entries[25];
     assert_eq!(store.applied(), base + bytes.len() as u64);
     assert_eq!((store.max_offset("T", 0), store.max_offset("T", 1)), (39, 39));
-    // Offsets that were assigned and never committed are forgotten with the leadership.
+    // Offsets that were assigned but never committed are discarded when leadership is lost.
     store.queue_offsets().assign(&store.queue("T", 0).unwrap(), 5);
     for (base, bytes) in &entries[26..] {
         store.apply(*base, bytes).unwrap();
@@ -420,7 +420,7 @@ fn a_replicas_store_deletes_no_segment_whatever_its_retention_says() {
     assert_eq!((store.clean(true).unwrap(), segments.start()), (0, 0));
 }
 
-/// Its next message would stop this replica, or the others if it leads.
+/// Otherwise that queue's next message would stop this replica, or the others if it leads.
 #[test]
 fn a_replica_that_builds_its_queues_again_keeps_the_end_of_one_whose_messages_have_expired() {
     let fixture = StoreFixture::new(FlushDiskType::Async);
@@ -483,8 +483,8 @@ fn on_a_raft_log_a_message_that_does_not_follow_its_queue_is_kept_and_reported()
     store.close().unwrap();
 }
 
-/// Found by a simulated founding of a group (seed 209): the first replica was killed, built its queues again, and expected other
-/// offsets than the leader gave out.
+/// Regression test for a simulated group bootstrap (seed 209): the first replica was killed, rebuilt its queues, and
+/// expected other offsets than the leader assigned.
 #[test]
 fn rebuilt_queues_restart_where_a_classic_store_had_deleted_the_topic() {
     let fixture = StoreFixture::new(FlushDiskType::Async);
@@ -597,7 +597,7 @@ fn messages_that_are_applied_together_are_found_by_key_at_the_time_of_each() {
 
 #[test]
 fn a_topic_that_comes_and_goes_between_others_is_dispatched_like_them() {
-    // More queues than a batch meets in turn, and more records than one batch takes.
+    // More queues than a batch searches linearly, and more records than one batch holds.
     let master = StoreFixture::new(FlushDiskType::Async);
     let queue_of = |n: u32| (["T", "U", "LONGER"][(n % 7 % 3) as usize], n % 5);
     for n in 0..3000u32 {

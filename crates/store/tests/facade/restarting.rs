@@ -48,7 +48,7 @@ fn cpu_time() -> Duration {
 fn a_store_with_80_000_queues_serves_within_a_second_after_a_kill() {
     let root = tempfile::tempdir().unwrap();
     let mut config = StoreConfig::new(root.path());
-    // Smaller files, so that a test disk has room for them.
+    // Smaller files, so that they fit on a test disk.
     config.queue_file_bytes = 20 * 3_000;
     let started_at = Instant::now();
     let store = open(&config);

@@ -1,4 +1,4 @@
-//! No read returns a damaged byte, and none passes a message of which another copy exists.
+//! Tests that no read returns a corrupt byte, or skips a message of which another copy exists.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ fn flip(disk: &MemDisk, path: &str, at: u64, bits: u8) {
     file.write_at(at, &[byte[0] ^ bits]).unwrap();
 }
 
-/// The bodies that a consumer gets from queue 0 of T, while the maintenance rebuilds damaged queues.
+/// The bodies that a consumer gets from queue 0 of T, rebuilding corrupt queues as needed.
 fn consume(store: &MessageStore, tags: Option<&dyn Fn(i64) -> bool>) -> Vec<Vec<u8>> {
     let (mut offset, mut bodies) = (store.min_offset("T", 0), Vec::new());
     while offset < store.max_offset("T", 0) {
@@ -293,7 +293,7 @@ fn a_queue_whose_tags_codes_are_addresses_of_rocketmqs_extension_is_served_witho
 
 #[test]
 fn a_corrupt_unit_does_not_hide_another_message_from_a_search_by_position() {
-    // The search begins at unit 6, because the message bears an offset that its queue does not have.
+    // The search starts at unit 6, because the message's stored offset is out of range.
     for (byte, bits, offset) in [(3, 1, 9), (6, 4, 3)] {
         let (fixture, _) = classic();
         let queue = fixture.store().queue("T", 0).unwrap();

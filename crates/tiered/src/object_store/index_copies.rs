@@ -1,7 +1,7 @@
 //! Copies the indexes of the newest objects to the local disk.
 //!
-//! Always true: the copies stay within their limits, except that the newest object has one: a start takes an empty directory for a
-//! sign that nothing was uploaded.
+//! Invariant: the copies stay within their limits, except that the newest object always has a copy. At startup an empty
+//! directory means that nothing was uploaded.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -24,14 +24,14 @@ const FILE_BLOCK: u64 = 4 << 10;
 #[derive(Debug)]
 pub struct IndexCopyState {
     list: ObjectList,
-    /// The space that is left for further ones.
+    /// The space left for more copies.
     spare_bytes: u64,
 }
 
 impl ObjectStore {
-    /// Keeps the indexes of the newest objects on the local disk, and removes all others there. Copies those that it lacks if the disk
-    /// `has_room`. An object that the bucket has lost does not stop that. A list that has only grown since `last` costs only its new
-    /// objects.
+    /// Caches the indexes of the newest objects on the local disk, and evicts all others. Downloads the missing ones if
+    /// `has_space`, and skips objects that the bucket has lost. If the list has only grown since `last`, only its new
+    /// objects are processed.
     pub async fn copy_indexes(
         &self,
         list: ObjectList,
@@ -67,7 +67,8 @@ impl ObjectStore {
         Ok(IndexCopyState { list, spare_bytes })
     }
 
-    /// Removes all files but those of the newest objects. Returns those of them that have none, and the space that is left with these.
+    /// Removes all copies but those of the newest objects. Returns the newest objects without a copy, and the space
+    /// left once they have one.
     async fn evict_old_indexes(
         &self,
         disk: &dyn Disk,

@@ -1,6 +1,6 @@
 //! Reads the blocks of objects, from the bucket or from the local copy of an object's index, and counts all requests.
 //!
-//! Always true: the local copies are a cache. One that is missing or damaged is replaced by the bucket's bytes.
+//! Invariant: the local copies are only a cache. If one is missing or corrupt, the bucket is read instead.
 
 pub(crate) mod index_copies;
 pub(crate) mod pages;
@@ -21,19 +21,19 @@ use crate::catalog::{SEGMENTS, SegmentObject};
 use crate::error::TieredError;
 use crate::layout::{QueueSummary, Section, parse_summary_key};
 
-/// The most bytes of one request that is not a consumer's.
+/// The limit on bytes per background request.
 pub(crate) const RANGE_BYTES: u64 = 8 << 20;
-/// So many directories or footers are read at a time.
+/// How many directories or footers are read concurrently.
 pub(crate) const READ_CONCURRENCY: usize = 16;
 
-/// The requests to a bucket since the start.
+/// Counters of the requests to a bucket since startup.
 #[derive(Debug, Default)]
 pub struct BucketMetrics {
-    /// Their number.
+    /// All requests.
     pub requests: AtomicU64,
-    /// Those that failed, or returned wrong bytes.
+    /// Requests that failed, or returned corrupt bytes.
     pub failed: AtomicU64,
-    /// The time that they took.
+    /// The total duration of the requests.
     pub micros: AtomicU64,
     /// The bytes that were sent.
     pub uploaded: AtomicU64,
@@ -41,17 +41,17 @@ pub struct BucketMetrics {
     pub downloaded: AtomicU64,
 }
 
-/// The objects of one broker.
+/// Access to one broker's objects.
 #[derive(Debug)]
 pub struct ObjectStore {
     pub(crate) bucket: Arc<dyn Bucket>,
     /// The disk and the directory of the copies of indexes.
     pub(crate) local: Option<(Arc<dyn Disk>, PathBuf)>,
-    /// The objects of earlier segments have no such copy.
+    /// Objects of earlier segments have no local index copy.
     pub(crate) local_from: AtomicU64,
-    /// Nor have those of this revision and later ones.
+    /// Objects of this revision or later have no local index copy.
     pub(crate) local_before: AtomicU64,
-    /// Whether a read has found such a copy missing or damaged.
+    /// Whether a read has found a local index copy missing or corrupt.
     is_index_missing: AtomicBool,
     /// The requests so far.
     pub metrics: BucketMetrics,
@@ -64,7 +64,7 @@ impl ObjectStore {
         Self { bucket, local, local_from, local_before: AtomicU64::new(u64::MAX), is_index_missing, metrics }
     }
 
-    /// Where they are, for an operator.
+    /// The bucket's location, for operators.
     pub fn location(&self) -> &str {
         self.bucket.location()
     }
@@ -85,7 +85,7 @@ impl ObjectStore {
         if is_stored { Ok(()) } else { Err(TieredError::Corrupt { object: self.display_name(key), at: 0 }) }
     }
 
-    /// Deletes what has this key.
+    /// Deletes the object with this key.
     pub async fn delete(&self, key: &str) -> Result<(), TieredError> {
         self.metered(0, self.bucket.delete(key)).await
     }
@@ -107,7 +107,7 @@ impl ObjectStore {
         stream::iter(objects).map(check).buffered(READ_CONCURRENCY).try_collect().await
     }
 
-    /// The topic, the id and the row of each consume queue of an object.
+    /// The topic, queue id and summary of each consume queue in an object.
     pub async fn queue_summaries(
         &self,
         object: &SegmentObject,
@@ -198,7 +198,7 @@ impl ObjectStore {
         format!("{}/{key}", self.location().trim_end_matches('/'))
     }
 
-    /// Makes a request that sends so many bytes.
+    /// Runs a request that uploads `bytes`, and updates the metrics.
     pub(crate) async fn metered<T>(
         &self,
         bytes: usize,
@@ -239,12 +239,12 @@ impl ObjectStore {
     }
 }
 
-/// The blocks of pointers of all sections of one kind.
+/// The pointer blocks of all sections of one kind.
 pub(crate) fn sections_in(footer: &Block, section: Section) -> impl Iterator<Item = BlockHandle> {
     (0..footer.len()).filter(move |nth| footer.key(*nth) == [section as u8]).map(|nth| footer.pointer(nth).0)
 }
 
-/// Groups blocks that follow each other, up to so many bytes in memory.
+/// Groups adjacent blocks, up to `bytes_max` uncompressed bytes per group.
 pub(crate) fn group_adjacent(
     handles: impl IntoIterator<Item = BlockHandle>,
     bytes_max: u64,

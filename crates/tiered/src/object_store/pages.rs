@@ -15,7 +15,7 @@ use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 /// A change of a list of objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListEdit {
-    /// Each replaces the object of its segment, if there is one.
+    /// The new objects. Each replaces the existing object of its segment, if any.
     pub chosen: Vec<SegmentObject>,
     /// The segments whose objects are removed, in rising order.
     pub removed: Vec<u64>,
@@ -23,12 +23,12 @@ pub struct ListEdit {
     pub pages: Option<Vec<ListPage>>,
 }
 
-/// What two lists do not share.
+/// The difference between two object lists.
 #[derive(Debug, Default)]
 pub struct ListDiff {
-    /// The objects of the first list, by segment.
+    /// The objects that only the first list has, by segment.
     pub own: BTreeMap<u64, SegmentObject>,
-    /// Those of the second one.
+    /// The objects that only the second list has, by segment.
     pub other: BTreeMap<u64, SegmentObject>,
     /// The pages of the first list that the bucket no longer has.
     lost: Vec<ListPage>,
@@ -40,7 +40,7 @@ impl ListDiff {
         self.missing(u64::MAX).is_empty()
     }
 
-    /// The objects of the second list whose messages the first one, which ends at a position, never had.
+    /// The objects of the second list whose messages the first list, which ends at `end`, never had.
     pub fn missing(&self, end: u64) -> Vec<SegmentObject> {
         let is_missing = |object: &SegmentObject| {
             self.own.get(&object.segment).map_or(object.segment >= end, |own| !own.is_version_of(object))
@@ -50,7 +50,7 @@ impl ListDiff {
 }
 
 impl ObjectStore {
-    /// The objects of a list that have some of these positions.
+    /// The objects of a list that overlap `positions`.
     pub async fn objects_in_range(
         &self,
         list: &ObjectList,
@@ -74,7 +74,7 @@ impl ObjectStore {
         Ok(self.objects_in_range(list, segment..segment.saturating_add(1)).await?.pop())
     }
 
-    /// An object in the bucket that was made at one of these revisions, and that a list does not name.
+    /// Finds an object in the bucket that was uploaded at one of these revisions, and is not in `list`.
     pub async fn find_unreferenced(
         &self,
         list: &ObjectList,
@@ -101,8 +101,8 @@ impl ObjectStore {
         Ok(page.objects(&block, 0).collect())
     }
 
-    /// Writes the pages that an edit changes, and those for a tail that is too long. Returns the edit that is left for the log. `ids`
-    /// gives random numbers.
+    /// Writes the pages that an edit changes, and pages out a tail that is too long. Returns the edit to commit to the
+    /// log. `ids` gives random numbers.
     pub async fn write_pages(
         &self,
         list: &ObjectList,
@@ -122,7 +122,7 @@ impl ObjectStore {
         paged.sort_unstable_by_key(|object| object.segment);
         let (mut pages, mut rest) = (Vec::new(), &paged[..]);
         for nth in 0..old.len().max(1) {
-            // A page takes the objects up to the next one.
+            // A page covers the objects up to the start of the next page.
             let (page, next) = (old.get(nth), old.get(nth + 1).map_or(u64::MAX, |next| next.segment));
             let (new, later) = rest.split_at(rest.partition_point(|object| object.segment < next));
             rest = later;
@@ -170,7 +170,8 @@ impl ObjectStore {
         Ok(diff)
     }
 
-    /// The first segment from `local_from` on that a lost page had, and whose object of that time no list names any more.
+    /// The first segment from `local_from` on that was in a lost page, and whose object from that time is in no list
+    /// any more.
     pub async fn first_unlisted(
         &self,
         ListDiff { other, lost, .. }: &ListDiff,
@@ -188,9 +189,9 @@ impl ObjectStore {
         Ok(lost.iter().find_map(first_in))
     }
 
-    /// What a list needs after the other one's broker has deleted objects and pages from the bucket: their fullest successors, also
-    /// those in their grace period, or else their removal. What the bucket still has stays in the list. So do the objects from
-    /// `local_from` on, which can be rebuilt from the log.
+    /// The edit that repairs `list` after the other list's broker has deleted objects and pages from the bucket. Each
+    /// deleted object is replaced by its largest surviving version, even one in its grace period, or else removed.
+    /// Objects that still exist stay, and so do those from `local_from` on, which can be rebuilt from the log.
     pub async fn reconcile(
         &self,
         list: &ObjectList,
@@ -234,7 +235,7 @@ impl ObjectStore {
         Ok(edit)
     }
 
-    /// The largest version of an object among some, of those that a list has as `chosen` or that the bucket still has.
+    /// The largest version of `object` among the `candidates` that are in `chosen` or still in the bucket.
     async fn largest_version(
         &self,
         object: &SegmentObject,

@@ -1,4 +1,4 @@
-//! Finds messages by key. Each object that has the topic costs a request, so a search has a limit of time.
+//! Finds messages by key. Each object that has the topic costs a request, so a search has a timeout.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::catalog::SegmentObject;
 use crate::layout::{Section, summary_key};
 use crate::object_list::ListPart;
 
-/// So many objects are searched at a time.
+/// How many objects are searched concurrently.
 const SEARCH_CONCURRENCY: usize = 32;
-/// Tools give up after 5 s.
+/// The admin tools time out after 5 s.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
-/// Of the messages with one key in one object, so many are listed at a time: the newest first.
+/// How many addresses of one key in one object are listed at a time, newest first.
 const ADDRESS_BATCH_MAX: usize = 2_048;
 
 impl TieredReader {
-    /// The messages of a query in the objects before a position, newest first, and the error that has ended the search early.
-    /// Reads the local disk.
+    /// The matching messages in the objects before a position, newest first, and the error that ended the search early,
+    /// if any. May block on the local disk.
     pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> (Vec<Bytes>, Option<StoreError>) {
         let mut parts = self.catalog().objects.parts(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
@@ -77,14 +77,14 @@ impl TieredReader {
                 retry_until_loaded(|| index.prefetch_messages(object, addresses)).await?;
                 for address in addresses.iter().rev() {
                     let message = retry_until_loaded(|| self.live_message(object, address)).await?;
-                    // A copy does not keep its block in memory.
+                    // Copy, so that the message does not keep its block in memory.
                     let message = message.filter(|message| query.matches(message));
                     found.extend(message.map(|message| Bytes::copy_from_slice(&message)));
                     if found.len() == query.count_max {
                         return Ok(found);
                     }
                 }
-                // The limit of time applies also while all blocks are in memory.
+                // Yield, so that the timeout also fires when all blocks are cached.
                 tokio::task::yield_now().await;
             }
             left = earlier;
@@ -92,7 +92,7 @@ impl TieredReader {
         Ok(found)
     }
 
-    /// Of the first `count` places that an object has for a key: the last ones, and how many come before these.
+    /// The last batch among an object's first `count` addresses for a key, and how many precede that batch.
     fn addresses_for_key(
         &self,
         object: &SegmentObject,
@@ -119,7 +119,7 @@ impl TieredReader {
     }
 }
 
-/// Repeats a read until the blocks that it needs are here.
+/// Retries a read until the blocks that it needs are downloaded.
 async fn retry_until_loaded<T>(read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
     loop {
         let download = match read() {

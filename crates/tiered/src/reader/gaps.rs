@@ -1,7 +1,7 @@
-//! Remembers which objects lack a queue, so that searches read their directories once.
+//! Caches *gaps*: ranges of objects without messages of a queue, so that searches read their directories only once.
 //!
-//! Always true: gaps belong to a list of objects that has only grown since they were found. Any other change may put a queue's
-//! messages into one, so the reader then forgets them all.
+//! Invariant: a gap is valid only while the object list grows by appends. Any other change may put messages into a gap,
+//! so the reader then clears all gaps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 
 use crate::layout::Section;
 
-/// With more gaps, all are forgotten.
+/// At this many gaps, all are cleared.
 const GAPS_MAX: usize = 1 << 16;
 
-/// Where an object has the row of a queue.
+/// The section and key of a queue's summary in an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SummaryKey {
     pub(super) directory: Section,
@@ -26,14 +26,14 @@ pub(crate) struct SummaryKey {
 pub(super) struct QueueGaps(Mutex<BTreeMap<(SummaryKey, u64), u64>>);
 
 impl QueueGaps {
-    /// The end of the gap that has a position.
+    /// The end of the gap that contains `position`.
     pub(super) fn end_at(&self, summary: &SummaryKey, position: u64) -> Option<u64> {
         let gaps = self.0.lock();
         let (_, end) = gaps.range((summary.clone(), 0)..=(summary.clone(), position)).next_back()?;
         (position < *end).then_some(*end)
     }
 
-    /// Notes that no object of these positions has the row.
+    /// Records that no object in `gap` has the queue.
     pub(super) fn add(&self, summary: &SummaryKey, mut gap: Range<u64>) {
         let mut gaps = self.0.lock();
         while let Some((&(_, start), &end)) =

@@ -12,12 +12,12 @@ use crate::layout::{MessageAddress, Section};
 use crate::object_list::ObjectList;
 use crate::object_store::sections_in;
 
-/// Searches through the cache.
+/// Looks up entries through the block cache.
 #[derive(Clone, Copy)]
 pub(super) struct ObjectIndex<'a>(pub(super) &'a Arc<BlockCache>);
 
 impl ObjectIndex<'_> {
-    /// The first object that ends behind a position.
+    /// The first object that ends after `position`.
     pub(super) fn object_from(
         self,
         list: &ObjectList,
@@ -32,7 +32,7 @@ impl ObjectIndex<'_> {
         Ok(list.tail.get(list.tail.partition_point(|object| object.end <= position)).copied())
     }
 
-    /// The blocks of pointers of all sections of one kind.
+    /// The pointer blocks of all sections of one kind.
     pub(super) fn pointers(
         self,
         object: &SegmentObject,
@@ -42,7 +42,8 @@ impl ObjectIndex<'_> {
         sections_in(&footer, section).map(|handle| self.0.block(object, handle)).collect()
     }
 
-    /// The blocks that may have keys from `from` on which share its first `shared` bytes, each with the store time of its first entry.
+    /// The blocks that may have keys at or after `from` that share its first `shared` bytes, each with its first key
+    /// and store time.
     pub(super) fn blocks<'a>(
         pointers: &'a Block,
         from: &'a [u8],
@@ -56,7 +57,7 @@ impl ObjectIndex<'_> {
         })
     }
 
-    /// Calls `found` with each such entry, until it returns false.
+    /// Visits the entries at or after `from` that share its first `shared` bytes, until `visit` returns false.
     pub(super) fn scan(
         self,
         object: &SegmentObject,
@@ -98,13 +99,13 @@ impl ObjectIndex<'_> {
         Ok(value)
     }
 
-    /// The message at the place with which these bytes begin.
+    /// The message whose address is at the start of these bytes.
     pub(super) fn message(self, object: &SegmentObject, address: &[u8]) -> Result<Bytes, StoreError> {
         self.get(object, Section::Messages, &address[..size_of::<MessageAddress>()])?
             .ok_or_else(|| self.inconsistent(object))
     }
 
-    /// Starts the downloads of the messages at these places.
+    /// Starts the downloads of the messages at these addresses.
     pub(super) fn prefetch_messages(
         self,
         object: &SegmentObject,

@@ -1,7 +1,7 @@
-//! Serves the store's reads below its local log.
+//! Serves the store's reads of messages that are older than its local log.
 //!
-//! Always true: a read returns a queue's next message, or fails. Offsets are skipped only where the catalog or an object's directory says
-//! that they have no message, or no wanted one.
+//! Invariant: a read returns a queue's next message, or fails. Offsets are skipped only if the catalog or an object's
+//! directory shows that they have no message, or none that matches the filter.
 
 mod by_key;
 mod gaps;
@@ -30,15 +30,15 @@ use crate::layout::Section;
 use crate::object_store::ObjectStore;
 use crate::read_ahead::ReadCursors;
 
-/// So many searches read directories ahead at a time. Most requests are left to reads that wait.
+/// How many searches may prefetch directories at once. Most requests are left for waiting reads.
 const DIRECTORY_SCANS_MAX: usize = 2;
 
-/// What the configuration says now.
+/// Whether tiered storage is currently enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TieredMode {
-    /// Segments are kept until they are uploaded, and objects are read.
+    /// Local segments are retained until they are uploaded, and objects are read.
     Enabled,
-    /// Segments are not kept. Objects are read while a bucket is configured, and are given up without one.
+    /// Local segments do not wait for an upload. Objects are read if a bucket is configured, and ignored otherwise.
     Disabled,
 }
 
@@ -49,18 +49,18 @@ pub struct TieredReaderConfig {
     pub cache_bytes: u64,
     /// How far to download ahead of one consumer at most.
     pub read_ahead_bytes: u64,
-    /// Blocks that are not used for so long are freed.
+    /// Blocks that are unused for this long are evicted.
     pub idle_timeout: Duration,
 }
 
 /// The catalog of one broker, and the reads of its objects.
 pub struct TieredReader {
     catalog: RwLock<Catalog>,
-    /// Whether the catalog is not the empty one: other brokers take no lock.
+    /// Whether the catalog is non-empty, so that brokers without tiered storage take no lock.
     is_used: AtomicBool,
     /// Up to where the log is uploaded according to the catalog on the disk.
     saved_end: AtomicU64,
-    /// Up to where this process has read the objects of its local log.
+    /// Up to where this process has verified that the objects of its local log are readable.
     read_end: AtomicU64,
     /// Absent if no bucket is configured. Reads of objects fail then.
     cache: Option<Arc<BlockCache>>,
@@ -106,7 +106,7 @@ impl TieredReader {
         }
     }
 
-    /// The catalog. Entries of the log wait while this is held.
+    /// The catalog. Applying log entries blocks while the guard is held.
     pub fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
         self.catalog.read()
     }
@@ -125,13 +125,14 @@ impl TieredReader {
         result
     }
 
-    /// Notes that a catalog which survives a crash has the log up to `end`. Retention deletes what is both saved and read.
+    /// Records that a durable catalog covers the log up to `end`. Retention deletes only below both this and
+    /// [`Self::read_end`].
     pub fn set_saved_end(&self, end: u64) {
         let catalog = self.catalog.read();
         self.saved_end.store(end.min(catalog.end), Ordering::Release);
     }
 
-    /// Notes that this process has read the objects of its log up to `end`.
+    /// Records that this process has verified the objects of its log up to `end`.
     pub fn set_read_end(&self, end: u64) {
         let catalog = self.catalog.read();
         self.read_end.store(end.min(catalog.end), Ordering::Release);
@@ -173,7 +174,7 @@ impl TieredReader {
         self.cache.as_ref().map(ObjectIndex).ok_or_else(|| StoreError::Remote { reason: reason.to_owned() })
     }
 
-    /// The message at a place of an object, unless it has expired or its topic was deleted.
+    /// The message at an address, unless it has expired or its topic was deleted.
     fn live_message(&self, object: &SegmentObject, address: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let record = self.index()?.message(object, address)?;
         let is_live =

@@ -19,34 +19,35 @@ use crate::layout::{
 use crate::object_list::ObjectList;
 use crate::read_ahead::ReadCursor;
 
-/// Read-ahead looks into so many objects at most.
+/// The limit on objects that one read-ahead visits.
 const AHEAD_OBJECTS_MAX: usize = 64;
-/// A search goes on behind so many objects that cannot be read.
+/// How many unreadable objects a search skips before it fails.
 const UNREADABLE_MAX: usize = 8;
 /// The most messages of a light queue in one read: each may lie in a block of its own.
 const LIGHT_BATCH_MAX: usize = 32;
 /// The most directories that a search reads at a time.
 const DIRECTORY_CONCURRENCY: u64 = 32;
-/// It reads one for so many bytes of the cache.
+/// A search prefetches one directory per this many bytes of cache.
 const CACHE_BYTES_PER_DIRECTORY: u64 = 256 << 10;
-/// A row takes so many downloads: the footer, the pointers and a block of the directory.
+/// Reading a summary needs the footer, the pointer block and a directory block.
 const DOWNLOADS_PER_SUMMARY: usize = 3;
-/// For each object without the queue in the middle, a search passes so many such objects at the start, or one with the queue.
+/// Balances a search's two scans. For each object without the queue that the middle scan passes, the low scan passes
+/// this many, or one with the queue.
 const LOW_SIDE_WEIGHT: u64 = 4;
 
-/// One queue at one moment.
+/// Reads one queue, as of one snapshot of the catalog.
 pub(super) struct RemoteQueueReader<'a> {
     reader: &'a TieredReader,
     index: ObjectIndex<'a>,
     name: RemoteQueue<'a>,
     objects: ObjectList,
-    /// The positions whose objects may have its messages.
+    /// The log positions whose objects may have the queue's messages.
     range: Range<u64>,
-    /// Its offsets in them, as far as the catalog knows.
+    /// The queue's offsets in those objects, as far as the catalog knows.
     offsets: Range<u64>,
     position_of: PositionHint<'a>,
     summary_key: SummaryKey,
-    /// The section with its entries.
+    /// The section with the queue's entries.
     entries: Section,
     gaps: Arc<QueueGaps>,
 }
@@ -123,7 +124,7 @@ impl RemoteQueueReader<'_> {
             self.read_messages(&object, &summary, from, &mut take)
         };
         let has_waited = next == from && matches!(read, Err(StoreError::Downloading(_)));
-        // A look-up of one message reads nothing ahead: only a read that continues another does.
+        // Read ahead only for sequential reads, not for a single lookup.
         if previous.is_some() && self.entries == Section::Messages && (next > from || has_waited) {
             let (window_max, budget) = (self.reader.config.read_ahead_bytes, self.index.0.budget / 3);
             let window = self.reader.cursors.lock().window(cursor, has_waited, window_max, budget);
@@ -136,7 +137,7 @@ impl RemoteQueueReader<'_> {
         if previous.is_some() || next > from {
             self.reader.cursors.lock().put(&self.summary_key, next, cursor, self.reader.runtime.now());
         }
-        // The next read meets the error again.
+        // After a partial read, leave the error to the next read.
         if next > from { Ok(()) } else { read }
     }
 
@@ -220,7 +221,7 @@ impl RemoteQueueReader<'_> {
                 addresses.len() < count.min(LIGHT_BATCH_MAX)
             });
         if addresses.is_empty() {
-            // They were in a topic that has expired, and the object was rewritten.
+            // The messages were in a topic that has expired, and the object was rewritten.
             scanned?;
             take(RemoteMessage { offset: summary.end - 1, record: None });
             return Ok(());
@@ -279,7 +280,8 @@ impl RemoteQueueReader<'_> {
         Ok(())
     }
 
-    /// The offset and the store time of the last block's first message for which `holds` is true, or else those of the row's first.
+    /// The offset and store time of the first message of the last block that satisfies `predicate`, or else of the
+    /// summary's first message.
     fn last_block(
         &self,
         object: &SegmentObject,
@@ -307,16 +309,16 @@ impl RemoteQueueReader<'_> {
         }
     }
 
-    /// The first row that has an offset or a later one, and its object.
+    /// The first summary that ends after `offset`, and its object.
     fn summary_from(&self, offset: u64) -> Result<Option<(SegmentObject, QueueSummary)>, StoreError> {
         self.search(offset..offset + 1, &|summary| summary.end <= offset, &|_, found| {
             found.is_some_and(|summary| summary.first <= offset)
         })
     }
 
-    /// The first row that is not before something. `offsets` are those in question: the search ends when it has seen their rows. An
-    /// object that cannot be read fails the search only if it may have that row: `is_passed` says from the object and the row that was
-    /// found that it has not.
+    /// Searches the objects for the first summary that is not `is_before`, and stops early once the candidate `offsets`
+    /// are covered. An unreadable object fails the search, unless `is_ruled_out`, given the summary that was found,
+    /// shows that it cannot hold the result.
     fn search(
         &self,
         mut offsets: Range<u64>,
@@ -325,12 +327,12 @@ impl RemoteQueueReader<'_> {
     ) -> Result<Option<(SegmentObject, QueueSummary)>, StoreError> {
         let (Range { start: mut low, end: mut high }, mut found) = (self.range.clone(), None);
         let mut unreadable: Vec<(SegmentObject, StoreError)> = Vec::new();
-        // The objects of these positions, from the middle on, lack the queue. It may have ended long before them, so the search takes
-        // turns between the object behind them and the first one.
+        // `gap` is a range of objects without the queue, from the middle on. The queue may have ended long before it,
+        // so the search alternates between the object after the gap and the object at `low`.
         let (mut gap, mut is_low_turn) = (low..low, true);
-        // The turns go by how far each side has come, so that a search which runs again continues on both.
+        // The turns depend on each side's progress, so that a retried search advances on both.
         let (mut low_bytes, mut middle_bytes) = (0, 0);
-        // The end of the last object whose row is before.
+        // The end of the last object whose summary `is_before`.
         let mut ruled_out_end = low;
         let mut hint = (self.position_of)(offsets.start);
         while low < high {
@@ -348,7 +350,7 @@ impl RemoteQueueReader<'_> {
                     } else {
                         (gap.end - gap.start, DIRECTORY_CONCURRENCY / 2)
                     };
-                    // What is read in vain stays in proportion to what had to be read.
+                    // Keep speculative reads proportional to the necessary ones.
                     let ahead = position..high.min(object.end.max(object.segment + 3 * scanned_bytes));
                     return Err(StoreError::Downloading(
                         self.prefetch_directories(ahead, count).unwrap_or(download),
@@ -402,7 +404,7 @@ impl RemoteQueueReader<'_> {
         unreadable.pop().map_or(Ok(found), |(_, error)| Err(error))
     }
 
-    /// As `summary_from`, for a consumer whose last message was in this segment.
+    /// Like `summary_from`, for a consumer whose last message was in this segment.
     fn summary_after(
         &self,
         segment: u64,
@@ -420,7 +422,7 @@ impl RemoteQueueReader<'_> {
         Ok(None)
     }
 
-    /// The row in the first object from a position on, and from where on the next row may be.
+    /// The queue's summary in `object`, if any, and the position from which to look for the next.
     fn summary_or_gap(
         &self,
         position: u64,
@@ -437,8 +439,8 @@ impl RemoteQueueReader<'_> {
         Ok((summary, object.end))
     }
 
-    /// Starts to read the directories of the first objects of these positions side by side, up to the next known gap. `None` if too
-    /// many searches do that.
+    /// Starts to read the directories of up to `count` objects concurrently, as far as the next known gap. `None` if
+    /// too many searches do that.
     fn prefetch_directories(&self, mut positions: Range<u64>, count: u64) -> Option<PendingDownload> {
         let permit = Arc::clone(&self.reader.directory_scans).try_acquire_owned().ok()?;
         let (count, mut reads) =
@@ -453,7 +455,7 @@ impl RemoteQueueReader<'_> {
                 (Arc::clone(self.index.0), Arc::clone(&self.gaps), self.summary_key.clone());
             reads.push(async move {
                 for _ in 0..=DOWNLOADS_PER_SUMMARY {
-                    // The search meets any other error itself.
+                    // Other errors are left for the search to hit.
                     let Err(StoreError::Downloading(download)) =
                         summary_in(ObjectIndex(&cache), &gaps, &name, position, &object)
                     else {
@@ -476,7 +478,7 @@ impl RemoteQueueReader<'_> {
     }
 }
 
-/// The row in the first object from a position on. Notes a gap if it has none.
+/// The queue's summary in `object`, the first object from `position` on. Records a gap if there is none.
 fn summary_in(
     index: ObjectIndex<'_>,
     gaps: &QueueGaps,

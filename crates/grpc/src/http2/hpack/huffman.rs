@@ -1,6 +1,6 @@
 //! The Huffman code of HPACK. Source: RFC 7541, appendix B.
 //!
-//! The code is canonical: codes of one length are consecutive numbers, in the order of their symbols, and the lengths say all.
+//! The code is canonical, so the code lengths determine it: codes of one length are consecutive, in symbol order.
 
 use super::HpackError;
 
@@ -26,7 +26,7 @@ const SHORT_MAX: usize = 8;
 /// The symbols by length, and where the codes of each length begin.
 struct HuffmanCode {
     symbols: [u16; 257],
-    /// For each length: its first code, the number of its codes, and the place of their symbols.
+    /// For each length: its first code, the number of codes, and their start in `symbols`.
     first: [u32; LENGTH_MAX + 1],
     count: [u32; LENGTH_MAX + 1],
     symbol_index: [usize; LENGTH_MAX + 1],
@@ -90,12 +90,12 @@ impl HuffmanCode {
     }
 }
 
-/// The most bytes that a code of so many bytes stands for: no symbol has less than five bits.
+/// An upper bound of the decoded size: no code is shorter than five bits.
 pub(super) fn decoded_bytes_max(coded_bytes: usize) -> usize {
     coded_bytes * 8 / 5
 }
 
-/// Writes the text that `coded` stands for into `out`, which has [`decoded_bytes_max`], and returns it.
+/// Decodes `coded` into `out`, which must hold [`decoded_bytes_max`] bytes.
 pub(super) fn decode<'t>(coded: &[u8], out: &'t mut [u8]) -> Result<&'t [u8], HpackError> {
     let mut written = 0;
     let mut rest = coded.iter();

@@ -1,7 +1,6 @@
-//! HPACK: the headers of requests. Answers need no encoder, because their headers are constants.
+//! The HPACK decoder for request headers. Responses need no encoder, because their headers are constants.
 //!
-//! Always true: a block that cannot be read ends the connection, because the client's table is unknown from then on.
-//! Source: RFC 7541.
+//! Invariant: a decoding error ends the connection, because the dynamic table is then out of sync. Source: RFC 7541.
 
 mod huffman;
 mod table;
@@ -10,7 +9,7 @@ use smallvec::SmallVec;
 
 use table::HeaderTable;
 
-/// The limit of the client's table, unless the server names another one. Source: RFC 9113, 6.5.2.
+/// The default size of the dynamic table. Source: RFC 9113, 6.5.2.
 const TABLE_BYTES_MAX: usize = 4096;
 
 /// Why a block of headers cannot be read.
@@ -28,11 +27,11 @@ pub(crate) enum HpackError {
     TableSize(usize),
 }
 
-/// A text that was written in this block. Most fit without an allocation.
+/// A decoded string literal. Most fit without an allocation.
 type StringBuffer = SmallVec<u8, 128>;
 
-/// Reads the headers of one connection. A client names most fields by their place in its table, so the reader may leave a note of type `N`
-/// with each, and need not look at its bytes again.
+/// Decodes the headers of one connection. Most fields are table references, so the caller may cache an annotation `N`
+/// with each entry instead of parsing it again.
 #[derive(Debug)]
 pub(crate) struct HpackDecoder<N> {
     table: HeaderTable<N>,
@@ -45,7 +44,7 @@ impl<N: Copy + Default> Default for HpackDecoder<N> {
 }
 
 impl<N: Copy + Default> HpackDecoder<N> {
-    /// Passes the name and the value of each field of a block to `field`, with the note that it left when the field was new.
+    /// Calls `field` with the name, value and cached annotation of each field in a block.
     pub(crate) fn decode(
         &mut self,
         block: &[u8],
@@ -92,7 +91,7 @@ impl<N: Copy + Default> HpackDecoder<N> {
         let mut annotation = N::default();
         field(name, value, &mut annotation);
         if is_indexed {
-            // The new field may push out the one that it has its name from.
+            // Copy the name: the insertion may evict the entry that it refers to.
             let name = StringBuffer::from(name);
             self.table.insert(&name, value, annotation);
         }
@@ -100,7 +99,7 @@ impl<N: Copy + Default> HpackDecoder<N> {
     }
 }
 
-/// A number that begins in the lowest bits of the next byte. Source: RFC 7541, 5.1.
+/// Decodes an integer with a prefix of `bits` bits. Source: RFC 7541, 5.1.
 fn decode_integer(rest: &mut &[u8], bits: u32) -> Result<usize, HpackError> {
     let (first, mut after) = rest.split_first().ok_or(HpackError::Truncated)?;
     let max = (1_usize << bits) - 1;
@@ -125,7 +124,7 @@ fn decode_integer(rest: &mut &[u8], bits: u32) -> Result<usize, HpackError> {
     Ok(number)
 }
 
-/// The next text, which is in the block or, after it was decoded, in `buffer`. Source: RFC 7541, 5.2.
+/// Decodes a string literal, into `buffer` if it is Huffman-coded. Source: RFC 7541, 5.2.
 fn decode_string<'t, 'b: 't>(
     rest: &mut &'b [u8],
     buffer: &'t mut StringBuffer,

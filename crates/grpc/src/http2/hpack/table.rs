@@ -1,10 +1,10 @@
-//! The two tables of HPACK: one that never changes, and one that the client fills.
+//! HPACK's static and dynamic tables.
 //!
-//! Always true: the client's table is never larger than its limit. Source: RFC 7541, 2.3 and 4.
+//! Invariant: the dynamic table never exceeds its limit. Source: RFC 7541, 2.3 and 4.
 
 use std::collections::VecDeque;
 
-/// What an entry counts beside its bytes. Source: RFC 7541, 4.1.
+/// The overhead of an entry. Source: RFC 7541, 4.1.
 pub(super) const ENTRY_BYTES: usize = 32;
 
 /// Source: RFC 7541, appendix A.
@@ -25,27 +25,27 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// A name, a value, and what the reader has noted about them.
+/// A name, a value, and the caller's annotation.
 type Field<'a, N> = (&'a [u8], &'a [u8], N);
 
-/// Both tables, behind one index.
+/// Both tables, in one index space.
 #[derive(Debug)]
 pub(super) struct HeaderTable<N> {
     /// The entries' names and values, one after the other, the oldest first.
     bytes: Vec<u8>,
-    /// How many bytes were removed before these.
+    /// The number of bytes drained from the front of `bytes`.
     removed: u64,
     /// The oldest first.
     entries: VecDeque<Entry<N>>,
-    /// The size that the entries count.
+    /// The table size as HPACK counts it.
     size: usize,
     size_max: usize,
 }
 
-/// A field of the client.
+/// An entry of the dynamic table.
 #[derive(Debug, Clone, Copy)]
 struct Entry<N> {
-    /// Where its name begins, among all bytes that ever were in the table. The value follows the name.
+    /// The name's offset, counting drained bytes too. The value follows the name.
     at: u64,
     name: u32,
     value: u32,
@@ -63,7 +63,7 @@ impl<N: Copy + Default> HeaderTable<N> {
         Self { bytes: Vec::new(), removed: 0, entries: VecDeque::new(), size: 0, size_max }
     }
 
-    /// The field with this index, from 1; those of the client follow the constant ones, the newest first.
+    /// The field at a 1-based index. Dynamic entries follow the static ones, newest first.
     pub(super) fn get(&self, index: usize) -> Option<Field<'_, N>> {
         let nth = index.checked_sub(1)?;
         if let Some((name, value)) = STATIC.get(nth) {
@@ -75,7 +75,7 @@ impl<N: Copy + Default> HeaderTable<N> {
         Some((name, value, entry.annotation))
     }
 
-    /// Adds a field, and removes the oldest ones that it leaves no room for. One that is larger than the table empties it.
+    /// Adds a field, evicting the oldest as needed. A field larger than the table empties it.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8], annotation: N) {
         let size = name.len() + value.len() + ENTRY_BYTES;
         self.shrink_to(self.size_max.saturating_sub(size));

@@ -1,6 +1,6 @@
-//! From the calls that can go on to the frames of their answers.
+//! Polls the ready calls and turns their responses into frames.
 //!
-//! Always true: a call is polled only when the client took what it said before.
+//! Invariant: a call is polled only after its previous message has passed flow control.
 
 use std::task::{Context, Poll};
 
@@ -10,8 +10,7 @@ use crate::http2::response_writer::ResponseWriter;
 use crate::http2::streams::RequestBody;
 
 impl ConnectionState {
-    /// Lets the calls go on that were woken, and writes what they answer. What is left when the queue is full goes on after the next
-    /// write.
+    /// Polls the woken calls until the send buffer is full. The rest continue after the next write.
     pub(in crate::http2) fn poll_ready_calls(&mut self) {
         self.streams.wake_queue.drain_into(&mut self.ready);
         self.flush_blocked();
@@ -24,8 +23,8 @@ impl ConnectionState {
         self.notify_calls_started();
     }
 
-    /// Lets the calls go on although the client does not read. Each writes at most one message, which waits and is charged to the
-    /// budget. What the service has ready for a call that is not polled would take memory that nothing counts.
+    /// Polls the ready calls although the socket is full. Each writes at most one message, which is charged to the
+    /// budget; left inside the service, it would be unaccounted memory.
     pub(in crate::http2) fn poll_calls_while_blocked(&mut self) {
         for slot in std::mem::take(&mut self.ready) {
             self.poll_call(slot);
@@ -40,7 +39,7 @@ impl ConnectionState {
         }
     }
 
-    /// Polls the call at a place until it waits, for itself or for the client.
+    /// Polls the call in `slot` until it is pending or blocked by the client.
     pub(in crate::http2) fn poll_call(&mut self, slot: u32) {
         let Some((stream, waker)) = self.streams.start_poll(slot) else { return };
         let (id, mut cx) = (stream.id, Context::from_waker(waker));
@@ -76,7 +75,7 @@ impl ConnectionState {
         self.mark_blocked(slot);
     }
 
-    /// Forgets a stream whose answer was written. A client that still sends is asked to stop.
+    /// Removes a stream whose response is written. Resets it if the client is still sending.
     pub(in crate::http2) fn finish_stream(&mut self, slot: u32) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         let (id, has_request, read_receipt) =
@@ -91,7 +90,7 @@ impl ConnectionState {
         }
     }
 
-    /// Notes an answer that waits for the client. It has its turn if the client takes more of it.
+    /// Queues a stream with pending bytes for [`Self::flush_blocked`], if its own window is open.
     pub(in crate::http2) fn mark_blocked(&mut self, slot: u32) {
         let Some(stream) = self.streams.get_mut(slot).filter(|stream| stream.response.pending_bytes() > 0)
         else {
@@ -104,7 +103,7 @@ impl ConnectionState {
         self.schedule_stall_check();
     }
 
-    /// Writes what waits for the client's windows, in turn.
+    /// Writes the pending bytes of blocked streams, round-robin.
     pub(in crate::http2) fn flush_blocked(&mut self) {
         while self.out.window > 0
             && !self.out.is_full()

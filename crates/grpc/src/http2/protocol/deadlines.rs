@@ -1,10 +1,9 @@
 //! Ends the calls that take too long.
 //!
-//! Always true: a call ends when its `grpc-timeout` is over. With or without one, a call that waits for its client, because the
-//! request is unfinished or the response is unread, ends after [`STALL_TIMEOUT`]. It ends after [`SHORT_STALL_TIMEOUT`] when memory is
-//! short or the server stops.
+//! Invariant: a call ends when its `grpc-timeout` expires. A stalled call (an unfinished request or an unread response)
+//! also ends after [`STALL_TIMEOUT`], or after [`SHORT_STALL_TIMEOUT`] under memory pressure or during shutdown.
 //!
-//! No call has a timer of its own, or reads the clock: the connection looks at all its calls when the first of them is due.
+//! Calls have no timers and read no clock: the connection scans all of them when the first is due.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,15 +16,15 @@ use crate::http2::frame::ErrorCode;
 
 /// How long a client may take for a request, or for one message of a response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while memory is short, and during a shutdown.
+/// Replaces [`STALL_TIMEOUT`] under memory pressure and during shutdown.
 pub(in crate::http2) const SHORT_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the connection looks at calls that wait for their client.
+/// How often stalled calls are checked.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two looks at all calls.
+/// The minimum time between two scans of all calls.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl ConnectionState {
-    /// Has [`Self::advance_to`] look at the calls at this time, or earlier.
+    /// Schedules a scan by [`Self::advance_to`] for `at`, unless an earlier one is due.
     pub(in crate::http2) fn schedule_check(&mut self, at: Instant) {
         if self.next_check_at.is_none_or(|due| at < due) {
             let at = at.max(self.now + CHECK_INTERVAL_MIN);
@@ -33,7 +32,7 @@ impl ConnectionState {
         }
     }
 
-    /// Notes that something waits for the client.
+    /// Schedules a scan because a call may be stalled.
     pub(in crate::http2) fn schedule_stall_check(&mut self) {
         self.schedule_check(self.now + STALL_CHECK_INTERVAL);
     }
@@ -43,7 +42,7 @@ impl ConnectionState {
         self.phase != ShutdownPhase::Open || self.env.account.must_shed()
     }
 
-    /// Sets the time, and ends the calls whose time is over.
+    /// Updates the time, and ends expired calls.
     pub(in crate::http2) fn advance_to(&mut self, now: Instant) {
         self.now = now;
         if self.next_check_at.take_if(|due| *due <= now).is_none() {
@@ -70,7 +69,7 @@ impl ConnectionState {
         }
     }
 
-    /// Ends a call whose time is over. Returns one that has been stalled for [`SHORT_STALL_TIMEOUT`], with the memory that it holds.
+    /// Ends the call if it has expired. Returns its bytes and slot if it has stalled for [`SHORT_STALL_TIMEOUT`].
     fn check_deadline(&mut self, slot: u32) -> Option<(Reverse<usize>, u32)> {
         let (now, stream) = (self.now, self.streams.get_mut(slot)?);
         let (deadline, bytes) = (stream.deadline, stream.stalled_bytes());
@@ -90,7 +89,7 @@ impl ConnectionState {
         (stalled >= SHORT_STALL_TIMEOUT).then_some((Reverse(bytes), slot))
     }
 
-    /// Gives a call up. Its client learns why, unless it has a part of a message.
+    /// Aborts a call with a status, or with a reset if a message is partly written.
     fn abort(&mut self, slot: u32, error: GrpcError) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         if stream.response.is_ready() {

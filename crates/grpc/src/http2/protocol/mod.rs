@@ -1,8 +1,9 @@
-//! The rules of a connection, without I/O: bytes of the client begin calls, and their answers become bytes.
+//! The HTTP/2 state machine of a connection, without I/O.
 //!
-//! [`requests`](super::protocol::requests) has the first half of that, and [`call_polling`](super::protocol::call_polling) the second.
+//! [`requests`](super::protocol::requests) turns frames into calls, and [`call_polling`](super::protocol::call_polling)
+//! turns their responses into frames.
 //!
-//! Always true: each stream that the client opened gets one answer, or a reset.
+//! Invariant: each stream that the client opens gets one response, or a reset.
 
 mod call_polling;
 pub(crate) mod deadlines;
@@ -38,30 +39,30 @@ use read_receipts::{RECEIPT_PING, ReadReceiptTracker};
 
 /// How long a client has to confirm that it opens no more streams.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Streams that were reset and whose client may not know that yet.
+/// How many reset streams are remembered, to ignore their frames in flight.
 const RECENT_RESETS_MAX: usize = 128;
-/// A connection that sleeps keeps room for so many calls that can go on.
+/// The largest capacity of `ready` that an idle connection retains.
 const IDLE_READY_CAPACITY: usize = 32;
-/// A connection may hold half of this in long headers of calls that have not begun. One byte of a client can stand for a long
-/// header that it has sent before.
+/// A connection may hold half of this in long headers of calls not yet started. With HPACK, one byte can expand to a
+/// long header.
 const LONG_HEADERS_BUDGET: usize = 2 << 20;
-/// What the server pings with: to learn whether the client is there, and whether it knows that the connection ends.
+/// The PING payloads for keepalive and for graceful shutdown.
 const KEEPALIVE_PING: [u8; 8] = *b"are you ";
 const SHUTDOWN_PING: [u8; 8] = *b"we leave";
 
-/// How far the end of the connection has come.
+/// The progress of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ShutdownPhase {
     Open,
-    /// The client was asked to open no more streams.
+    /// The first GOAWAY was sent; new streams are still served.
     GoingAway {
         until: Instant,
     },
-    /// It knows that or had the time to learn it, and new streams are not served.
+    /// The final GOAWAY was sent; new streams are ignored.
     Draining,
 }
 
-/// One connection.
+/// The protocol state of one connection.
 pub(super) struct ConnectionState {
     pub(super) env: CallEnvironment,
     frames: FrameDecoder,
@@ -70,27 +71,27 @@ pub(super) struct ConnectionState {
     /// The newest stream of the client.
     pub(super) last_stream_id: u32,
     pub(super) window: ReceiveWindow,
-    /// The window of a new answer.
+    /// The initial send window of a stream.
     pub(super) call_window: i64,
     pub(super) out: SendBuffer,
-    /// The places of the requests that go on with the next read.
+    /// The slots of requests that continue in a later read.
     pub(super) partial_requests: SmallVec<u32, 4>,
-    /// Whether calls began since the service heard of that.
+    /// Whether calls have started since the last `on_calls_started`.
     pub(super) has_started_calls: bool,
-    /// The places of the calls that can go on.
+    /// The slots of the calls to poll.
     pub(super) ready: VecDeque<u32>,
-    /// The places of the answers that wait for the client's windows.
+    /// The slots of responses blocked by flow control.
     pub(super) blocked: VecDeque<u32>,
-    /// The newest streams that were reset before the client had sent all.
+    /// The latest streams reset before their request was complete.
     pub(super) recent_resets: VecDeque<u32>,
     pub(super) read_receipts: ReadReceiptTracker,
     pub(super) is_nginx: bool,
-    /// Counts towards [`LONG_HEADERS_BUDGET`], from the first call with long headers on.
+    /// The account for [`LONG_HEADERS_BUDGET`], created on first use.
     long_headers: Option<Arc<MemoryAccount>>,
     pub(super) phase: ShutdownPhase,
-    /// The time of the last read, or of the last look at the deadlines.
+    /// The time of the last read or timer expiry.
     pub(super) now: Instant,
-    /// When a call may be due next.
+    /// When deadlines are next checked.
     pub(super) next_check_at: Option<Instant>,
 }
 
@@ -121,7 +122,7 @@ impl ConnectionState {
         }
     }
 
-    /// Takes all whole frames off the front; true if there was one. After an error the connection ends.
+    /// Handles all complete frames in `bytes`; true if there was any. An error ends the connection.
     pub(super) fn receive(&mut self, bytes: &mut BytesMut) -> Result<bool, ProtocolViolation> {
         let mut has_frame = false;
         loop {
@@ -146,7 +147,7 @@ impl ConnectionState {
         }
     }
 
-    /// Copies the parts of requests that came with the last read, so that none of them keeps its buffer.
+    /// Copies partial requests out of the read buffer, so that none pins it.
     fn detach_buffers(&mut self) {
         while let Some(slot) = self.partial_requests.pop() {
             match self.streams.get_mut(slot).map(|stream| &mut stream.body) {
@@ -251,13 +252,13 @@ impl ConnectionState {
         Ok(())
     }
 
-    /// Ends a stream with an error. A client that makes many of them is refused.
+    /// Resets a stream for a client error, which counts towards the flood limit.
     pub(super) fn reset(&mut self, id: u32, code: ErrorCode) -> Result<(), ProtocolViolation> {
         self.cancel(id, code);
         self.count_frame()
     }
 
-    /// Ends a stream with an error that is not the client's.
+    /// Resets a stream without counting towards the flood limit.
     pub(super) fn cancel(&mut self, id: u32, code: ErrorCode) {
         put_reset(&mut self.out.bytes, id, code);
         if let Some(slot) = self.streams.slot_of(id) {
@@ -278,7 +279,7 @@ impl ConnectionState {
             if stream.is_blocked {
                 self.blocked.retain(|other| *other != slot);
             }
-            // A panic in what a service does when its client gives up is not to end the other calls.
+            // A panic while dropping one call must not end the others.
             catch_panic(|| drop(stream));
         }
     }
@@ -296,13 +297,13 @@ impl ConnectionState {
         self.out.bytes.capacity() + self.frames.bytes() + self.streams.bytes()
     }
 
-    /// Called before the connection sleeps: false if an answer can go on.
+    /// Called before the task sleeps; false if a call can make progress.
     pub(super) fn try_sleep(&mut self, cx: &Context<'_>) -> bool {
         let has_more = !self.ready.is_empty() || self.out.window > 0 && !self.blocked.is_empty();
         (self.out.is_full() || !has_more) && self.streams.wake_queue.try_sleep(cx)
     }
 
-    /// Asks the client to open no more streams. Those that it opens before it knows are served.
+    /// Starts a graceful shutdown. Streams opened before the client sees the GOAWAY are served.
     pub(super) fn stop(&mut self, now: Instant) {
         if self.phase == ShutdownPhase::Open {
             self.phase = ShutdownPhase::GoingAway { until: now + GOAWAY_TIMEOUT };
@@ -317,17 +318,16 @@ impl ConnectionState {
         put_go_away(&mut self.out.bytes, self.last_stream_id, ErrorCode::NoError);
     }
 
-    /// Whether the client was asked to go, and everything is answered.
+    /// Whether the final GOAWAY was sent and all streams have ended.
     pub(super) fn is_drained(&self) -> bool {
         self.phase == ShutdownPhase::Draining && self.streams.len() == 0
     }
 
-    /// Writes why the connection ends.
     pub(super) fn send_go_away(&mut self, code: ErrorCode) {
         put_go_away(&mut self.out.bytes, self.last_stream_id, code);
     }
 
-    /// Asks the client whether it is there.
+    /// Sends a keepalive PING.
     pub(super) fn ping(&mut self) {
         put_ping(&mut self.out.bytes, 0, KEEPALIVE_PING);
     }
@@ -343,14 +343,14 @@ impl ConnectionState {
         self.partial_requests = SmallVec::new();
     }
 
-    /// Called from time to time.
+    /// Periodic housekeeping.
     pub(super) fn tick(&mut self) {
         self.out.flood_limiter.tick();
         self.streams.shrink();
     }
 }
 
-/// Runs what a service does for one call. `None` after a panic, which is not to end the other calls.
+/// Runs service code for one call. `None` after a panic, which must not end the other calls.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).ok()
 }

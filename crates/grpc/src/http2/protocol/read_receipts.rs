@@ -1,7 +1,7 @@
-//! Learns which responses the other end of the connection has read: it answers a PING only after the frames before it.
+//! Detects which responses the peer has read: it acknowledges a PING only after reading the frames before it.
 //!
-//! Always true: a response has arrived only if a PING behind it was answered, and the client had not cancelled its call by then. At
-//! most one such PING is in flight, and a busy connection sends ten in a second.
+//! Invariant: a response counts as read only if a later PING was acknowledged, and its call was not cancelled by then.
+//! At most one such PING is in flight, and at most ten are sent per second.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,17 +13,16 @@ use crate::call::ReadReceipt;
 use crate::http2::frame::put_ping;
 use crate::http2::settings::CALLS_MAX;
 
-/// The payload of these pings.
+/// The payload of a read receipt PING.
 pub(in crate::http2) const RECEIPT_PING: [u8; 8] = *b"read it?";
-/// The shortest time between two of them.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The responses that are written, and not known to be read.
 #[derive(Debug, Default)]
 pub(in crate::http2) struct ReadReceiptTracker {
-    /// Those before the PING that is in flight, with their streams.
+    /// The responses written before the PING in flight, by stream id.
     pinged: Vec<(u32, ReadReceipt)>,
-    /// Those that wait for the next one.
+    /// The responses that wait for the next PING.
     written: Vec<(u32, ReadReceipt)>,
     /// The streams that the client has cancelled after their end.
     cancelled: BTreeSet<u32>,
@@ -31,21 +30,21 @@ pub(in crate::http2) struct ReadReceiptTracker {
 }
 
 impl ReadReceiptTracker {
-    /// Notes a response that has ended, if the service still wants to know of its arrival.
+    /// Tracks a finished response, if the service still holds its receipt.
     pub(in crate::http2) fn add(&mut self, stream: u32, read_receipt: ReadReceipt) {
         if read_receipt.is_awaited() && self.written.len() < CALLS_MAX {
             self.written.push((stream, read_receipt));
         }
     }
 
-    /// The client has given a call up while its response was on the way.
+    /// Records that the client cancelled a call whose response was in flight.
     pub(in crate::http2) fn cancel(&mut self, stream: u32) {
         if !self.is_empty() && self.cancelled.len() < 2 * CALLS_MAX {
             self.cancelled.insert(stream);
         }
     }
 
-    /// The client has answered the PING.
+    /// Handles the PING's ack.
     pub(in crate::http2) fn on_pong(&mut self) {
         for (stream, read_receipt) in std::mem::take(&mut self.pinged) {
             if !self.cancelled.contains(&stream) {
@@ -62,7 +61,7 @@ impl ReadReceiptTracker {
 }
 
 impl ConnectionState {
-    /// Writes a PING behind the responses that wait for one, now or soon.
+    /// Writes or schedules a PING after the responses that wait for one.
     pub(in crate::http2) fn ping_for_receipts(&mut self) {
         let ReadReceiptTracker { pinged, written, next_ping_at, .. } = &mut self.read_receipts;
         if written.is_empty() || !pinged.is_empty() {

@@ -1,7 +1,7 @@
-//! From the frames of a request to its call.
+//! Turns the frames of a request into a call.
 //!
-//! Always true: a call is admitted or refused from its headers, before anything of its request is decoded. It is served when all of
-//! its message is there, and refused as soon as that is too long or the budget does not allow it.
+//! Invariant: a call is admitted or refused from its headers, before its request is decoded. It starts once its message
+//! is complete, and is refused as soon as that exceeds the size limit or the budget.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ const UNSUPPORTED_MEDIA_TYPE: &[u8] = b"\x08\x03415";
 const HEADERS_TOO_LARGE: &[u8] = b"\x08\x03431";
 /// What the service keeps for a call beside its request.
 const CALL_OVERHEAD_BYTES: usize = 1024;
-/// The headers that RocketMQ's clients send take less.
+/// The headers of RocketMQ's clients are smaller than this.
 const USUAL_HEADER_BYTES: usize = 512;
 
 impl ConnectionState {
@@ -111,7 +111,7 @@ impl ConnectionState {
         self.on_body(slot, Bytes::new(), is_end)
     }
 
-    /// Decides what becomes of the body of a new stream.
+    /// Admits or refuses a new stream, and prepares for its body.
     fn admit(&mut self, stream: &mut Stream, method: Method, call: CallContext) {
         if let Method::Unknown(name) = method {
             stream.reply = Some(Box::new(UnknownMethodReply(name)));
@@ -138,7 +138,7 @@ impl ConnectionState {
                     return;
                 }
             };
-        // Other services than RocketMQ's need no user.
+        // Only `MessagingService` calls are authenticated.
         match call.method().map(|_| self.env.service.admit(&call)) {
             None | Some(Admission::Now(Ok(()))) => {}
             Some(Admission::Later(admission)) => stream.admission = Some(admission),
@@ -152,7 +152,7 @@ impl ConnectionState {
         stream.body = RequestBody::Buffered { method, call, messages, _long_headers };
     }
 
-    /// Continues with a call whose admission was not known at once.
+    /// Continues a call after a deferred admission.
     pub(in crate::http2) fn on_admission(&mut self, slot: u32, result: Result<(), Status>) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         stream.admission = None;
@@ -206,7 +206,7 @@ impl ConnectionState {
         Ok(())
     }
 
-    /// Takes a part of a request, and begins the call when all of it is there.
+    /// Handles a chunk of a request, and starts the call once it is complete.
     pub(in crate::http2) fn on_body(
         &mut self,
         slot: u32,
@@ -247,7 +247,7 @@ impl ConnectionState {
         Ok(())
     }
 
-    /// Begins an admitted call, if enough of its request is there.
+    /// Starts an admitted call, if enough of its request has arrived.
     fn start_call(&mut self, slot: u32) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         let message = match &mut stream.body {
@@ -296,7 +296,7 @@ impl ConnectionState {
         }
     }
 
-    /// Gives a call up, and tells its client why.
+    /// Ends a call with an error reply.
     pub(in crate::http2) fn refuse_call(&mut self, slot: u32, error: GrpcError) {
         self.env.service.on_unreadable(&error);
         self.reply(slot, Box::new(ErrorReply(error)));

@@ -24,8 +24,8 @@ const METHODS: [&str; 17] = [
     "ChangeInvisibleDuration", "NotifyClientTermination", "ForwardMessageToDeadLetterQueue",
 ];
 
-/// Sends bytes on a new connection, and returns the frames of the server. Whatever the bytes are, no call panics, a server that closes
-/// the connection says why, and the budget is free again afterwards.
+/// Sends bytes on a new connection, and returns the server's frames. Asserts that no call panics, that a close comes
+/// with a GOAWAY, and that the budget is released.
 fn exchange(bytes: &[u8]) -> Vec<Frame> {
     run(async {
         let limits = RequestLimits { memory_bytes_max: BUDGET, message_bytes_max: 1 << 20 };

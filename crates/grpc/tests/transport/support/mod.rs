@@ -1,4 +1,4 @@
-//! A service that says back what it hears, on a network in memory.
+//! An echo service on an in-memory network.
 
 #![allow(dead_code, reason = "each test uses a part")]
 
@@ -25,7 +25,7 @@ pub struct EchoService {
     pub in_flight: Arc<()>,
     /// The number of messages that consumers were given.
     pub delivered: Arc<AtomicUsize>,
-    /// Those of the receives of the client `watched`.
+    /// The read receipts of the client `watched`.
     pub read_receipts: Arc<Mutex<Vec<Option<ReadReceipt>>>>,
 }
 
@@ -35,7 +35,7 @@ impl Endpoint for EchoService {
     }
 }
 
-/// Methods that keep their request for a second, and say nothing.
+/// Methods that hold their request for a second, and return an empty response.
 macro_rules! default_responses {
     ($($name:ident $request:ident $response:ident,)*) => {
         $(fn $name(self: Arc<Self>, _: CallContext, request: $request) -> ResponseFuture<$response> {
@@ -71,7 +71,7 @@ impl MessagingService for EchoService {
         sync_lite_subscription SyncLiteSubscriptionRequest SyncLiteSubscriptionResponse,
     }
 
-    /// Answers with the client's id, after the time that its group names.
+    /// Responds with the client's id, after as many milliseconds as the group name gives.
     fn heartbeat(
         self: Arc<Self>,
         call: CallContext,
@@ -87,7 +87,7 @@ impl MessagingService for EchoService {
         .boxed()
     }
 
-    /// Answers with the length of each body.
+    /// Responds with the length of each body.
     fn send_message(
         self: Arc<Self>,
         _: CallContext,
@@ -101,7 +101,7 @@ impl MessagingService for EchoService {
         async { SendMessageResponse { status: Some(Status::ok()), entries } }.boxed()
     }
 
-    /// Answers with as many messages as the batch.
+    /// Responds with `batch_size` messages, at most 64.
     fn receive_message(
         self: Arc<Self>,
         call: CallContext,
@@ -147,12 +147,12 @@ pub fn serve(limits: RequestLimits) -> (Server, Network) {
     serve_with(EchoService::default(), limits)
 }
 
-/// The same with an [`EchoService`] that the test can look at.
+/// Like [`serve`], with the test's own [`EchoService`].
 pub fn serve_with(echo: EchoService, limits: RequestLimits) -> (Server, Network) {
     serve_connections(ConnectionHandler::new(Arc::new(echo), limits))
 }
 
-/// The same with connections that the test can look at.
+/// Like [`serve`], with the test's own [`ConnectionHandler`].
 pub fn serve_connections(connections: ConnectionHandler) -> (Server, Network) {
     let network = Network::Memory { network: MemoryNetwork::new(1), host: IpAddr::V4(Ipv4Addr::LOCALHOST) };
     let config = ServerConfig {

@@ -85,7 +85,7 @@ pub fn request(stream: u32, headers: &[u8], body: &[u8]) -> Vec<u8> {
     [frame(HEADERS, END_HEADERS, stream, headers), frame(DATA, END_STREAM, stream, body)].concat()
 }
 
-/// The body of a heartbeat that is answered after so many milliseconds.
+/// The body of a heartbeat whose response takes `ms` milliseconds.
 pub fn heartbeat(ms: u32) -> Vec<u8> {
     let request = HeartbeatRequest { group: Some(Resource::named(ms.to_string())), client_type: 1 };
     prefixed(false, &request.encode_to_vec())
@@ -95,7 +95,7 @@ pub fn call(stream: u32, ms: u32) -> Vec<u8> {
     request(stream, &heartbeat_headers(), &heartbeat(ms))
 }
 
-/// A client that writes what the test says.
+/// A client that writes raw frames.
 pub struct RawClient {
     pub reader: ReadHalf,
     pub writer: WriteHalf,
@@ -119,7 +119,7 @@ impl RawClient {
         Self { reader, writer, _server: None }
     }
 
-    /// The same after the first frames of both sides.
+    /// Like [`Self::new`], and completes the handshake.
     pub async fn open() -> Self {
         Self::new().await.handshake().await
     }
@@ -180,7 +180,7 @@ impl RawClient {
     }
 }
 
-/// A call that is answered with so many messages of 100,000 bytes.
+/// A receive that gets this many messages of 100,000 bytes.
 pub fn receive(stream: u32, messages: i32) -> Vec<u8> {
     let receive = ReceiveMessageRequest { batch_size: messages, ..ReceiveMessageRequest::default() };
     request(stream, &headers("ReceiveMessage", &[]), &prefixed(false, &receive.encode_to_vec()))

@@ -13,7 +13,7 @@ use remoting::{Connection, ConnectionLimits, Handler, Server, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Nothing in these tests takes longer, however busy the machine.
+/// Long enough for the busiest machine.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn request(opaque: i32, body: impl Into<Bytes>) -> RemotingCommand {
@@ -34,7 +34,7 @@ pub fn encode_frame(command: &RemotingCommand) -> BytesMut {
 
 type HandleFn = Box<dyn Fn(&Arc<Connection>, &mut Vec<RemotingCommand>) + Send + Sync>;
 
-/// Answers as the test has set, and remembers connections.
+/// Responds through the test's closure, and records connections.
 pub struct TestHandler {
     handle_fn: HandleFn,
     pub connections: Mutex<Vec<Arc<Connection>>>,

@@ -1,6 +1,7 @@
-//! Lets the sends of producers into the log as far as its window allows, and refuses those that have waited too long.
+//! Admission control: admits producers' sends as far as the append window allows, and rejects those that waited too
+//! long.
 //!
-//! Always true: a refused send was never written. Other puts do not wait here, because no client would repeat them.
+//! Invariant: a rejected send was never written. Other puts bypass the window, because no client would retry them.
 
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use crate::commit_log::put::{Put, PutSource};
 use crate::error::StoreError;
 
 impl CommitLogAppender {
-    /// Places a put, or lets it wait.
+    /// Assigns a put's offsets, or queues it as pending.
     pub(super) fn admit(
         &mut self,
         plan: &mut AppendPlan,
@@ -29,7 +30,7 @@ impl CommitLogAppender {
         }
     }
 
-    /// Refuses the late sends, and places as many others as have room. Returns whether it has refused one.
+    /// Rejects overdue sends and admits as many others as fit the window. Returns whether any was rejected.
     pub(super) fn admit_pending(&mut self, plan: &mut AppendPlan, capacity: WindowCapacity) -> bool {
         let mut has_rejected = false;
         while let Some(put) = self.pending.pop_late(self.end.position, capacity, self.started_at) {
@@ -45,7 +46,6 @@ impl CommitLogAppender {
         has_rejected
     }
 
-    /// Refuses all waiting sends.
     pub(super) fn reject_pending(&mut self, error: &StoreError) {
         while let Some((put, _)) = self.pending.pop() {
             put.done.on_complete(Err(error.clone()));

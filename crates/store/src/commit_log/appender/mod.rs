@@ -1,9 +1,9 @@
-//! Writes to the commit log: it takes all waiting requests, gives each message its physical offset and its queue offset, and
-//! writes everything with one call per segment.
+//! The commit log's writer: takes all queued requests, assigns physical and queue offsets, and writes with one call per
+//! segment.
 //!
-//! Always true: one thread at a time writes the log and assigns offsets, either the append thread or a thread that appends its
-//! own puts (docs/design/replication.md#master-and-slave). A put that is refused leaves nothing behind, neither bytes that a recovery could find nor a hole in
-//! a queue's offsets.
+//! Invariant: one thread at a time writes and assigns offsets, either the append thread or a thread that appends its
+//! own puts (docs/design/replication.md#master-and-slave). A rejected put leaves neither bytes that recovery could find
+//! nor a hole in a queue's offsets.
 
 mod admission;
 mod raw;
@@ -34,12 +34,12 @@ use crate::light::LightBatch;
 use crate::state::group_commit::{AppendedBatch, AppendedPut, Completion, QueuedUnit};
 use crate::state::{LogEnd, StoreState};
 
-/// The used percentage of a disk that has refused to take bytes.
+/// Disk usage reported after a write failed for lack of space.
 const USED_PERCENT_FULL: u8 = 100;
-/// A slave acknowledges at least this many bytes before it takes more.
+/// A slave writes buffered bytes once it has this many.
 const RAW_RUN_BYTES: u64 = 1 << 20;
 
-/// How many times a thread with other work takes requests before it leaves them to the append thread.
+/// How many batches of requests an inline caller appends before it leaves the rest to the append thread.
 const ROUNDS_MAX: usize = 4;
 
 /// The append thread: it appends the requests that no other thread takes.
@@ -64,7 +64,7 @@ pub(crate) fn close(queue: &AppendQueue<CommitLogAppender>) {
     append_rounds(queue, guard, usize::MAX);
 }
 
-/// Appends the waiting requests on the calling thread, unless another thread appends: that one looks again before it stops.
+/// Appends the queued requests on the calling thread, unless another thread is appending and will pick them up.
 pub(crate) fn append_inline(queue: &AppendQueue<CommitLogAppender>) {
     if let Some(guard) = queue.try_take() {
         append_rounds(queue, guard, ROUNDS_MAX);
@@ -91,12 +91,12 @@ pub(crate) struct CommitLogAppender {
     flush: Arc<GroupFlush>,
     /// Where the next byte goes.
     end: LogEnd,
-    /// The machine's clock when this round began. It may have been set back since the last message.
+    /// Wall-clock time at the start of this round. It may be earlier than the last store time.
     now: i64,
     /// When this round began.
     started_at: Instant,
     pending: PendingSends<Put>,
-    /// Whether this is the last round, in which no send waits for room.
+    /// Whether this is the last round, which ignores the append window.
     is_closing: bool,
 }
 
@@ -111,13 +111,13 @@ struct AppendPlan {
 
 /// Bytes for one segment.
 struct SegmentWrite {
-    /// The log's end before it.
+    /// The log's end before this write.
     start: LogEnd,
-    /// The end of the run's puts in `AppendPlan::puts`; they begin where those of the run before end.
+    /// End of this write's puts in `AppendPlan::puts`. They start where the previous write's puts end.
     puts_end: usize,
     /// Fills the rest of the segment when the next record does not fit.
     filler: Option<BytesMut>,
-    /// The log's end after it.
+    /// The log's end after this write.
     end: LogEnd,
 }
 
@@ -130,7 +130,7 @@ struct PlannedPut {
     keys: usize,
     /// Whether one of its records is in light queues.
     is_light: bool,
-    /// The log's end after it.
+    /// The log's end after this put.
     end: u64,
 }
 
@@ -144,6 +144,7 @@ impl CommitLogAppender {
         self.started_at = self.state.now();
         self.state.counters.record_append_start(self.started_at);
         let mut capacity = self.state.group_commit.window.lock().capacity(self.started_at);
+        // No later round will admit the pending sends.
         if self.is_closing {
             capacity.limit = u64::MAX;
         }
@@ -157,6 +158,7 @@ impl CommitLogAppender {
                 request.reject(StoreError::Failed);
                 continue;
             }
+            // Puts and raw bytes both extend `self.end`, so write out one kind before buffering the other.
             match request {
                 AppendRequest::Put { put, source, started_at } => {
                     self.write_raw(std::mem::take(&mut raw));
@@ -223,6 +225,7 @@ impl CommitLogAppender {
             let error = StoreError::TooLarge { bytes: put.records.len(), segment_bytes };
             return Err((put, error));
         }
+        // A put never spans segments, and must leave space for the filler that ends one.
         let left = segment_bytes - self.end.position % segment_bytes;
         if bytes + FILLER_BYTES_MIN as u64 > left {
             self.close_segment(plan, left);
@@ -254,6 +257,7 @@ impl CommitLogAppender {
             let record = &mut put.records[start as usize..end];
             patch_record(record, queue_offset, position, self.end.timestamp);
             is_light |= stamp_light(&self.state, record, position);
+            // Last, because the checksum covers fields that were just filled in.
             fill_checksum(record, position);
             physical_offsets.push(position);
             self.end.last_record = position;
@@ -276,7 +280,8 @@ impl CommitLogAppender {
         Ok(())
     }
 
-    /// Finds the records of a put. Their units and keys count offsets from the put's first byte.
+    /// Parses a put and returns where each record starts. The units and keys added to `plan` have positions relative to
+    /// the put's first byte.
     fn parse_records(&self, plan: &mut AppendPlan, put: &Put) -> Result<SmallVec<u32, 1>, StoreError> {
         let mut starts = SmallVec::new();
         let mut at = 0;
@@ -289,7 +294,7 @@ impl CommitLogAppender {
                 return Err(StoreError::InvalidRecords { at, bytes: put.records.len() });
             };
             if record.has_hole() {
-                // A recovery would take the record for a torn one, and cut it off with everything behind it.
+                // Recovery would mistake the record for a torn write and truncate the log there.
                 return Err(StoreError::PropertiesHole { at, bytes: put.records.len() });
             }
             let properties = IndexedProperties::parse(record.properties);
@@ -374,7 +379,7 @@ impl CommitLogAppender {
         if slices.is_empty() { Ok(()) } else { self.state.segments.write_at(run.start.position, &slices) }
     }
 
-    /// Undoes the placing of all puts from `begin` on, whose bytes could not be written, and refuses them.
+    /// Reverts the offsets of the puts from index `start` on, whose write failed, and rejects them.
     fn roll_back(&mut self, plan: &mut AppendPlan, start: usize, error: DiskError) {
         let rejected: Vec<_> = plan.puts.drain(start..).collect();
         let units: usize = rejected.iter().map(|planned| planned.units).sum();
@@ -412,7 +417,6 @@ impl CommitLogAppender {
         }
     }
 
-    /// Queues what was written for group commit.
     fn enqueue_for_commit(&mut self, plan: AppendPlan, end: LogEnd) {
         let messages: usize = plan.puts.iter().map(|planned| planned.result.physical_offsets.len()).sum();
         self.state.counters.record_stored(messages as u64, end.position - self.state.written());
@@ -425,7 +429,7 @@ impl CommitLogAppender {
                 add_all_light(&mut light, &put.records);
             }
             let completion = Completion { done: put.done, result, source, started_at };
-            // A producer that does not want to wait is answered before the message is on the disk.
+            // A producer that does not wait is acknowledged before the sync.
             let completion = if put.wait || is_async {
                 Some(completion)
             } else {
@@ -451,10 +455,11 @@ impl CommitLogAppender {
     fn publish(&self, batch: AppendedBatch, is_async: bool) {
         let position = batch.end.position;
         self.state.group_commit.window.lock().record_write(position, self.started_at);
+        // Queue the batch before advancing `written`, so that whoever confirms this position finds it.
         self.state.group_commit.push(batch);
         self.state.written.store(position, Ordering::Release);
         if self.state.is_failed() {
-            // The flush failed meanwhile, and no other thread answers this batch.
+            // The flush failed meanwhile, so no other thread will complete this batch.
             return self.state.group_commit.fail();
         }
         if is_async {

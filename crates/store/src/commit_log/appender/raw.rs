@@ -28,7 +28,7 @@ impl CommitLogAppender {
         segments.start() == segments.end() && segments.end() == self.end.position
     }
 
-    /// Lets an empty log begin at the segment with which the master begins.
+    /// Starts an empty log at the first segment that the master sends.
     fn start_at(&mut self, position: u64) {
         tracing::info!(position, "starting the log at the master's newest segment");
         self.end = LogEnd { position, last_record: position, timestamp: self.end.timestamp };
@@ -36,7 +36,7 @@ impl CommitLogAppender {
         self.state.restart_at(self.end);
     }
 
-    /// Takes a master's bytes that continue the log, or refuses them.
+    /// Buffers a master's bytes if they continue the log, and rejects them otherwise.
     pub(super) fn buffer_raw(
         &mut self,
         run: &mut RawRun,

@@ -1,4 +1,4 @@
-//! The files of a queue as a start finds them, and which size they have: the configuration may have changed since they were made.
+//! Lists a queue's files at startup and detects their size, which may differ from the configured one.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ pub(super) struct QueueFile {
     pub(super) bytes: u64,
 }
 
-/// The files of a queue's directory in order. What bears no such name is left alone.
+/// The files of a queue's directory, in order. Other names are ignored.
 pub(super) fn files(directory: &Path, list: &[DirectoryEntry]) -> Vec<QueueFile> {
     let mut files = Vec::with_capacity(list.len());
     for entry in list {
@@ -33,7 +33,7 @@ pub(super) fn files(directory: &Path, list: &[DirectoryEntry]) -> Vec<QueueFile>
     files
 }
 
-/// The size of these files, of which only the last may lack its end; `None` when they are damaged.
+/// The common size of the files, of which only the last may be short; `None` if they are corrupt.
 pub(super) fn detect_file_size(files: &[QueueFile], configured: u64) -> Option<u64> {
     let (Some(first), Some(last)) = (files.first(), files.last()) else { return Some(configured) };
     let file_bytes = if files.len() > 1 {

@@ -1,8 +1,8 @@
-//! The files of one consume queue: sparse, of one size, named by the byte at which they begin in the queue.
+//! The files of one consume queue: sparse, equally sized, and named by their first byte's offset in the queue.
 //!
-//! Always true: the files are contiguous and have their full size; at most one stays open per queue, and no more in all than
-//! the store allows. A new file's name is durable only after `sync`: until then the log can rebuild its units. Queues of one store
-//! may have files of different sizes: a queue keeps the size that its files have when the configured size changes.
+//! Invariant: the files are contiguous and have their full size. At most one per queue stays open, within a store-wide
+//! limit. A new file's name is durable only after `sync`; until then its units can be rebuilt from the log. A queue
+//! keeps its file size when the configured size changes.
 
 mod listing;
 mod unit_reader;
@@ -21,12 +21,11 @@ use super::unit::{ConsumeQueueUnit, UNIT_BYTES};
 use crate::error::StoreError;
 
 const UNIT: usize = UNIT_BYTES as usize;
-/// Units of a file are filled or blanked in pieces of this many.
+/// Units per write when filling or blanking.
 const CHUNK_UNITS: u64 = 4096;
 /// Up to this many units are read without an allocation.
 const STACK_UNITS: usize = 64;
 
-/// The files of one queue.
 #[derive(Debug)]
 pub(crate) struct QueueFiles {
     disk: Arc<dyn Disk>,
@@ -49,10 +48,10 @@ struct Inner {
     handle: Option<(u64, Arc<dyn DiskFile>)>,
     /// Files written since the last sync.
     unsynced: SmallVec<u64, 2>,
-    /// A file whose end was blanked after a crash, and not synced since. Until a clean stop no start relies on it.
+    /// A file whose tail was blanked after a crash and not synced since. Startup relies on it only after a clean stop.
     blanked: Option<u64>,
     is_name_unsynced: bool,
-    /// The names of the queue's directory and of its topic's directory may be gone after a crash.
+    /// The directory entries of the queue and its topic are not durable yet.
     is_directory_unsynced: bool,
     is_directory_created: bool,
 }
@@ -89,7 +88,7 @@ impl QueueFiles {
         state.is_directory_created = true;
         state.start = files.first().map_or(0, |file| file.start);
         state.count = files.len() as u64;
-        // A crash came between creating the file and giving it its size, or the file has room for more units than before.
+        // A crash interrupted the file's creation, or the file size has grown.
         if let Some(last) = files.last().filter(|last| last.bytes < file_bytes) {
             let file = self.open(last.start, OpenMode::Write)?;
             file.set_len(file_bytes)
@@ -109,7 +108,6 @@ impl QueueFiles {
         (state.start / UNIT_BYTES, (state.start + state.count * self.file_bytes()) / UNIT_BYTES)
     }
 
-    /// Where the files are.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
@@ -177,7 +175,7 @@ impl QueueFiles {
         Ok(())
     }
 
-    /// Notes that the caller is about to sync everything that was written so far.
+    /// Marks the files as synced; the caller is about to sync everything written so far.
     pub(crate) fn mark_synced(&self) {
         let mut state = self.state.lock();
         state.unsynced.clear();
@@ -209,8 +207,8 @@ impl QueueFiles {
         !state.unsynced.is_empty() || state.is_name_unsynced
     }
 
-    /// Forgets everything from unit `end` on: later files are removed, and the written units of this one are blanked. Units
-    /// are dense here.
+    /// Discards the units from `end` on: removes later files and blanks the rest of this one. Assumes that written
+    /// units are contiguous.
     pub(crate) fn truncate(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
         let (first, limit) = self.span();
@@ -232,7 +230,7 @@ impl QueueFiles {
         Ok(())
     }
 
-    /// Forgets everything from unit `end` on, after a crash: a power cut may have kept later units and not the ones before.
+    /// Like `truncate`, but after a crash: a power cut may have persisted later units and lost earlier ones.
     pub(crate) fn truncate_torn(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
         let (first, limit) = self.span();
@@ -266,7 +264,7 @@ impl QueueFiles {
         }
     }
 
-    /// Takes the files of a queue that was built anew, each with one rename, and removes its own.
+    /// Replaces these files with those of a rebuilt queue, one rename each.
     pub(crate) fn replace_with(&self, rebuilt: &Self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         if state.handle.take().is_some() {
@@ -323,7 +321,7 @@ impl QueueFiles {
         Ok(())
     }
 
-    /// Closes the open file and forgets all files, which stay on the disk.
+    /// Closes the open file and stops tracking the files, without deleting them.
     pub(crate) fn detach(&self) {
         if std::mem::take(&mut *self.state.lock()).handle.is_some() {
             self.open_files.release();
@@ -384,7 +382,7 @@ impl QueueFiles {
         }
     }
 
-    /// Writes `unit` to all places from `from` to `to`, which lie in one file.
+    /// Writes `unit` to all offsets in `from..to`, which lie in one file.
     fn fill(&self, from: u64, to: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         let mut at = from;
         while at < to {
@@ -404,7 +402,7 @@ impl QueueFiles {
         self.create_file(start)?;
         let is_first = self.state.lock().count == 0;
         if is_first {
-            // Before the file counts: should the disk be full now, the next attempt begins anew.
+            // Prefill before counting the file, so that a retry after a full disk starts over.
             self.fill(start / UNIT_BYTES, from, ConsumeQueueUnit::PREFILL)?;
         }
         let mut state = self.state.lock();
@@ -425,7 +423,7 @@ impl QueueFiles {
         if !self.state.lock().is_directory_created {
             let created = self.disk.create_dir_all_unsynced(&self.directory);
             created.map_err(|error| DiskError::io("create", &self.directory, error))?;
-            // This holds whatever happens to the file: a queue that is restarted removes the directory.
+            // Set even if creating the file fails, so that restarting the queue removes the directory.
             let mut state = self.state.lock();
             (state.is_directory_created, state.is_directory_unsynced) = (true, true);
         }
@@ -441,7 +439,7 @@ impl QueueFiles {
         state.start <= start && start < state.start + state.count * self.file_bytes()
     }
 
-    /// The open file, kept open when there is room for one more.
+    /// Opens a file, and caches the handle if the open-file limit allows.
     pub(super) fn file(&self, start: u64) -> Result<Arc<dyn DiskFile>, StoreError> {
         self.is_used.store(true, Ordering::Relaxed);
         let mut state = self.state.lock();

@@ -1,4 +1,4 @@
-//! Reads single units of a queue's files, as searches do, and skips those that stand for no message.
+//! Reads single units from a queue's files for searches, and skips holes (units without a message).
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ impl QueueFiles {
         self.reader().unit(at)
     }
 
-    /// The first unit in `from..to` that stands for a message or was never written, and where it is.
+    /// The first unit in `from..to` that is a message or blank, with its offset.
     pub(crate) fn skip_hole(
         &self,
         from: u64,
@@ -44,7 +44,7 @@ impl QueueFiles {
         Ok(None)
     }
 
-    /// The error of a failed read of the file that begins at `start`. An area that the disk has lost is damage like any other.
+    /// Converts a read error of the file at `start`. An unreadable sector counts as corruption.
     pub(in crate::consume_queue) fn read_error(&self, start: u64, error: io::Error) -> StoreError {
         let error = DiskError::io("read", &self.path(start), error);
         if !error.is_unreadable() {
@@ -56,13 +56,12 @@ impl QueueFiles {
         StoreError::QueueCorrupt { path: self.directory().to_path_buf() }
     }
 
-    /// Reads unit after unit.
     pub(crate) fn reader(&self) -> UnitReader<'_> {
         UnitReader::new(self)
     }
 }
 
-/// Reads many units one after the other. It opens each file once for that, however few files may stay open.
+/// Reads many units, holding the current file open regardless of the open-file limit.
 pub(crate) struct UnitReader<'f> {
     files: &'f QueueFiles,
     file: Option<(u64, Arc<dyn DiskFile>)>,

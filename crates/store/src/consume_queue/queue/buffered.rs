@@ -1,8 +1,9 @@
-//! Units that a checkpoint buffers itself, because their queues' files do not have them yet.
+//! Units that a checkpoint stores itself ("buffers") instead of writing them to their queues' files.
 //!
-//! Writing a queue's file costs three system calls and a page of the disk, however few units it gets. With thousands of queues a
-//! checkpoint therefore writes out only the longest ones, and stores the units of the others with the queues' ends
-//! (docs/design/storage.md#consume-queues). Always true: the buffered units of a queue stand for messages, and are the last ones before its end at the checkpoint.
+//! Writing a queue's file costs three system calls and a disk page, however few units it gets. So with thousands of
+//! queues a checkpoint writes out only the longest, and stores the others' units with the queue ends
+//! (docs/design/storage.md#consume-queues). Invariant: a queue's buffered units contain no holes, and are its last
+//! units at the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,9 +16,10 @@ use crate::consume_queue::unit::ConsumeQueueUnit;
 
 /// A queue with so many units in memory is written out, whatever the number of queues.
 pub(crate) const WRITE_OUT_UNITS: usize = 512;
-/// Each checkpoint writes out at least one in so many queues that have units in memory, so that an idle store soon buffers none.
+/// Each checkpoint writes out at least this fraction (1/n) of the queues with unwritten units, so that an idle store
+/// soon buffers none.
 const WRITE_OUT_DIVISOR: usize = 32;
-/// Each queue is written out once in so many checkpoints, however short it is: no unit is buffered until its message expires.
+/// Every queue is written out once in this many checkpoints, so that no unit stays buffered until its message expires.
 const ROTATION_PERIOD: usize = 256;
 /// A checkpoint buffers at most so many units (some 50 MiB of memory), or so many for each queue if that is more.
 const BUFFERED_MAX: usize = 2 << 20;
@@ -67,7 +69,7 @@ impl BufferPlan {
         )
     }
 
-    /// `chosen` has, for each queue with units in memory, its place in `queues` and whether it is written out.
+    /// `chosen` yields, for each queue with unwritten units, its index in `queues` and whether to write it out.
     fn from_selection(
         queues: &[Arc<ConsumeQueue>],
         ends: &[QueueEnd],
@@ -90,7 +92,7 @@ impl BufferPlan {
     }
 }
 
-/// For each queue with units in memory, by the numbers of these units: its place in `lengths`, and whether it is written out.
+/// For each nonzero count of unwritten units in `lengths`: its index, and whether to write that queue out.
 fn select_writes(lengths: &[usize], written_min: usize) -> impl Iterator<Item = (usize, bool)> {
     // The queues of each length; afterwards, how many of them are written out.
     let mut counts = [0; WRITE_OUT_UNITS];
@@ -114,13 +116,13 @@ fn select_writes(lengths: &[usize], written_min: usize) -> impl Iterator<Item = 
 }
 
 impl ConsumeQueue {
-    /// Encodes the units in memory up to `end`, and returns the position of the first message. Returns `None`, and adds nothing, where
-    /// a start could not put them behind the queue's files.
+    /// Encodes the unwritten units up to `end`, and returns the first message's position. Adds nothing and returns
+    /// `None` if startup could not append them to the queue's files.
     fn buffer(&self, end: &QueueEnd, distance: usize, out: &mut Vec<u8>) -> Option<u64> {
         let tail = self.tail.read();
         let count = usize::try_from(end.end.checked_sub(tail.start)?).ok()?;
         let last = tail.units.get(count.checked_sub(1)?)?;
-        // A queue that begins behind offset 0 has no files before its first units are written out.
+        // A queue that starts above offset 0 has no files until its first write-out.
         let follows_files = tail.start == 0 || tail.log_end_before > 0;
         if !follows_files || last.end() != end.log_end || self.is_corrupt() {
             return None;
@@ -146,7 +148,7 @@ impl ConsumeQueue {
 }
 
 impl BufferedUnits {
-    /// The tails of the queues that have buffered units, each with the queue's place in `ends`. Stops at bytes that do not fit to `ends`.
+    /// Decodes the buffered tails, each with its queue's index in `ends`. Stops at bytes that do not match `ends`.
     pub(in crate::consume_queue) fn tails<'a>(
         &'a self,
         ends: &'a [QueueEnd],

@@ -1,8 +1,8 @@
-//! How a queue grows: which offset each message of the log gets.
+//! Extends a queue, and decides which logical offset each message of the log gets.
 //!
-//! As a rule a message bears the offset that follows the last one. Where it does not, there are four reasons: the log is read
-//! without a topic's deletion, a Java broker assigned offsets by its own rules, messages are lost, or the offset itself is damaged,
-//! since no checksum covers it. The neighbours show which reason it is.
+//! Normally a record's stored offset is the queue's next one. If not, the log is being read without a topic's deletion,
+//! a Java broker assigned the offset, messages were lost, or the offset is corrupt (no checksum covers it). The
+//! neighbouring messages tell which.
 
 use std::sync::atomic::Ordering;
 
@@ -14,26 +14,26 @@ use crate::consume_queue::tail::Tail;
 use crate::consume_queue::unit::ConsumeQueueUnit;
 use crate::error::{StoreError, ignore_disk_full};
 
-/// A gap of more offsets than this begins the queue again, when the log has no room for the missing messages.
+/// A larger gap in the offsets restarts the queue, unless the log has space for that many lost messages.
 pub(crate) const HOLE_MAX: u64 = 1 << 20;
 /// At most this many units without a message are kept in memory.
 const HOLE_STEP: u64 = 4096;
 
-/// A higher offset is damaged: no queue has had so many messages.
+/// Any higher offset is corrupt.
 const OFFSET_MAX: u64 = 1 << 48;
 
-/// Whether each message must follow the one before it.
+/// How to treat a message whose stored offset is not the queue's next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Continuity {
-    /// This store assigned the offset itself. It may have left out offsets that were given out before.
+    /// This store assigned the offset, and may have skipped offsets that were issued before.
     Appended,
-    /// It should: a leader assigned it. If it does not, the entry is wrong or this replica is. Each replica keeps the message in the
-    /// same way, and their digests show which. The gap after a power cut is the one exception.
+    /// A leader assigned the offset, so a mismatch (other than the gap after a power cut) means that the entry or this
+    /// replica is wrong. All replicas keep the message in the same way, and their digests show which.
     Required,
-    /// It need not: the log is read without the deletions of topics between its messages, so a queue may begin again.
+    /// The log is read without its topic deletions, so a queue may restart.
     Restored,
-    /// The same, before consumers read the queue. A message whose offset does not follow waits for the next message, which shows
-    /// whether the offset is damaged: no checksum covers it. `settle` ends that.
+    /// Like `Restored`, but before consumers read the queue. A mismatching message is deferred until the next one shows
+    /// whether its offset is corrupt, or until `finish_replay`.
     Replayed,
 }
 
@@ -85,7 +85,7 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// The first message of a queue that does not begin at 0 waits for the second one, too.
+    /// Defers a queue's first message, if its offset is not 0, until the second confirms that offset.
     fn push_first_or_defer(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         let first = self.tail.write().deferred.take();
         let Some((stored_offset, first)) =
@@ -100,7 +100,7 @@ impl ConsumeQueue {
         self.extend(offset, unit, Continuity::Replayed)
     }
 
-    /// Goes on behind offsets that this store has left out.
+    /// Resumes after offsets that this store skipped.
     fn extend_after_gap(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         if offset - self.max_offset() > HOLE_MAX {
             let assigned = self.next_offset();
@@ -113,8 +113,8 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// A message that does not follow the last one, and was not applied before, gets its offset if that is still free, and otherwise
-    /// the next one.
+    /// Adds an out-of-sequence message, unless already applied: at its stored offset if that is free, otherwise at the
+    /// queue's end.
     fn force_extend(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         if unit.physical_offset < self.log_end() {
             return Ok(());
@@ -128,8 +128,8 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// A message whose offset does not follow waits for the next message. If that bears the next offset but one, the offset of the
-    /// waiting message is damaged.
+    /// Defers an out-of-sequence message. If the following message has offset `end + 1`, the deferred one's offset was
+    /// corrupt.
     fn extend_or_defer(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         let (deferred, end) = {
             let mut tail = self.tail.write();
@@ -154,7 +154,7 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Ends the replay: a message that still waits gets its place.
+    /// Ends the replay, and enqueues a message that is still deferred.
     pub(crate) fn finish_replay(&self) -> Result<(), StoreError> {
         let deferred = {
             let mut tail = self.tail.write();
@@ -166,13 +166,13 @@ impl ConsumeQueue {
         if self.max_offset() > 0 || !self.has_no_files()? {
             return self.extend_out_of_order(offset, unit, None);
         }
-        // The log has no room for more messages before this one.
+        // Upper bound on how many messages can precede this one.
         let offset_max = unit.physical_offset / RECORD_BYTES_MIN as u64 + HOLE_MAX;
         self.push_first(if offset > offset_max { 0 } else { offset }, unit)
     }
 
-    /// Serves every message of the log, whatever offset it bears. Java brokers leave offsets out, and give some out twice after a
-    /// restart; a disk flips bits, and loses messages. `next` is the offset that the next message bears.
+    /// Enqueues a message whatever its stored offset. Java brokers skip offsets and reuse some after a restart; disks
+    /// flip bits and lose messages. `next` is the following message's stored offset.
     fn extend_out_of_order(
         &self,
         offset: u64,
@@ -189,7 +189,7 @@ impl ConsumeQueue {
         }
         let (topic, queue_id) = (self.topic(), self.queue_id());
         let is_confirmed = next == Some(offset.wrapping_add(1));
-        // The log has room for this many lost messages since the last one.
+        // At most this many lost messages fit since the last one.
         let lost_max = (unit.physical_offset - log_end) / RECORD_BYTES_MIN as u64;
         let skipped = offset.saturating_sub(end);
         let is_restart = offset == 0 && (is_confirmed || next.is_none());
@@ -211,7 +211,7 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Whether the files may lack the units before the first message that is replayed: then they are built again up to there.
+    /// Whether the files may be missing units before the first replayed message. If so, marks the queue for a rebuild.
     fn detect_missing_units(&self, offset: u64, unit: ConsumeQueueUnit) -> bool {
         let mut tail = self.tail.write();
         let is_missing = tail.is_end_inferred && tail.units.is_empty();
@@ -222,7 +222,7 @@ impl ConsumeQueue {
         is_missing
     }
 
-    /// The log has an offset twice: the messages since the last hole move down into it, as a Java broker counts them.
+    /// Handles a duplicate offset as a Java broker counts: the messages after the last hole shift down by one.
     fn close_hole(&self, offset: u64) {
         let mut filter_bitmaps = self.filter_bitmaps();
         let mut tail = self.tail.write();
@@ -243,7 +243,7 @@ impl ConsumeQueue {
         Ok(first == limit)
     }
 
-    /// Adds a message at the queue's end, whatever offset the message bears.
+    /// Appends a unit, ignoring the message's stored offset.
     fn push(&self, unit: ConsumeQueueUnit) {
         let mut tail = self.tail.write();
         tail.units.push_back(unit);
@@ -251,8 +251,7 @@ impl ConsumeQueue {
         self.max.store(tail.end(), Ordering::Release);
     }
 
-    /// Goes on at `end`, and fills the queue up to there with units that stand for no message. The offset of the next appended
-    /// message does not change.
+    /// Pads the queue with holes up to `end`. Does not change `next`.
     pub(crate) fn skip_to(&self, end: u64) -> Result<(), StoreError> {
         loop {
             {

@@ -1,7 +1,8 @@
-//! The offsets that a queue of a Raft group skips after a power cut (docs/design/consumers.md#when-the-log-loses-its-end).
+//! The offsets that a queue of a Raft group skips after a power cut
+//! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: the gap is a function of the queue's end alone, so every replica knows it without an entry of its own. Logs contain
-//! such gaps: the function never changes.
+//! Invariant: the gap depends only on the queue's end, so every replica computes it without a log entry. Existing logs
+//! contain such gaps, so the function must never change.
 
 use protocol::topic;
 
@@ -20,12 +21,13 @@ pub(crate) fn exposure_limit(end: u64) -> u64 {
 
 /// The offset at which a queue with this end continues after a power cut.
 pub(crate) fn offset_after_gap(end: u64) -> u64 {
-    // A recovery takes one wrong bit for damage, so the next offset differs from the end in more than one.
+    // Recovery treats a one-bit difference from the end as corruption, so differ in at least two.
     (exposure_limit(end)..).find(|next| end == 0 || (next ^ end).count_ones() > 1).unwrap_or(end)
 }
 
 impl ConsumeQueue {
-    /// Whether consumers keep offsets of this queue. The broker's progress in its own queues is in the log, and is lost with it.
+    /// Whether consumers hold offsets into this queue. The broker's progress in its internal queues is in the log, and
+    /// is lost with it.
     pub(crate) fn has_consumers(&self) -> bool {
         ![
             topic::SCHEDULE,

@@ -1,8 +1,8 @@
-//! One consume queue: the units of one queue of a topic, in the order of the log.
+//! One consume queue: the units of one queue of a topic, in log order.
 //!
-//! Always true: there is a unit for every offset. The newest units are in memory until the maintenance writes them out, so that
-//! neither an append nor a read at the end costs a system call. Units that were written out never change. One thread at a time
-//! extends a queue, the one that makes messages visible; only the appender changes `next`. Any thread reads.
+//! Invariant: every offset has a unit, and units on disk never change. The newest units stay in memory until
+//! maintenance writes them out, so appends and tail reads need no system call. Only the thread that makes messages
+//! visible extends a queue, and only the appender changes `next`. Any thread may read.
 
 pub(crate) mod buffered;
 pub(crate) mod extend;
@@ -42,11 +42,11 @@ pub struct ConsumeQueue {
     /// What the files must hold, until they were checked.
     pub(super) expected_files: Mutex<Option<ExpectedFiles>>,
     pub(super) are_files_checked: AtomicBool,
-    /// The files may hold units behind the queue's end, from before a crash.
+    /// The files may hold units past the queue's end, from before a crash.
     pub(super) has_stale_units: AtomicBool,
     /// The files lack units, or contradict the log.
     pub(super) is_corrupt: AtomicBool,
-    /// A checkpoint may say that the files end earlier than they do by now, and buffer the following units itself.
+    /// A checkpoint may have buffered units that have since been written to the files.
     pub(super) was_buffered: AtomicBool,
     pub(super) tail: RwLock<Tail>,
     /// The offset after the last visible message: `tail.end()` for readers without a lock.
@@ -55,18 +55,18 @@ pub struct ConsumeQueue {
     pub(super) min: AtomicU64,
     /// The offset that the next appended message gets; ahead of `max` while messages wait for their flush.
     pub(super) next: AtomicU64,
-    /// Offsets up to here were given out for messages that are lost: a consumer that has seen them waits for the next message.
+    /// Offsets up to here were issued for lost messages. A consumer at such an offset waits for the next message.
     pub(super) resumes_at: AtomicU64,
     /// See [`trusted_from`](Self::trusted_from).
     pub(super) trusted_from: AtomicU64,
-    /// Offsets below may be given to consumers before their messages are on the disk.
+    /// Offsets below this may be exposed to consumers before their messages are synced.
     pub(crate) exposed_bound: AtomicU64,
     /// Where the queue ended when that bound was set.
     pub(crate) exposed_end: AtomicU64,
-    /// The read of this offset asks the disk for the next records.
+    /// Reading this offset triggers the next read-ahead.
     pub(crate) read_ahead_at: AtomicU64,
     is_deleted: AtomicBool,
-    /// Locked while offsets get other messages than they had.
+    /// Locked while existing offsets are remapped to other messages.
     filter_bitmaps: Mutex<FilterBitmaps>,
     /// A consumer reads with a filter that runs on new messages, or did so not long ago.
     has_filters: AtomicBool,
@@ -121,7 +121,7 @@ impl ConsumeQueue {
         self.queue_id
     }
 
-    /// The first offset whose message is kept.
+    /// The first retained offset.
     pub fn min_offset(&self) -> u64 {
         self.min.load(Ordering::Acquire)
     }
@@ -163,8 +163,8 @@ impl ConsumeQueue {
         self.tail.read().start
     }
 
-    /// The part of the log between the messages before and behind an offset. Fails if its own message is not there: the units are in the
-    /// order of the log.
+    /// The log range between the previous and the next message. Units are in log order, so the queue is corrupt if the
+    /// message at `offset` lies outside it.
     pub(crate) fn neighbour_bounds(&self, offset: u64) -> Result<Range<u64>, StoreError> {
         let message = |offset: u64| self.unit(offset).map(|unit| unit.filter(ConsumeQueueUnit::is_message));
         let (first, limit) = self.files()?.span();
@@ -200,8 +200,8 @@ impl ConsumeQueue {
         }
     }
 
-    /// From this offset on, this process has put whole messages into the queue, each at the offset that it bears. A read need not
-    /// check them while they are fresh. Read this after `max_offset`.
+    /// From this offset on, this process enqueued only intact messages at their stored offsets, so reads of recent ones
+    /// can skip verification. Read this after `max_offset`.
     pub(crate) fn trusted_from(&self) -> u64 {
         self.trusted_from.load(Ordering::Relaxed)
     }
@@ -227,22 +227,22 @@ impl ConsumeQueue {
         self.next.store(next, Ordering::Relaxed);
     }
 
-    /// Gives out no offset below `bound`: these were given out for messages that are lost.
+    /// Issues no offset below `bound`, because those belonged to lost messages.
     pub(crate) fn resume_at(&self, bound: u64) {
         let end = self.max_offset();
-        // A recovery takes one wrong bit for damage, so the next offset differs from the queue's end in more than one.
+        // Recovery treats a one-bit difference from the end as corruption, so differ in at least two.
         let is_distinct = |next: &u64| end == 0 || (next ^ end).count_ones() > 1;
         let next = (bound..).find(is_distinct).unwrap_or(bound);
         self.set_next_offset(next);
         self.resumes_at.store(next, Ordering::Release);
     }
 
-    /// Whether an offset behind the queue's end was given out for a message that is lost.
+    /// Whether an offset past the queue's end was issued for a lost message.
     pub(crate) fn is_lost(&self, offset: u64) -> bool {
         offset > self.max_offset() && offset <= self.resumes_at.load(Ordering::Acquire)
     }
 
-    /// Forgets everything; the next unit will be at `offset`.
+    /// Discards all units; the next one will be at `offset`.
     pub(crate) fn restart_at(&self, offset: u64) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         let mut filter_bitmaps = self.filter_bitmaps.lock();
@@ -255,7 +255,7 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Forgets everything and ends at `end`. One unit without a message keeps that end over a restart.
+    /// Discards all units and sets the end. One hole unit preserves that end across a restart.
     pub(crate) fn set_end(&self, end: u64) -> Result<(), StoreError> {
         let Some(last) = end.checked_sub(1) else { return self.restart_at(0) };
         self.restart_at(last)?;
@@ -316,7 +316,8 @@ impl ConsumeQueue {
         !self.is_deleted() && self.raw_files.is_unsynced()
     }
 
-    /// Makes the written units durable. A disk that is too full for that has lost some of them, and cannot say which.
+    /// Syncs the written units. On failure, such as a full disk, any of them may be lost, so the queue is marked
+    /// corrupt.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() {
@@ -342,9 +343,9 @@ impl ConsumeQueue {
         self.raw_files.has_unsynced_blanks()
     }
 
-    /// Notes that the caller is about to sync everything that was written out so far.
+    /// Marks the files as synced; the caller is about to sync everything written out so far.
     pub(crate) fn mark_synced(&self) {
-        // A write that has begun would end after the sync, and count as synced.
+        // Wait for an in-flight write, which could otherwise finish after the sync yet count as synced.
         let _writing = self.writing.lock();
         self.raw_files.mark_synced();
     }
@@ -377,17 +378,16 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Refuses everything from now on; the files stay until `delete`.
+    /// Marks the queue as deleted; the files stay until `delete`.
     pub(crate) fn mark_deleted(&self) {
         self.is_deleted.store(true, Ordering::Release);
     }
 
-    /// The results of filters for the queue's messages.
     pub(crate) fn filter_bitmaps(&self) -> MutexGuard<'_, FilterBitmaps> {
         self.filter_bitmaps.lock()
     }
 
-    /// Notes that a consumer reads with this filter.
+    /// Records that a consumer reads with this filter.
     pub(crate) fn register_filter(&self, filter: &Arc<dyn PropertiesFilter>, now: Instant) {
         let mut filter_bitmaps = self.filter_bitmaps();
         filter_bitmaps.register(filter, now);
@@ -399,7 +399,7 @@ impl ConsumeQueue {
         self.has_filters.load(Ordering::Relaxed)
     }
 
-    /// Closes the queue's open file, unless it was used since the last call, and forgets filters that no consumer uses.
+    /// Closes the open file unless it was used since the last call, and evicts unused filters.
     pub(crate) fn close_unused(&self, now: Instant) {
         self.raw_files.close_unused();
         if self.has_filters() {
@@ -409,8 +409,8 @@ impl ConsumeQueue {
         }
     }
 
-    /// Moves `min` to the first message at or after `log_start`, and removes files that only hold older units. `is_there` says
-    /// whether the log has a message of this queue where a unit says so.
+    /// Advances `min` to the first message at or after `log_start`, and removes files that hold only older units.
+    /// `matches_log` checks that a unit points to a message of this queue.
     pub(crate) fn trim(
         &self,
         log_start: u64,
@@ -437,8 +437,8 @@ impl ConsumeQueue {
         self.files()?.drop_before(min.saturating_sub(needed))
     }
 
-    /// Returns `min`, unless one lost bit of its position makes the unit before it look expired. That unit is still between its
-    /// neighbours, and no read would meet it again.
+    /// Returns `min`, unless the previous unit only looks expired because one bit of its position was cleared. No read
+    /// would detect that later.
     fn check_expired(
         &self,
         min: u64,
@@ -480,15 +480,15 @@ impl ConsumeQueue {
             return Ok(first);
         }
         let found = self.search(first, tail_start, &is_at_or_after)?;
-        // A damaged position leads the search to itself, past any number of messages.
+        // A corrupt position can mislead the binary search past any number of messages.
         self.neighbour_bounds(found.saturating_sub(1).max(first))?;
         self.neighbour_bounds(found)?;
         let message = files.skip_hole(found, tail_start)?;
         Ok(message.map_or(in_tail, |(at, _)| at))
     }
 
-    /// The first unit in `from..to` of the files for which `holds` is true; it is false before some place and true after. Offsets
-    /// without a message count as the message behind them.
+    /// Binary search for the first unit in `from..to` of the files that satisfies the monotonic `predicate`. A hole
+    /// counts as the next message.
     pub(super) fn search(
         &self,
         from: u64,

@@ -1,5 +1,5 @@
-//! How a queue is restored when the store opens: from a checkpoint, with its files checked only when they are needed or when there
-//! is time; or from the files themselves, which are searched for their end.
+//! Restores a queue at startup: from a checkpoint, with its files verified lazily, or by searching the files for their
+//! end.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use crate::consume_queue::tail::Tail;
 use crate::consume_queue::unit::ConsumeQueueUnit;
 use crate::error::StoreError;
 
-/// What a queue's files must hold. After a start the files are checked when they are needed, or when there is time.
+/// What a queue's files must hold. They are verified on first use or in the background.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::consume_queue) struct ExpectedFiles {
     /// The first unit that must be there.
@@ -21,12 +21,12 @@ pub(in crate::consume_queue) struct ExpectedFiles {
     pub(in crate::consume_queue) log_end: u64,
 }
 
-/// Asks the log whether it has the message that a unit stands for.
+/// Checks that the log has the message that a unit points to.
 pub(crate) type UnitCheck<'a> = dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError> + 'a;
 
 impl ConsumeQueue {
-    /// The queue as it was at a checkpoint, which may have `buffered` its newest units. Its first files may be gone since if it
-    /// `is_trimmed`.
+    /// Restores the queue from a checkpoint, with the `buffered` units as its tail. With `is_trimmed`, its first files
+    /// may have been deleted since.
     pub(in crate::consume_queue) fn restore(
         &self,
         checkpoint_end: &QueueEnd,
@@ -48,27 +48,27 @@ impl ConsumeQueue {
         self.min.store(min, Ordering::Release);
     }
 
-    /// The queue as it is now.
+    /// The queue's end, including unwritten units.
     pub(crate) fn current_end(&self) -> QueueEnd {
         let (topic, queue_id) = (self.topic().clone(), self.queue_id());
         let tail = self.tail.read();
         QueueEnd { topic, queue_id, min: self.min_offset(), end: tail.end(), log_end: tail.log_end() }
     }
 
-    /// The queue up to the first unit that is only in memory.
+    /// The end of the part that is written to the files.
     pub(crate) fn written_end(&self) -> QueueEnd {
         let (topic, queue_id) = (self.topic().clone(), self.queue_id());
         let tail = self.tail.read();
         QueueEnd { topic, queue_id, min: self.min_offset(), end: tail.start, log_end: tail.log_end_before }
     }
 
-    /// Forgets the units in the files from `end` on.
+    /// Discards the units in the files from `end` on.
     pub(crate) fn truncate(&self, end: u64) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         self.files()?.truncate(end)
     }
 
-    /// The files, after a check that they hold what they must.
+    /// The files, verified on first use.
     pub(in crate::consume_queue) fn files(&self) -> Result<&QueueFiles, StoreError> {
         if !self.are_files_checked.load(Ordering::Acquire) {
             if self.is_corrupt() {
@@ -100,8 +100,8 @@ impl ConsumeQueue {
         if first < start || limit < end || is_replaced() { Err(self.mark_corrupt()) } else { Ok(()) }
     }
 
-    /// Notes that the files lack units or contradict the log. The queue still takes messages and serves those that are only in
-    /// memory; it serves the others after its files were built again.
+    /// Marks the files as incomplete or contradicting the log. Until they are rebuilt, the queue accepts messages but
+    /// serves only those in memory.
     pub(crate) fn mark_corrupt(&self) -> StoreError {
         let error = StoreError::QueueCorrupt { path: self.raw_files.directory().to_path_buf() };
         if !self.is_corrupt.swap(true, Ordering::AcqRel) {
@@ -110,12 +110,12 @@ impl ConsumeQueue {
         error
     }
 
-    /// Whether the files have to be built again.
+    /// Whether the files must be rebuilt.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.is_corrupt.load(Ordering::Acquire) || self.raw_files.is_unreadable.load(Ordering::Acquire)
     }
 
-    /// The files, unless they are damaged: then nothing is written to them any more.
+    /// The files, or `None` if they are corrupt and must not be written.
     pub(in crate::consume_queue) fn intact_files(&self) -> Result<Option<&QueueFiles>, StoreError> {
         match self.files() {
             Err(StoreError::QueueCorrupt { .. }) => Ok(None),
@@ -123,8 +123,7 @@ impl ConsumeQueue {
         }
     }
 
-    /// Replaces this queue's files with those of `built`, which was rebuilt from the commit log. `built` ends at the first unit that
-    /// this queue has only in memory.
+    /// Replaces this queue's files with those of `rebuilt`, which must end where this queue's in-memory tail starts.
     pub(crate) fn replace_files(&self, rebuilt: &Self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() {
@@ -141,7 +140,6 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Makes the names beside the queue's directory durable.
     pub(crate) fn sync_topic_directory(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() { Ok(()) } else { self.raw_files.sync_parent() }
@@ -152,12 +150,12 @@ impl ConsumeQueue {
         self.are_files_checked.load(Ordering::Acquire) && !self.has_stale_units()
     }
 
-    /// Whether the files may hold units behind the queue's end, from before a crash.
+    /// Whether the files may hold units past the queue's end, from before a crash.
     pub(crate) fn has_stale_units(&self) -> bool {
         self.has_stale_units.load(Ordering::Acquire)
     }
 
-    /// Blanks what was written to the files before a crash, behind the end that the queue had after it.
+    /// Blanks the units that a crash left past the queue's recovered end.
     pub(crate) fn blank_stale_units(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         if self.is_deleted() || !self.has_stale_units() {
@@ -169,14 +167,13 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Checks the files, and compares their first and last unit with the log, which begins at `log_start`. An error says that they
-    /// are damaged.
+    /// Checks the files' first and last unit against the log. An error means that they are corrupt.
     pub(crate) fn check_files(&self, log_start: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
         let start = self.tail.read().start;
         let files = self.files()?;
         let (first, limit) = files.span();
         if self.min_offset() < first && first < start {
-            // Retention leaves the file that has the first kept message, and as a rule some before it.
+            // Retention never removes the file with the first retained message.
             let unit = files.unit(first)?;
             if unit.is_message() && unit.physical_offset >= log_start {
                 return Err(self.mark_corrupt());
@@ -200,16 +197,16 @@ impl ConsumeQueue {
         Ok(())
     }
 
-    /// Keeps the units of messages before `log_end` and forgets the rest. `matches_log` asks the log about a unit.
+    /// Keeps the units of messages before `log_end` and discards the rest.
     ///
-    /// Everything before `log_end` is on the disk, so the units up to there are dense. After a power cut, the units behind them may
-    /// be anything. The search for the end can stop among those, and then the log decides.
+    /// Units up to `log_end` are durable and contiguous, but after a power cut later ones may be garbage. The binary
+    /// search can stop among those, so `matches_log` verifies the result.
     pub(crate) fn retain_before(&self, log_end: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
         let files = self.files()?;
         let (first, limit) = files.span();
         let is_retained = |unit: &ConsumeQueueUnit| !unit.is_blank() && unit.physical_offset < log_end;
         let mut end = self.search(first, limit, &|unit| Ok(!is_retained(unit)))?;
-        // The last offsets may have lost their messages. They are not given out again.
+        // Keep trailing holes, so that the offsets of lost messages are not reissued.
         let next = files.skip_hole(end, limit)?;
         if next.is_none_or(|(_, unit)| unit.is_blank()) {
             end = next.map_or(limit, |(at, _)| at);

@@ -1,7 +1,7 @@
-//! The light queues of a store: takes the events of the log, and assigns offsets.
+//! A store's light queues: applies the log's events and assigns offsets.
 //!
-//! Always true: the ends are a function of the log. A message takes the offset that it bears, or the end of its queue if that is
-//! greater. One thread at a time extends the queues, in the order of the log.
+//! Invariant: the queue ends are a function of the log. A message gets its stored offset, or its queue's end if that is
+//! greater. One thread at a time extends the queues, in log order.
 
 mod sealing;
 pub(crate) mod unit_search;
@@ -24,11 +24,11 @@ use unit_search::LinkCache;
 
 /// A run is sealed at the next checkpoint when it has so many units: about 12 MB of memory.
 pub(super) const RUN_UNITS: usize = 1 << 17;
-/// With so many it is written at once. Only a replay of the log gets that far ahead of the checkpoints.
+/// A memtable of this size is written at once. Only a log replay gets that far ahead of the checkpoints.
 const RUN_UNITS_MAX: usize = 4 * RUN_UNITS;
-/// The most bytes of all ends. A Raft snapshot has them, and the subscriptions, within its limit.
+/// Limit on the encoded ends, which must fit into a Raft snapshot along with the subscriptions.
 const ENDS_BYTES_MAX: usize = 384 << 20;
-/// Assigned offsets are not searched for applied ones while they are fewer.
+/// Assigned offsets are not pruned below this count.
 const ASSIGNED_MIN: usize = 1024;
 
 /// All light queues.
@@ -47,7 +47,7 @@ pub struct LightQueues {
 pub(super) struct LightIndex {
     pub(super) ends: LightEnds,
     pub(super) active: Memtable,
-    /// Those before the active one that are not written yet, oldest first.
+    /// Earlier memtables that are not written yet, oldest first.
     pub(super) unwritten: VecDeque<Arc<Memtable>>,
     pub(super) runs: BTreeMap<u32, LightRun>,
     /// Records before this position are in the index.
@@ -57,14 +57,14 @@ pub(super) struct LightIndex {
     /// A seal that waits for its checkpoint.
     pub(super) seal: Option<Seal>,
     pub(super) due: SealTrigger,
-    /// Whether the files do not lead to the active memtable, so that the next seal writes all ends.
+    /// Whether the next seal must write all ends, because the files are no valid base for a delta.
     pub(super) needs_all_ends: bool,
     /// See [`LightQueues::may_have_lost_ends`].
     may_have_lost_ends: bool,
 }
 
 impl LightIndex {
-    /// Begins the next memtable, and returns the last.
+    /// Starts a new memtable and returns the previous one.
     pub(super) fn rotate(&mut self) -> Arc<Memtable> {
         let next = Memtable::new(self.active.number + 1);
         let table = Arc::new(std::mem::replace(&mut self.active, next));
@@ -101,16 +101,15 @@ impl LightIndex {
     }
 }
 
-/// The offsets of messages that are appended, and may not be applied yet: the next offset, and the position of the last message.
+/// Offsets assigned but possibly not yet applied. Per queue: the next offset and the last message's position.
 #[derive(Debug, Default)]
 struct AssignedOffsets {
     queues: HashMap<Box<str>, (u64, u64)>,
-    /// How many were left when the applied ones were last removed.
     len_after_prune: usize,
 }
 
 impl LightQueues {
-    /// Loads the files. `is_expected` says that the checkpoint knows of some.
+    /// Loads the files. `is_expected` means that the checkpoint says they exist.
     pub(crate) fn open(disk: Arc<dyn Disk>, root: &Path, is_expected: bool) -> (Self, LightLoadResult) {
         let files = LightFiles::new(disk, root);
         let is_used = is_expected || files.exist();
@@ -153,7 +152,7 @@ impl LightQueues {
         self.len() == 0
     }
 
-    /// Whether the names take so much room that no queue should be added.
+    /// Whether the queue ends have reached their size limit, so that no queue should be added.
     pub fn is_full(&self) -> bool {
         self.index.read().ends.bytes() >= ENDS_BYTES_MAX
     }
@@ -163,17 +162,17 @@ impl LightQueues {
         self.index.read().ends.parents().get(parent).copied().unwrap_or(0)
     }
 
-    /// All queues as they are now. While the result lives, each part that changes takes its memory twice.
+    /// A copy-on-write snapshot of all queues. While it lives, each changed shard takes its memory twice.
     pub fn snapshot(&self) -> LightEnds {
         self.index.read().ends.clone()
     }
 
-    /// Looks at the queues, briefly: no message becomes visible meanwhile.
+    /// Runs `inspect` under a lock that blocks dispatch, so keep it short.
     pub fn with_ends<T>(&self, inspect: impl FnOnce(&LightEnds) -> T) -> T {
         inspect(&self.index.read().ends)
     }
 
-    /// Whether this start may have lost the end of a queue, so that it gives out offsets again that consumers have passed.
+    /// Whether startup may have lost a queue's end, and so may reissue offsets that consumers have seen.
     pub fn may_have_lost_ends(&self) -> bool {
         self.index.read().may_have_lost_ends
     }
@@ -193,7 +192,7 @@ impl LightQueues {
         self.index.read().sealed_at.is_some()
     }
 
-    /// Takes the next events of the log. Each message in the batch gets the offset that it has now.
+    /// Applies the log's next events, and updates each message in `batch` with its logical offset.
     pub(crate) fn extend(&self, batch: &mut LightBatch) -> Result<(), StoreError> {
         if batch.len() == 0 {
             return Ok(());
@@ -211,12 +210,12 @@ impl LightQueues {
         index.rotate();
         (index.needs_all_ends, index.due) = (true, SealTrigger::Now);
         drop(index);
-        // The units stay in memory until the disk has room. Messages are refused long before that is too much.
+        // On a full disk the units stay in memory. Sends are rejected long before that grows too large.
         ignore_disk_full(self.write_runs(&self.stored.lock()), "units of light queues")
     }
 
-    /// Takes the next offset of a queue, for the message at `position`. If that is not written, the offset may stay without a message.
-    /// A new queue begins at `first`.
+    /// Assigns a queue's next offset to the message at `position`. A failed write may leave a hole. A new queue starts
+    /// at `first`.
     pub(crate) fn assign(&self, name: &str, position: u64, first: impl FnOnce() -> u64) -> u64 {
         let (end, applied) = {
             let index = self.index.read();
@@ -234,15 +233,16 @@ impl LightQueues {
         offset
     }
 
-    /// Forgets the offsets that were assigned and not applied.
+    /// Discards offsets that were assigned but not applied.
     pub(crate) fn clear_assigned(&self) {
         *self.assigned.lock() = AssignedOffsets::default();
     }
 
-    /// Begins again with the log at `position`. Only the queues whose last message lies before `kept_before` stay.
+    /// Restarts the index at `position`, keeping only queues whose last message lies before `retain_before`.
     pub(crate) fn reset(&self, position: u64, retain_before: u64) -> Result<(), StoreError> {
         let mut stored = self.stored.lock();
-        // One from before the log stays until there is another: no start continues from it, but the next one needs its ends too.
+        // Keep a manifest that predates the log until it is replaced: startup cannot resume from it, but needs its
+        // ends.
         if stored.take().is_none_or(|stored| stored.position >= position) {
             self.files.remove_manifest()?;
         }
@@ -264,7 +264,8 @@ impl LightQueues {
         Ok(())
     }
 
-    /// Takes the ends of a snapshot at `position`, after the log up to there was read: it also has queues whose messages are deleted.
+    /// Installs a snapshot's ends after the log was read up to `position`. They include queues whose messages are
+    /// deleted.
     pub(crate) fn restore(&self, mut ends: LightEnds, position: u64) -> Result<(), StoreError> {
         if ends.is_empty() && !self.is_used() {
             return Ok(());
@@ -284,13 +285,13 @@ impl LightQueues {
     }
 }
 
-/// What a start finds.
+/// The state of the light queue files at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LightLoadResult {
     /// The store never had a light queue.
     Unused,
     /// The files have the log up to this position.
     UpTo(u64),
-    /// Files are missing or damaged.
+    /// Files are missing or corrupt.
     Corrupt,
 }

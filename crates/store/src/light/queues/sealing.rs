@@ -1,7 +1,8 @@
-//! Moves what memory has to the files.
+//! Persists the light queues. A seal freezes the memtable and the ends at a checkpoint's position, and is written after
+//! that checkpoint.
 //!
-//! A seal is taken at the moment of a checkpoint, and written after that checkpoint. Always true: the files are never ahead of the
-//! checkpoint, and as a rule within its segment, so that the log still has what they lack.
+//! Invariant: the files are never ahead of the checkpoint, and normally within its segment, so that the log still has
+//! what they are missing.
 
 use std::sync::Arc;
 
@@ -12,9 +13,9 @@ use crate::light::files::LightManifest;
 use crate::light::memtable::Memtable;
 use crate::light::run::LightRun;
 
-/// A start after a crash reads about so much of the log at most.
+/// Approximate limit on the log that crash recovery replays.
 const UNSEALED_BYTES_MAX: u64 = 256 << 20;
-/// All ends are written again when the files with changes are so many, or larger than the first.
+/// All ends are rewritten when there are this many delta files, or they outgrow the base file.
 const ENDS_FILES_MAX: usize = 256;
 
 /// When the next seal is taken.
@@ -37,7 +38,7 @@ pub(in crate::light) struct Seal {
 }
 
 impl LightQueues {
-    /// Has the next checkpoint take a seal.
+    /// Forces a seal at the next checkpoint.
     pub(crate) fn seal_next(&self) {
         self.index.write().due = SealTrigger::Now;
     }
@@ -58,7 +59,7 @@ impl LightQueues {
         }
     }
 
-    /// Called before a checkpoint at `position` follows the one at `last`. Returns whether it has to say that there are light queues.
+    /// Called before a checkpoint at `position` replaces the one at `last`. Returns its `has_light` flag.
     pub(crate) fn before_checkpoint(&self, position: u64, last: u64) -> Result<bool, StoreError> {
         let mut stored = self.stored.lock();
         let is_first = {
@@ -124,7 +125,7 @@ impl LightQueues {
         }
     }
 
-    /// Writes a damaged run again, with the messages that `read` finds in the log.
+    /// Rewrites a corrupt run with the messages that `read` finds in the log.
     pub(crate) fn rewrite(
         &self,
         run: LightRun,

@@ -11,26 +11,25 @@ use crate::light::ends::LightQueue;
 use crate::light::memtable::LightUnit;
 use crate::light::run::{LightRun, RunFile, UnitSpan};
 
-/// A search that follows more links follows all of them, and keeps them for the next one.
+/// A search that follows more links than this follows all of them, and caches them.
 const UNCACHED_LINKS_MAX: usize = 8;
-/// The most links that are kept.
 const CACHED_LINKS_MAX: usize = 1 << 18;
 
-/// A run that is damaged, or cannot be read.
+/// A corrupt or unreadable run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CorruptRun(pub(crate) LightRun);
 
 /// A run with units of a queue, and the first offset there.
 type RunLink = (LightRun, u64);
 
-/// The links of queues whose consumers are far behind, oldest first. The number tells a queue from an expired one of its name.
+/// Run links, oldest first, of queues whose consumers lag far behind. The stored first position distinguishes a queue
+/// from an expired one of the same name.
 #[derive(Debug, Default)]
 pub(in crate::light) struct LinkCache {
     queues: HashMap<Box<str>, (u64, Arc<[RunLink]>)>,
     links: usize,
 }
 
-/// One search.
 struct UnitSearch<'a> {
     light: &'a LightQueues,
     name: &'a str,
@@ -42,8 +41,8 @@ struct UnitSearch<'a> {
 }
 
 impl LightQueues {
-    /// The queue, and its first units at or after the offset `from` in a log that begins at `log_start`. They may be fewer than
-    /// `count_max` although more follow, but not none.
+    /// The queue and up to `count_max` units from offset `from` on. May return fewer although more follow, but at least
+    /// one if any exists.
     pub(crate) fn units(
         &self,
         name: &str,
@@ -85,7 +84,7 @@ impl UnitSearch<'_> {
         unit.offset >= self.from && unit.unit.physical_offset >= self.position_min
     }
 
-    /// The units in the runs up to `newest`, and then these.
+    /// The units in the runs up to `newest`, followed by `in_memory`.
     fn in_runs(&self, newest: u32, in_memory: Vec<LightUnit>) -> Result<Vec<LightUnit>, CorruptRun> {
         if newest == 0 {
             return Ok(in_memory);
@@ -105,7 +104,7 @@ impl UnitSearch<'_> {
         Ok(units)
     }
 
-    /// The runs with wanted units, oldest first; perhaps earlier ones too.
+    /// The runs with the requested units, oldest first; possibly earlier ones too.
     fn links(&self, mut number: u32) -> Result<Arc<[RunLink]>, CorruptRun> {
         let mut links: Vec<RunLink> = Vec::new();
         loop {

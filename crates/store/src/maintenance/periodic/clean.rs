@@ -1,4 +1,4 @@
-//! The check of the disk: deletes what retention decides, and refuses messages while the disk is too full.
+//! The periodic disk check: applies retention, and rejects messages while the disk is too full.
 
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
@@ -20,7 +20,7 @@ impl Maintenance {
             ignore_disk_full(self.checkpoint(), "a checkpoint")?;
         }
         if !(usage.accepts_sends && usage.has_reserve_for_pending) {
-            // A slave that is away must not stop sends.
+            // An absent slave must not block sends.
             state.slaves_need_from.store(u64::MAX, Ordering::Relaxed);
         }
         let (config, segments) = (state.retention.read().clone(), self.segment_times()?);
@@ -33,10 +33,10 @@ impl Maintenance {
         state
             .retained_expired_end
             .store(if config.retains_unread { expired_before() } else { 0 }, Ordering::Relaxed);
-        // What a crowded disk deletes depends on how much has expired.
+        // What disk pressure deletes depends on how much has expired.
         view.reclaim_before = self.reclaim_before(&self.disk_usage()?)?;
         let decision = state.decide_with_pin(&config, &mut view);
-        // The decision has found out how much the disk can count on.
+        // Measure again: the decision has updated how much is reclaimable.
         let usage = self.disk_usage()?;
         self.update_write_gate(&usage);
         self.unread_risk.lock().update(state, &config, &usage);
@@ -59,7 +59,7 @@ impl Maintenance {
         if position > view.unread_from {
             state.report_unconsumed_before(position);
         }
-        // The copies of the messages that waited in these segments must survive a power cut.
+        // The moved copies of these segments' pending messages must survive a power cut.
         flush.flush()?;
         let dropped = self.drop_before(position)?;
         if dropped > 0 {
@@ -71,8 +71,8 @@ impl Maintenance {
         Ok(dropped)
     }
 
-    /// Clears the expired segments that the disk will soon need of waiting messages. Unread messages are deleted so late that sends
-    /// could be refused during a move that began only then.
+    /// Moves pending messages out of expired segments whose space will soon be needed. Unread messages are deleted so
+    /// late that a move started only then could block sends.
     fn move_pending_early(&self, usage: &DiskUsage) {
         let (state, segments) = (&self.state, &self.state.segments);
         let horizon = state.retained_expired_end.load(Ordering::Relaxed);
@@ -95,7 +95,7 @@ impl Maintenance {
         Ok(segments)
     }
 
-    /// The input of a periodic decision, without unread messages and the need of a crowded disk.
+    /// The input of a periodic decision, without `unread_from` and `reclaim_before`.
     fn view<'a>(&self, usage: &DiskUsage, segments: &'a [(u64, i64)]) -> RetentionView<'a> {
         let state = &self.state;
         // The owner of a log stores a checkpoint before it deletes.
@@ -116,7 +116,7 @@ impl Maintenance {
         }
     }
 
-    /// Takes messages, or refuses them because the disk is too full.
+    /// Accepts or rejects messages, depending on disk usage.
     fn update_write_gate(&self, usage: &DiskUsage) {
         let used_percent = if usage.accepts_sends { 0 } else { usage.used_percent as u8 };
         let was = self.state.disk_full.swap(used_percent, Ordering::AcqRel);

@@ -1,8 +1,8 @@
-//! The last steps of a store that closes.
+//! The last steps of closing a store.
 //!
-//! A complete close leaves every unit in its queue's files, where RocketMQ and the first release look for it. A short close opens no
-//! file of a short queue: its checkpoint buffers the units (docs/design/storage.md#consume-queues). Always true: a checkpoint says "closed" only if the next start
-//! need not blank what a crash left in the files.
+//! A complete close writes every unit to its queue's files, where RocketMQ and the first release expect it. A fast
+//! close buffers short tails in the checkpoint instead (docs/design/storage.md#consume-queues). Invariant: a checkpoint
+//! is marked closed only if no queue file has stale units from a crash.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -10,11 +10,12 @@ use std::sync::atomic::Ordering;
 use super::{CHECK_BATCH_QUEUES, CheckpointKind, INDIVIDUAL_SYNCS_MAX, Maintenance};
 use crate::error::StoreError;
 
-/// A close is complete if that needs the files of no more queues than so many checkpoints write: by default 4,096, in about a second.
+/// A close is always complete for up to this multiple of `checkpoint_queues`: by default 4,096 queues, in about a
+/// second.
 const COMPLETE_CLOSE_FACTOR: usize = 16;
 
 impl Maintenance {
-    /// Makes the coming close a short one, unless a complete one is quick too.
+    /// Makes the coming close a fast one, unless a complete close is quick too.
     pub(crate) fn request_fast_close(&self) {
         let queues = self.state.queues.list();
         let mut incomplete = queues.iter().filter(|queue| queue.unwritten() > 0 || !queue.is_verified());
@@ -24,7 +25,7 @@ impl Maintenance {
         }
     }
 
-    /// Whether a short close is coming. Work on the files of many queues then ends early.
+    /// Whether a fast close is pending. Long-running work on queue files then stops early.
     pub(crate) fn is_fast_close(&self) -> bool {
         self.is_fast_close.load(Ordering::Acquire)
     }
@@ -49,7 +50,7 @@ impl Maintenance {
         self.store_checkpoint(&HashSet::new(), kind)
     }
 
-    /// Makes durable what was blanked behind the ends of the queues after a crash: after a clean stop a Java broker would read it.
+    /// Syncs the blanking of stale units, which a Java broker would otherwise read after a clean stop.
     fn sync_blanked(&self) -> Result<(), StoreError> {
         let blanked = self.state.queues.filter(|queue| queue.has_unsynced_blanks());
         if blanked.len() > INDIVIDUAL_SYNCS_MAX {

@@ -1,11 +1,11 @@
-//! How full a store's disk is, and what may still be written to it. [`DiskUsage::from_measurement`] is the one place that decides that.
+//! How full a store's disk is, and what may still be written. [`DiskUsage::from_measurement`] alone decides that.
 //!
-//! The log grows by whole segments, so a small disk runs out long before its percentages say so. Always true: as the room shrinks,
-//! retention deletes first, then sends stop, and then deliveries. The rest takes the waiting messages of one segment. Moving them and
-//! deleting that segment gives back at least as much, so a full disk can free itself.
+//! The log grows by whole segments, so a small disk runs out long before its percentages say so. Invariant: as free
+//! space shrinks, retention deletes first, then sends stop, then deliveries. The remaining reserve holds one segment's
+//! pending messages. Moving them and deleting that segment frees at least as much, so a full disk can recover.
 //!
-//! A *crowded* disk deletes the segments that it keeps only while it has space. The copies of uploaded segments go before the disk is
-//! short of space. Expired unread messages go only just before sends would be refused, and only if that prevents the refusal.
+//! Under *disk pressure*, reclaimable segments are deleted. Copies of uploaded segments go before the disk is low on
+//! space. Expired unread messages go only just before sends would be rejected, and only if that prevents it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -18,20 +18,19 @@ use crate::error::StoreError;
 use crate::maintenance::retention::RetentionConfig;
 use crate::pending::{AdmissionClass, QueuePositions};
 
-/// A disk with space for so many segments has room for everything.
+/// With this many free segments, space is not scarce.
 const AMPLE_SEGMENTS: u64 = 3;
 /// With fewer free segments, `diskSpaceWarningLevelRatio` holds between two checks too.
 const LAST_SEGMENTS: u64 = 4;
-/// A disk counts as crowded so many percentage points early, because other files grow between two checks.
+/// Disk pressure starts this many percentage points early, because other files grow between checks.
 const MARGIN_PERCENT: u8 = 1;
 /// The least margin for unread messages.
 const UNREAD_MARGIN_PERCENT: f64 = 0.5;
-/// A disk is nearly crowded while less than this part (1/5) of it is left until then.
+/// Disk pressure is near when the headroom is below this fraction (1/5) of the disk.
 const NEAR_DIVISOR: u64 = 5;
 /// The size of a queue is estimated from so many of its messages.
 const SAMPLES: u64 = 61;
 
-/// What was measured.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskMeasurement {
     /// The file systems of the log and of the queues, which may differ.
@@ -40,25 +39,25 @@ pub(crate) struct DiskMeasurement {
     segment_bytes: u64,
     /// The bytes that are left in the segment files.
     unwritten: u64,
-    /// The most bytes that wait in one segment. They are estimated only if the room is scarce.
+    /// Upper estimate of the pending messages in one segment. Computed only if space is scarce.
     pending_bytes: u64,
-    /// The bytes of the segments that retention deletes as soon as the disk is crowded.
+    /// The bytes that retention deletes under disk pressure.
     reclaimable: u64,
     /// Whether the oldest segment is uploaded and has not expired, so that its deletion loses no message.
     is_oldest_uploaded: bool,
-    /// Whether waiting messages keep retention from deleting the dispensable segments.
+    /// Whether pending messages pin the reclaimable segments.
     is_pinned: bool,
     /// Whether the log ends in its first segment, which no move can clear.
     is_in_first_segment: bool,
 }
 
 impl DiskMeasurement {
-    /// Whether few segments fit. That says nothing about a file system without a size.
+    /// Whether few more segments fit. False for a file system that reports no size.
     fn is_scarce(&self) -> bool {
         self.log.total > 0 && self.log.available < AMPLE_SEGMENTS * self.segment_bytes
     }
 
-    /// How much room the log needs beside that of a send, so that retention has time. A move takes further checks.
+    /// Extra space that gives retention time to act before sends stop. Moving pending messages takes additional checks.
     fn retention_lead_bytes(&self) -> u64 {
         self.segment_bytes / if self.pending_bytes == 0 { 10 } else { 4 }
     }
@@ -111,22 +110,23 @@ pub enum DiskLevel {
 pub struct DiskUsage {
     /// The usage of the fuller one of the file systems of log and queues.
     pub used_percent: f64,
-    /// The usage without the segments that retention is about to delete for it. They make no disk short of space.
+    /// The usage, not counting reclaimable segments.
     net_used_percent: f64,
-    /// The usages at which the levels begin. A disk that leaves the log too little room is just above both.
+    /// The thresholds of the levels. Both drop just below the current usage when the log is running out of segments.
     filling_percent: u8,
     limit_percent: u8,
     /// The bytes that have to be deleted until the disk is no longer over its limit.
     pub excess_bytes: u64,
-    /// The bytes that have to be deleted until the disk is no longer crowded.
+    /// The bytes to delete to end disk pressure.
     pub bytes_to_reclaim: u64,
-    /// The bytes that would have to be deleted if no unread message were at stake. Waiting messages leave them early.
+    /// `bytes_to_reclaim` without the extra margin for unread messages. Pending messages are moved out of these bytes
+    /// early.
     pub(in crate::maintenance) early_bytes_to_reclaim: u64,
     /// The bytes that can be written before the disk needs the space of unread messages.
     pub headroom_bytes: u64,
-    /// The bytes that retention can be counted on to delete as soon as the disk is crowded.
+    /// The bytes that retention can be relied on to delete under disk pressure.
     pub(in crate::maintenance) reclaimable_bytes: u64,
-    /// The disk is nearly crowded with fewer of those bytes than this.
+    /// Disk pressure is near when `headroom_bytes` is below this.
     pub(in crate::maintenance) headroom_warn_bytes: u64,
     /// The bytes that can be written before the disk is short of space.
     pub spare_bytes: u64,
@@ -134,9 +134,9 @@ pub struct DiskUsage {
     pub log_free_bytes: u64,
     /// Whether the usage is at most `diskSpaceWarningLevelRatio`.
     pub accepts_sends: bool,
-    /// Whether a send leaves the space that waiting messages need to get out of the oldest segment.
+    /// Whether a send leaves enough space to move pending messages out of the oldest segment.
     pub has_reserve_for_pending: bool,
-    /// Whether there is room for an [`AdmissionClass::Delivery`].
+    /// Whether there is space for an [`AdmissionClass::Delivery`].
     pub accepts_deliveries: bool,
 }
 
@@ -180,7 +180,7 @@ impl DiskUsage {
             config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT),
         );
         let early_bytes_to_reclaim = disk.bytes_above(early_percent);
-        // A ring buffer deletes any segment at its limit, so unread messages gain nothing beyond it.
+        // Forced cleaning deletes any segment at its limit, so unread messages gain nothing beyond it.
         let retains_unread = config.retains_unread && !config.forced_enabled;
         let late_percent = early_percent.max(reject_percent - disk.unread_margin_percent());
         let unread_percent = if retains_unread { late_percent } else { early_percent };
@@ -232,8 +232,7 @@ impl DiskUsage {
         self.level_with(0.0)
     }
 
-    /// The level to report after `reported`. It falls only two points below its limit: usage that stays near a limit would
-    /// otherwise cross it all day.
+    /// The level to report after `reported`, with two percentage points of hysteresis against flapping.
     pub fn level_after(&self, reported: DiskLevel) -> DiskLevel {
         self.level().max(self.level_with(2.0).min(reported))
     }
@@ -266,7 +265,7 @@ impl Maintenance {
         Ok(DiskUsage::from_measurement(&self.measure()?, &self.state.retention.read()))
     }
 
-    /// The same for a check of retention, when deleted segments have given back the space that it needs.
+    /// Like `disk_usage`, but first releases deleted segments' space if the disk needs it.
     pub(in crate::maintenance) fn usage_for_retention(&self) -> Result<DiskUsage, StoreError> {
         if self.measure()?.is_scarce() {
             self.state.last_pin.store(self.state.applied().min(self.state.first_pending_position()), Relaxed);
@@ -275,12 +274,12 @@ impl Maintenance {
         self.disk_usage()
     }
 
-    /// The position before which the log has to go for the disk to be crowded no longer; 0 if it is not.
+    /// The position before which the log must be deleted to end disk pressure; 0 without pressure.
     pub(in crate::maintenance) fn reclaim_before(&self, usage: &DiskUsage) -> Result<u64, StoreError> {
         if usage.bytes_to_reclaim == 0 {
             return Ok(0);
         }
-        // In this order, a deletion that runs meanwhile makes the need too small, and never too large.
+        // Read the start before the usage, so that a concurrent deletion can only make the result too small.
         let (start, unreleased) = self.state.segments.start_and_unreleased();
         Ok(match self.disk_usage()?.bytes_to_reclaim.saturating_sub(unreleased) {
             0 => 0,
@@ -288,7 +287,7 @@ impl Maintenance {
         })
     }
 
-    /// If the disk is so full that messages would be deleted early or refused, deleted segments give all their space back now.
+    /// Releases the space of deleted segments at once if the disk is low on space.
     pub(in crate::maintenance) fn release_if_low_on_space(&self) -> Result<(), StoreError> {
         let disk = DiskMeasurement { reclaimable: 0, ..self.measure()? };
         let is_low_on_space =
@@ -426,7 +425,7 @@ pub(in crate::maintenance) mod tests {
                 "{disk:?}"
             );
         }
-        // A disk that has no room to move its waiting messages is short of space too.
+        // A disk without space to move its pending messages is low on space too.
         let disk = DiskMeasurement { pending_bytes: 60, ..measured(300, 500) };
         let usage = DiskUsage::from_measurement(&disk, &RetentionConfig::default());
         assert_eq!((usage.bytes_to_reclaim, usage.is_low_on_space()), (30, true));

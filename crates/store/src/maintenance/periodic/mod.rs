@@ -1,8 +1,7 @@
-//! The store's periodic work: it writes queues to their files, stores checkpoints, deletes what has expired, and answers puts
-//! that have waited too long.
+//! The store's periodic maintenance: writing out queues, checkpoints, retention and queue rebuilds.
 //!
-//! Always true: a checkpoint is stored only after everything that it covers is on the disk, log first. A close, an operator's
-//! request or a test that needs one of these steps at once calls it directly; locks keep it and the background work apart.
+//! Invariant: a checkpoint is stored only after everything that it covers is durable, log first. A close, an operator's
+//! request or a test may call a step directly; locks serialize that with the background work.
 
 mod clean;
 mod close;
@@ -47,7 +46,7 @@ pub(crate) struct CheckpointFiles {
 enum CheckpointKind {
     Running,
     CompleteClose,
-    /// `is_blanked` says that no queue has files with leftovers of a crash.
+    /// `is_blanked`: no queue file has stale units from a crash.
     FastClose {
         is_blanked: bool,
     },
@@ -70,7 +69,7 @@ pub(crate) struct Maintenance {
     stored: Mutex<Checkpoint>,
     /// Counts checkpoints, so that each queue has its turn to be written out.
     turn: AtomicUsize,
-    /// Damaged queues that are being built again.
+    /// The running rebuild of corrupt queues.
     rebuild: Mutex<Option<QueueRebuild>>,
     is_fast_close: AtomicBool,
     shortage: Mutex<SpaceShortage>,
@@ -102,7 +101,7 @@ impl Maintenance {
         self.write_out_from(1)
     }
 
-    /// The same for queues that have so many units in memory.
+    /// Writes out the queues that have at least `units` unwritten units.
     pub(crate) fn write_out_from(&self, units: usize) -> Result<(), StoreError> {
         self.state
             .queues
@@ -111,7 +110,7 @@ impl Maintenance {
             .try_for_each(|queue| queue.write_out())
     }
 
-    /// Makes everything that is visible durable, and notes how far that is.
+    /// Makes everything visible durable, and stores a checkpoint.
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
         if self.is_fast_close() {
             return Ok(());
@@ -119,7 +118,7 @@ impl Maintenance {
         self.store_checkpoint(&HashSet::new(), CheckpointKind::Running)
     }
 
-    /// Notes that the store is open, until the last checkpoint of a close.
+    /// Clears the checkpoint's closed flag.
     pub(crate) fn mark_open(&self) -> Result<(), StoreError> {
         let mut stored = self.stored.lock();
         if stored.is_closed {
@@ -130,12 +129,13 @@ impl Maintenance {
         Ok(())
     }
 
-    /// A checkpoint without the queues of these topics: their files are about to be removed, and the next start must not miss them.
+    /// Stores a checkpoint without these topics' queues, whose files are about to be removed and must not be expected
+    /// at startup.
     pub(crate) fn checkpoint_without(&self, topics: &HashSet<&str>) -> Result<(), StoreError> {
         self.store_checkpoint(topics, CheckpointKind::Running)
     }
 
-    /// A checkpoint of an earlier moment, up to which the log's owner has synced the log since.
+    /// Stores a checkpoint of an earlier snapshot, up to which the log's owner has synced.
     pub(crate) fn checkpoint_at(&self, snapshot: EndsSnapshot) -> Result<(), StoreError> {
         if self.is_fast_close() {
             return Ok(());
@@ -143,7 +143,7 @@ impl Maintenance {
         self.store_snapshot(&mut self.stored.lock(), snapshot, &HashSet::new(), CheckpointKind::Running)
     }
 
-    /// Stores a checkpoint after `change`, unless the disk is full, and none while it runs.
+    /// Runs `change` with checkpoints blocked, then stores one unless the disk is full.
     pub(crate) fn checkpoint_after(
         &self,
         change: impl FnOnce() -> Result<(), StoreError>,
@@ -173,6 +173,7 @@ impl Maintenance {
         kind: CheckpointKind,
     ) -> Result<(), StoreError> {
         let EndsSnapshot { log: LogEnd { position, last_record, timestamp }, log_start, .. } = snapshot;
+        // Sync the log first: checkpointed units must not point to messages that a power cut can lose.
         if !self.flush_log(position)? {
             return Ok(());
         }
@@ -208,7 +209,7 @@ impl Maintenance {
         };
         for queue in &plan.to_write {
             if kind == CheckpointKind::Running && self.is_fast_close() {
-                // The close waits for this checkpoint, and stores one itself.
+                // The close is waiting for this checkpoint and stores its own, so abandon this one.
                 return Ok(());
             }
             queue.write_out()?;
@@ -221,20 +222,22 @@ impl Maintenance {
         self.sync(&unsynced)?;
         if let Some(index) = &self.state.index {
             let index_checkpoint = index.persist()?;
-            // If the index is incomplete, the next start builds it again from the beginning.
+            // Record no index while it is incomplete, so that the next startup rebuilds it.
             let is_complete = self.state.is_index_complete.load(Ordering::Acquire);
             next.index = if is_complete { index_checkpoint } else { IndexCheckpoint::default() };
         }
+        // Store the ends before the checkpoint that refers to them by checksum.
         if next.queue_ends != stored.queue_ends {
             self.files.queue_ends.store(&ends)?;
         }
         self.files.checkpoint.store(&next)?;
         *stored = next;
+        // Deletions up to `position` are now durable, so those topics' files can go.
         self.state.queues.remove_retired(position);
         self.state.light.after_checkpoint(position)
     }
 
-    /// Whether the index was completed since the last checkpoint, which knows of none.
+    /// Whether the index rebuild finished after the last checkpoint.
     fn is_index_unrecorded(&self, stored: &Checkpoint) -> bool {
         stored.index == IndexCheckpoint::default()
             && self.state.is_index_complete.load(Ordering::Acquire)
@@ -247,7 +250,6 @@ impl Maintenance {
         first_store_time(segments, position.max(segments.start())).ok().flatten().unwrap_or_default().max(0)
     }
 
-    /// Syncs the files of queues.
     fn sync(&self, queues: &[Arc<ConsumeQueue>]) -> Result<(), StoreError> {
         if queues.len() <= INDIVIDUAL_SYNCS_MAX {
             return queues.iter().try_for_each(|queue| queue.sync());
@@ -265,16 +267,16 @@ impl Maintenance {
         Ok(synced.map_err(|error| disk::DiskError::io("sync", directory, error))?)
     }
 
-    /// Builds damaged queues again from the log, until `deadline` at most.
+    /// Rebuilds corrupt queues from the log, until `deadline` at most.
     pub(crate) fn rebuild_queues(&self, deadline: Option<Instant>) -> Result<(), StoreError> {
         while deadline.is_none_or(|deadline| self.state.now() <= deadline) && self.rebuild_step()? {}
         Ok(())
     }
 
-    /// Goes on to build damaged queues again from the log; false when none is damaged, or the log has to be repaired first.
+    /// Runs one rebuild step; false if no queue is corrupt or the log must be repaired first.
     pub(crate) fn rebuild_step(&self) -> Result<bool, StoreError> {
         let mut rebuild = self.rebuild.lock();
-        // An attempt that failed, for instance because the disk is full, leaves nothing, and the next one begins anew.
+        // A failed attempt, for example on a full disk, is dropped, and the next one starts over.
         let Some(mut work) = rebuild.take().or_else(|| QueueRebuild::start(&self.state)) else {
             return Ok(false);
         };
@@ -325,7 +327,7 @@ impl Maintenance {
         }
     }
 
-    /// Deletes the segments before `position`, and what queues and index know of them.
+    /// Deletes the segments before `position`, and trims the queues and the index.
     pub(crate) fn drop_before(&self, position: u64) -> Result<usize, StoreError> {
         let state = &self.state;
         let dropped = state.segments.drop_before(position)?;
@@ -333,7 +335,7 @@ impl Maintenance {
             return Ok(0);
         }
         self.trim(state.segments.start())?;
-        // A start with an older checkpoint would take the deleted messages for lost ones.
+        // With an older checkpoint, startup would mistake the deleted messages for lost ones.
         ignore_disk_full(self.checkpoint(), "a checkpoint")?;
         Ok(dropped.len())
     }
@@ -363,7 +365,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Makes the next segment once the present one is half full, so that no put waits for it.
+    /// Preallocates the next segment once the current one is half full, so that no put waits for it.
     pub(crate) fn prepare_segment(&self) -> Result<(), StoreError> {
         let position = self.state.written();
         let segments = &self.state.segments;

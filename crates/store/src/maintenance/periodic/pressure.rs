@@ -1,4 +1,4 @@
-//! What the disk and the ages of the segments ask of retention, where a group decides on it (Raft mode).
+//! Inputs to retention in Raft mode, where the group decides: a replica's disk pressure and segment ages.
 
 use disk::Segments;
 use protocol::message::{ENTRY_HEADER_BYTES, MAGIC_ENTRY};
@@ -16,21 +16,21 @@ pub struct DiskPressure {
     pub is_delete_hour: bool,
     /// How full the disk is.
     pub usage: DiskUsage,
-    /// Everything before this position has to go, expired or not, for the disk to have room again; 0 if nothing.
+    /// Everything before this position must be deleted, expired or not, to get below the disk's limit; 0 if nothing.
     pub forced_before: u64,
-    /// Everything before this position has to go for the disk to take its next segment; 0 if nothing.
+    /// Everything before this position must be deleted to make space for the next segment; 0 if nothing.
     pub reclaim_before: u64,
     /// One periodic check deletes expired segments up to this position at most.
     pub pass_end: u64,
-    /// The position up to which the log can grow. It counts the segments that will go on the way, because a leader
-    /// refuses sends by a report that is up to a second old.
+    /// The position up to which the log can grow. Includes reclaimable segments, because the leader rejects sends based
+    /// on a report up to a second old.
     pub writable_until: u64,
 }
 
 impl Maintenance {
     pub(crate) fn pressure(&self) -> Result<DiskPressure, StoreError> {
         let state = &self.state;
-        // In this order, a deletion that runs meanwhile makes the need too small, and never too large.
+        // Read the start before the usage, so that a concurrent deletion can only make the result too small.
         let start = state.segments.start();
         let usage = self.usage_for_retention()?;
         let config = state.retention.read().clone();
@@ -53,8 +53,8 @@ impl Maintenance {
     }
 }
 
-/// The end of the expired segments, up to `limit`; 0 without any. A segment is as old as the first entry of the next one, which is the same on
-/// every replica. A time in the future, or one that cannot be read, says nothing: the next one counts.
+/// The end of the expired segments, up to `limit`; 0 without any. A segment's age is that of the next segment's first
+/// entry, which all replicas agree on. Future and unreadable times are skipped.
 pub(crate) fn expired_before(state: &StoreState, limit: u64) -> u64 {
     let (segments, now_ms) = (&state.segments, state.hooks.runtime.unix_ms());
     let expired_ms = now_ms.saturating_sub(state.retention.read().reserved_ms());

@@ -1,4 +1,4 @@
-//! Tells early that unread messages are about to be deleted: they expire soon, and the disk is nearly crowded.
+//! Early warning that unread messages may be deleted: they expire soon, and disk pressure is near.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::state::StoreState;
 
 /// A message expires soon in the last part (1/3) of its retention.
 const EXPIRY_SOON_DIVISOR: i64 = 3;
-/// The search for unread messages rests so many times as long as it took, and at least this long.
+/// The pause between searches for unread messages: a multiple of the last search's duration, with a minimum.
 const SEARCH_BACKOFF_FACTOR: u32 = 100;
 const SEARCH_BACKOFF_MIN: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ impl UnreadRisk {
             let end = start.saturating_add(segments.segment_bytes());
             end < state.applied() && segment_start_time(segments, end).is_some_and(|ms| ms <= old_ms)
         };
-        // The read segments before an unread one make room first.
+        // Consumed segments before the first unread one are reclaimed first.
         let is_near =
             |read_bytes: u64| usage.headroom_bytes.saturating_add(read_bytes) < usage.headroom_warn_bytes;
         let start = segments.start();

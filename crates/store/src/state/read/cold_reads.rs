@@ -1,7 +1,8 @@
-//! Decides what the disk is asked for when records are not in the page cache.
+//! Read-ahead for records that are not in the page cache.
 //!
-//! A volume limits both bytes and requests. One queue among many gets only its own records, many at a time. Where many readers want
-//! records of the same part of the log, that part is read whole. Always true: this is advice, and changes the result of no read.
+//! A volume limits both bandwidth and IOPS. A single queue prefetches only its own records, many at a time. When many
+//! readers need the same 1 MiB "part" of the log, it is prefetched whole. Invariant: prefetching is advisory and never
+//! changes a read's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +18,7 @@ pub(super) const GAP_BYTES: u64 = 16 << 10;
 
 /// The disk gets at most so many requests ahead of one reader.
 pub const READ_AHEAD_REQUESTS: usize = 64;
-/// The other limits of what is asked for ahead of one reader.
+/// Further limits on one reader's read-ahead.
 const READ_AHEAD_UNITS: usize = 1_024;
 const READ_AHEAD_BYTES: u64 = 4 << 20;
 const READ_AHEAD_PARTS: usize = 16;
@@ -31,7 +32,7 @@ const PART_REQUESTS: f64 = 24.0;
 const READERS_MIN: usize = 12;
 /// Readers that are no further apart find each other's parts in the page cache.
 const NEAR_BYTES: u64 = 256 << 20;
-/// Readers and parts are forgotten after about this time.
+/// Readers and parts are evicted after about this time.
 const TRACKING_TTL: Duration = Duration::from_secs(2);
 
 /// The recent reads from the disk.
@@ -41,9 +42,9 @@ pub(crate) struct ColdReads {
     readers: BTreeMap<u64, ColdReader>,
     /// By the number of a page: the first reader with a request that ends in it.
     first_readers: BTreeMap<u64, u64>,
-    /// By the number of a part: the pages that lookups have wanted.
+    /// By part number: the pages that lookups have read.
     lookups: BTreeMap<u64, BTreeSet<u64>>,
-    /// The numbers of the parts that were asked for whole.
+    /// The parts that were prefetched whole.
     prefetched_parts: BTreeSet<u64>,
     expires_at: Option<Instant>,
 }
@@ -63,7 +64,7 @@ impl ColdReads {
         pages.filter(|page| *self.first_readers.entry(*page).or_insert(name) == name).count()
     }
 
-    /// Notes a reader. Returns whether whole parts serve it and those near it sooner than their own requests would.
+    /// Records a reader. Returns whether whole parts would serve it and its neighbours faster than separate requests.
     fn add_reader(&mut self, name: u64, reader: ColdReader) -> bool {
         self.readers.insert(name, reader);
         let near =
@@ -75,7 +76,7 @@ impl ColdReads {
         })
     }
 
-    /// The same for a lookup and its part.
+    /// Records a lookup. Returns whether its part should be prefetched whole.
     fn add_lookup(&mut self, position: u64, now: Instant) -> bool {
         self.expire(now);
         let pages = self.lookups.entry(position / PART_BYTES).or_default();
@@ -95,7 +96,7 @@ impl ColdReads {
 }
 
 impl StoreState {
-    /// Asks for the records of a queue from an offset on. Returns the offset in the middle of them, at which to ask again.
+    /// Prefetches a queue's records from `from` on. Returns the middle offset, which triggers the next read-ahead.
     pub(super) fn read_ahead(&self, queue: &ConsumeQueue, from: u64) -> u64 {
         let mut units = Vec::new();
         let _reported_by_the_read = queue.units(from, READ_AHEAD_UNITS, &mut units);
@@ -124,7 +125,7 @@ impl StoreState {
         }
     }
 
-    /// Asks for records that will be read one by one, if there are several and the first is not in the page cache.
+    /// Prefetches records that will be read one by one, if there are several and the first is not cached.
     pub(crate) fn prefetch_records(&self, mut records: impl Iterator<Item = Range<u64>>) {
         if let (Some(first), Some(second)) = (records.next(), records.next())
             && first.start < self.applied()
@@ -135,7 +136,7 @@ impl StoreState {
         }
     }
 
-    /// Notes a lookup that needs the disk.
+    /// Records a lookup that missed the page cache.
     pub(super) fn record_lookup(&self, position: u64) {
         let is_one_of_many = self.cold_reads.lock().add_lookup(position, self.now());
         if is_one_of_many {
@@ -163,7 +164,7 @@ impl StoreState {
         }
     }
 
-    /// The range may come from a damaged unit, and may reach into the next segment.
+    /// The range may come from a corrupt unit, and may reach into the next segment.
     fn prefetch_range(&self, range: Range<u64>) {
         let (mut from, to) = (range.start, range.end.min(self.applied()));
         while from < to {
@@ -173,7 +174,7 @@ impl StoreState {
     }
 }
 
-/// The requests for the first of these records, and how many records they cover.
+/// Merges the leading records into disk requests. Also returns how many records those cover.
 fn merge(records: impl Iterator<Item = Range<u64>>) -> (Vec<Range<u64>>, usize) {
     let (mut requests, mut bytes, mut count) = (Vec::<Range<u64>>::new(), 0, 0);
     for record in records {

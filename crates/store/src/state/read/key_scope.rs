@@ -1,6 +1,6 @@
 //! Chooses the index files that a query by key reads.
 //!
-//! Always true: a scope only saves reads. A query may return messages from outside of it, and a consume queue that cannot be read
+//! Invariant: a scope is only an optimization. A query may return messages outside it, and an unreadable consume queue
 //! excludes no file.
 
 use std::cell::OnceCell;
@@ -101,7 +101,7 @@ impl QueueExtent {
         next.is_none_or(|position| *position < range.end)
     }
 
-    /// `None` if the queue is damaged.
+    /// `None` if the queue is corrupt.
     fn read_first(&self) -> Option<Vec<u64>> {
         let from = self.queue.min_offset();
         let mut units = Vec::new();

@@ -15,16 +15,16 @@ use crate::state::StoreState;
 /// A message of a light queue.
 #[derive(Debug, Clone)]
 pub struct LightMessage {
-    /// Its offset there.
+    /// The message's offset in the light queue.
     pub offset: u64,
     /// Where it begins in the log.
     pub position: u64,
-    /// The record as it is stored; `None` if it is damaged beyond repair, or was deleted a moment ago.
+    /// The stored record; `None` if it is corrupt beyond repair or was just deleted.
     pub record: Option<Bytes>,
 }
 
 impl LightMessage {
-    /// The message of a unit. A replica fails until another one has repaired a damaged message.
+    /// Reads a unit's message. On a replica, a corrupt message is an error until it is repaired.
     pub(crate) fn read(read: &mut VerifiedRead<'_>, unit: &LightUnit) -> Result<Self, StoreError> {
         let record = read.message_of(&unit.unit)?;
         Ok(Self { offset: unit.offset, position: unit.unit.physical_offset, record })
@@ -32,7 +32,7 @@ impl LightMessage {
 }
 
 impl StoreState {
-    /// The queue, and its first units from an offset on. A damaged run is written again from the log.
+    /// The queue and its first units from `from` on. Rebuilds a corrupt run from the log.
     pub(crate) fn light_units(
         &self,
         name: &str,
@@ -65,7 +65,7 @@ impl StoreState {
         }
     }
 
-    /// The first kept offset of a queue.
+    /// A light queue's first retained offset.
     pub(crate) fn light_min_offset(&self, name: &str, queue: &LightQueue) -> Result<u64, StoreError> {
         if queue.first_position >= self.segments.start() {
             return Ok(queue.first);
@@ -74,7 +74,7 @@ impl StoreState {
         Ok(first.map_or(queue.end, |first| first.offset))
     }
 
-    /// Called before a consumer learns the offset of the message at `position`: no power cut may give it to another message.
+    /// Syncs the message at `position` before its offset is exposed, so that no power cut can reassign it.
     pub(crate) fn before_expose_light(&self, position: u64) -> Result<(), StoreError> {
         if self.config.flush == FlushDiskType::Sync {
             return Ok(());
@@ -154,7 +154,7 @@ impl StoreState {
         }
     }
 
-    /// As `search_by_time`.
+    /// `search_by_time` for a light queue.
     pub(crate) fn light_by_time(
         &self,
         name: &str,
@@ -165,7 +165,7 @@ impl StoreState {
         self.light_search(name, is_before)
     }
 
-    /// The first offset whose message is not before a place, which `is_before` tells from its position.
+    /// The first offset whose message's position does not satisfy `is_before`.
     pub(crate) fn light_search(
         &self,
         name: &str,

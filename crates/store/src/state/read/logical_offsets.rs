@@ -1,8 +1,7 @@
-//! The place of a message in its queue, which readers find as the queue offset in the message's bytes.
+//! Logical offsets: a message's actual offset in its queue, which reads patch into the returned record.
 //!
-//! As a rule the queue offset that a stored message bears is its place. Java brokers give some offsets out twice, or leave them
-//! out; the queue counts its messages all the same. Always true: a message that was read from a queue bears the offset at which
-//! it can be read again.
+//! It normally equals the stored offset, but Java brokers reuse or skip some offsets. Invariant: a message read from a
+//! queue carries the offset at which it can be read again.
 
 use bytes::{Bytes, BytesMut};
 use protocol::message::{RecordHead, record_head};
@@ -12,8 +11,7 @@ use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
-/// Sets the places of messages that are neighbours in their queue and in the log; the first has the place `first`. They are
-/// copied only if one of them bears another offset.
+/// Gives contiguous records consecutive offsets from `first` on. Copies them only if a stored offset differs.
 pub(crate) fn with_logical_offsets(records: Bytes, first: u64) -> Bytes {
     let is_correct =
         |(nth, record): (u64, &[u8])| queue_offset(record).is_none_or(|stored| stored == first + nth);
@@ -44,20 +42,20 @@ impl<'a> Iterator for RecordIter<'a> {
 }
 
 impl StoreState {
-    /// The place of the message that begins at a physical offset, when the queue has it.
+    /// The logical offset of the message at `position`, if the queue has it.
     pub(crate) fn logical_offset_of(
         &self,
         queue: &ConsumeQueue,
         position: u64,
     ) -> Result<Option<u64>, StoreError> {
         let (mut low, mut high) = (queue.min_offset(), queue.max_offset());
-        // The offset that the message bears usually ends the search at once. It is not verified, so it only says where to begin.
+        // The stored offset is usually right, but unverified, so use it only as the first guess.
         let head = self.segments.read_cached(position, HEAD_BYTES).ok().flatten();
         let mut guess =
             head.and_then(|head| queue_offset(&head)).filter(|stored| (low..high).contains(stored));
         while low < high {
             let middle = guess.take().unwrap_or(low + (high - low) / 2);
-            // Some places stand for no message.
+            // Skip holes.
             let mut at = middle;
             let mut unit = queue.unit(at)?;
             while at + 1 < high && unit.is_some_and(|unit| !unit.is_message()) {
@@ -70,10 +68,10 @@ impl StoreState {
                 Some(_) | None => high = middle,
             }
         }
-        // A damaged unit that has misled the search is on one side of its end.
+        // A corrupt unit that misled the search is adjacent to where it ended.
         for offset in low.saturating_sub(1).max(queue.min_offset())..(low + 1).min(queue.max_offset()) {
             queue.neighbour_bounds(offset)?;
-            // A flipped bit can leave it in order with its neighbours. A message of a deleted topic can bear its offset too.
+            // A flipped bit can leave the unit in order. A deleted topic's message can have the same stored offset.
             if let Some(unit) = queue.unit(offset)?
                 && (unit.physical_offset ^ position).is_power_of_two()
                 && self.has_stored_offset(position, queue, offset)?
@@ -99,7 +97,7 @@ impl StoreState {
         }))
     }
 
-    /// A message that was found by its position or key, as its queue gives it.
+    /// Patches the logical offset into a message that was found by position or key.
     pub(crate) fn with_logical_offset(&self, message: Bytes) -> Result<Bytes, StoreError> {
         let Some(record) = StoredRecord::parse(&message).filter(StoredRecord::is_queued) else {
             return Ok(message);

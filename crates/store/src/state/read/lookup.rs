@@ -17,7 +17,7 @@ use crate::state::StoreState;
 
 /// At most this many messages are compared in one query: a key that half of all messages have must not stop the broker.
 const COMPARED_MAX: usize = 65_536;
-/// The index has no sizes, so the disk is first asked for so much of each record.
+/// The index has no sizes, so this much of each record is prefetched.
 const ESTIMATED_RECORD_BYTES: u64 = 1_536;
 
 /// Which message is meant when several have, or none has, the time asked for.
@@ -31,7 +31,8 @@ pub enum TimeBoundary {
 }
 
 impl TimeBoundary {
-    /// Whether a search for `timestamp` continues behind a message with this time; without one, retention has removed it meanwhile.
+    /// Whether a search for `timestamp` continues after a message stored at `stored`, which is `None` if retention
+    /// removed it.
     pub(crate) fn is_before(self, stored: Option<i64>, timestamp: i64) -> bool {
         stored.is_none_or(|stored| stored < timestamp || (self == Self::Upper && stored == timestamp))
     }
@@ -45,8 +46,7 @@ impl TimeBoundary {
     }
 }
 
-/// The log's first kept message, as far as the search for it went. A Raft group's log may begin with many entries that hold
-/// no messages.
+/// Cached search for the log's first retained message. A Raft log may begin with many entries without messages.
 #[derive(Debug, Default)]
 pub(crate) struct FirstMessage {
     log_start: u64,
@@ -104,7 +104,7 @@ impl StoreState {
         VerifiedRead::new(self).message_at(position)
     }
 
-    /// The message at an offset of a queue. One that is damaged beyond repair counts as missing.
+    /// The message at an offset of a queue. One that is corrupt beyond repair counts as missing.
     pub(crate) fn message_in_queue(
         &self,
         queue: &ConsumeQueue,
@@ -132,8 +132,8 @@ impl StoreState {
         self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)
     }
 
-    /// The store time of a message that was read at a position. That of a lost one is still better than none, which would make it older
-    /// than all others.
+    /// A message's store time. For a lost message, falls back to the unverified bytes at `position`, because `None`
+    /// would sort before all others.
     fn time_of(&self, message: Option<Bytes>, position: u64) -> Result<Option<i64>, StoreError> {
         let head = match message.map_or_else(|| self.segments.salvage(position, HEAD_BYTES), Ok) {
             Err(_) if position < self.segments.start() => return Ok(None),
@@ -163,7 +163,7 @@ impl StoreState {
         Ok(stored.map(|stored| self.clock_rollbacks.read().search_time(position, stored)))
     }
 
-    /// The store time of the log's first kept message.
+    /// The store time of the log's first retained message.
     pub(crate) fn earliest_log_time(&self) -> Result<Option<i64>, StoreError> {
         let (start, end) = (self.segments.start(), self.applied());
         let mut first = self.first_message.lock();
@@ -235,7 +235,7 @@ impl StoreState {
         Ok(KeyResult { messages, index_timestamp, index_offset, next_before: files.next_before() })
     }
 
-    /// Those of the messages at these positions that a query wants.
+    /// The messages at `positions` that match the query.
     fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {
         self.prefetch_records(positions.iter().map(|at| *at..at.saturating_add(ESTIMATED_RECORD_BYTES)));
         let mut messages = Vec::new();
@@ -245,7 +245,7 @@ impl StoreState {
         Ok(messages)
     }
 
-    /// The unit at an offset, if it names a kept message.
+    /// The unit at an offset, if it points to a retained message.
     pub(crate) fn unit(
         &self,
         queue: &ConsumeQueue,

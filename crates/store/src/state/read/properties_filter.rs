@@ -1,6 +1,6 @@
-//! Runs filters that read messages' properties: for a consumer, and on messages that have just arrived.
+//! Evaluates property filters, for a consumer's read and on newly arrived messages.
 //!
-//! Always true: a filter sees only verified messages, so no bitmap keeps a result for damaged properties.
+//! Invariant: a filter sees only verified messages, so no result for corrupt properties is cached.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::read_request::PropertiesFilter;
 use crate::state::StoreState;
 use crate::state::group_commit::QueuedUnit;
 
-/// Runs the filter on messages that share a word of its bitmap, unless the bitmap has the results: a bit for each, the first one's is
-/// the lowest. `None` unless all of them can be read. `era` was taken before the units were read.
+/// The filter's result bitmask (first message lowest) for messages within one bitmap word, cached if possible. `None`
+/// unless all are readable. `generation` must be taken before reading the units.
 pub(super) fn evaluate_filter(
     filter: &Arc<dyn PropertiesFilter>,
     generation: u64,

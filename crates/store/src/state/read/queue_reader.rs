@@ -1,7 +1,7 @@
-//! Reads a queue: its units choose the messages, and the log's bytes are returned as they are stored.
+//! Reads a queue: its units select the messages, which are returned as stored.
 //!
-//! Rules, limits and statuses are those of RocketMQ's `DefaultMessageStore.getMessage`. A read that meets damage returns the messages
-//! before it, and the next one fails until the damage is repaired.
+//! Rules, limits and statuses follow RocketMQ's `DefaultMessageStore.getMessage`. A read that meets corruption returns
+//! the messages before it, and the next read fails until the repair.
 
 use std::time::Instant;
 
@@ -36,7 +36,7 @@ impl StoreState {
         Ok(result)
     }
 
-    /// The same for the broker itself: the statistics do not count it.
+    /// Like `read`, but not counted in the statistics.
     pub(crate) fn read_uncounted(&self, request: &ReadRequest<'_>) -> Result<ReadResult, StoreError> {
         let limits = self.read_limits.read().clone();
         self.read_at(request, &limits, self.now(), true)
@@ -78,7 +78,8 @@ impl StoreState {
         if let Some(filter) = request.properties {
             queue.register_filter(filter, now);
         }
-        // The end is read first: retention moves the beginning up meanwhile, and no offset must look both kept and beyond the end.
+        // Read `max` first: retention may advance `min` meanwhile, and no offset may look both retained and beyond the
+        // end.
         let (max, min) = (queue.max_offset(), queue.min_offset());
         let offset = request.queue_offset;
         if queue.is_lost(offset) {
@@ -105,7 +106,7 @@ impl StoreState {
     }
 }
 
-/// One read under way.
+/// One read in progress.
 struct QueueScan<'a> {
     limits: &'a ReadLimits,
     request: &'a ReadRequest<'a>,
@@ -120,7 +121,7 @@ struct QueueScan<'a> {
     exposed_end: u64,
     /// The last message that was considered, whether it passed the filters or not.
     last_physical: Option<u64>,
-    /// A delayed message was not due. None behind it is delivered now, whatever its unit says.
+    /// A delayed message was not due, so no later one is delivered, whatever its unit says.
     is_blocked: bool,
     /// The status if nothing is found.
     status: GetStatus,
@@ -237,8 +238,8 @@ impl<'a> QueueScan<'a> {
         self.log_end.saturating_sub(physical_offset) <= self.limits.memory_span
     }
 
-    /// Adds the message at an offset if the filters want it, and returns the next offset. `has_passed` is the result of the filter on
-    /// properties, if that is known.
+    /// Adds the message at `offset` if it passes the filters, and returns the next offset. `has_matched` is the
+    /// property filter's result, if known.
     fn visit(
         &mut self,
         offset: u64,
@@ -274,7 +275,7 @@ impl<'a> QueueScan<'a> {
         Ok(offset + 1)
     }
 
-    /// Whether the message's own tags are wanted, whatever its unit says.
+    /// Whether the record's own tags match, whatever its unit says.
     fn matches_tag(&self, message: &[u8]) -> bool {
         let tags = self.request.tags.filter(|_| !self.read.queue.is_schedule());
         tags.zip(StoredRecord::parse(message)).is_some_and(|(is_match, record)| is_match(record.tags_code()))

@@ -1,8 +1,8 @@
-//! The verified read: every message that the store takes from its log comes through here (docs/design/storage.md#every-read-is-verified).
+//! Verifies every message that the store reads from its log (docs/design/storage.md#every-read-is-verified).
 //!
-//! In a Raft group's log the checksum of its entry vouches for a record, or those of its pages do.
-//! A classic record must match its own checksums, and its lengths and its position must fit. Always true: damaged bytes are not
-//! returned, and a reader passes them only if no replica or slave has a copy.
+//! In a Raft log, a record is checked against its entry's checksum or its page checksums. A classic record must match
+//! its own checksums, lengths and position. Invariant: corrupt bytes are never returned, and are skipped only if no
+//! replica or slave has a copy.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,14 +21,14 @@ use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
-/// Consumers get a message without a check while it is younger than this, and no further from the end of the log.
+/// A message this young and this close to the log's end is "fresh": consumers get it unverified.
 const FRESH_TTL: Duration = Duration::from_millis(250);
 const FRESH_BYTES: u64 = 64 << 20;
 
 /// The most bytes of neighbouring records that are fetched together.
 const FETCHED_BYTES_MAX: u64 = 512 << 10;
 
-/// Where the log ended at two recent moments, the older one first. Readers keep these, so that an append reads no clock.
+/// The log's end at two recent times, older first. Maintained by readers, so that appends need no clock.
 #[derive(Debug, Default)]
 pub(crate) struct RecentEnds([Option<(Instant, u64)>; 2]);
 
@@ -48,13 +48,13 @@ impl RecentEnds {
 /// What the log has where a reader expects a record.
 #[derive(Debug)]
 pub(super) enum RecordCheck<'b> {
-    /// The record, and its entry or its pages vouch for it.
+    /// The record matches its entry's checksum or its page checksums.
     Intact(StoredRecord<'b>),
-    /// A record whose own fields show no damage.
+    /// A record whose own fields show no corruption.
     Plausible(StoredRecord<'b>),
-    /// The log is sound there, and has no such record.
+    /// The log is intact there, and has no such record.
     Absent,
-    /// No sound record: it is damaged, or there never was one.
+    /// No intact record: it is corrupt, or there never was one.
     Corrupt,
 }
 
@@ -66,13 +66,13 @@ pub(crate) struct VerifiedRead<'a> {
     fresh_from: u64,
     /// The bytes that were fetched last, and where they begin.
     fetched: (u64, Bytes),
-    /// Whether they came from the disk, and match the checksums of their pages.
+    /// Whether `fetched` came from the disk and matches its page checksums.
     has_intact_pages: bool,
-    /// The queue that is read in its order, and the offset of the record that is fetched next.
+    /// The queue being read sequentially, and the next offset to fetch.
     pub(super) cursor: Option<(&'a ConsumeQueue, u64)>,
-    /// Before this offset, the disk need not be asked for more of that queue's records.
+    /// That queue's records are already prefetched up to this offset.
     read_ahead_to: u64,
-    /// What lies around the record that was examined last.
+    /// What encloses the last verified record.
     enclosing: Option<Enclosing>,
 }
 
@@ -102,7 +102,7 @@ impl<'a> VerifiedRead<'a> {
         self.unless_expired(position, read)
     }
 
-    /// The message of a unit that has a checksum of its own; `None` if it has expired, or is damaged beyond repair.
+    /// The message of a checksummed (light queue) unit; `None` if it has expired or is corrupt beyond repair.
     pub(super) fn message_of(&mut self, unit: &ConsumeQueueUnit) -> Result<Option<Bytes>, StoreError> {
         let read = self.read_unit(unit);
         self.unless_expired(unit.physical_offset, read)
@@ -132,7 +132,7 @@ impl<'a> VerifiedRead<'a> {
         if planted(Bug::CopyUnverified) {
             return Ok(bytes.filter(|bytes| StoredRecord::parse(bytes).is_some()));
         }
-        // A body in sound pages may look like a record.
+        // Even in intact pages, a body may look like a record.
         self.has_intact_pages = self.has_intact_pages
             && bytes
                 .as_deref()
@@ -146,7 +146,7 @@ impl<'a> VerifiedRead<'a> {
             RecordCheck::Absent => return Ok(None),
             RecordCheck::Plausible(_) | RecordCheck::Corrupt => {}
         }
-        // A body that looks like a record does not bear its own position.
+        // Only a correct stored position shows that this was a record, and not part of a body.
         if head.is_none_or(|head| physical_offset(&head) == Some(position)) {
             self.handle_corrupt(position, bytes.is_some())?;
         }
@@ -189,7 +189,7 @@ impl<'a> VerifiedRead<'a> {
         position >= self.fresh_from
     }
 
-    /// Bytes of the log as they are; `None` if the disk cannot read them. Fetches the records of the `next` units too, if they are near.
+    /// Unverified log bytes; `None` if unreadable. Also fetches the records of nearby `next` units.
     pub(super) fn fetch(
         &mut self,
         position: u64,
@@ -218,7 +218,7 @@ impl<'a> VerifiedRead<'a> {
                 fetched => fetched?,
             };
             if !self.is_fresh(position) {
-                // The processor then waits for all of them at once.
+                // Prefetch them all, so that the cache misses overlap.
                 near.iter().for_each(|unit| self.prefetch(unit, HEAD_BYTES));
             }
         }
@@ -254,7 +254,7 @@ impl<'a> VerifiedRead<'a> {
         Ok((from, pages))
     }
 
-    /// Has the processor load the first bytes of a unit's record in the background, if they were fetched.
+    /// CPU-prefetches the first bytes of a unit's record, if they were fetched.
     pub(super) fn prefetch(&self, unit: &ConsumeQueueUnit, len_max: usize) {
         let (from, fetched) = &self.fetched;
         let rest = unit.physical_offset.checked_sub(*from).and_then(|at| fetched.get(at as usize..));
@@ -279,7 +279,7 @@ impl<'a> VerifiedRead<'a> {
         }
     }
 
-    /// Checks the `len` bytes just fetched at a position, which are absent if the disk cannot read them. Fails at a damaged entry that
+    /// Verifies the `len` bytes just fetched at `position` (`None` if unreadable). Fails at a corrupt entry that
     /// another replica has.
     pub(super) fn verify<'b>(
         &mut self,
@@ -316,7 +316,7 @@ impl<'a> VerifiedRead<'a> {
         Ok(record.map_or(RecordCheck::Corrupt, RecordCheck::Plausible))
     }
 
-    /// Called at a damaged record. Fails if another replica can repair it. Otherwise the message is lost.
+    /// Fails if another replica can repair the corrupt record. Otherwise logs the message as lost.
     pub(super) fn handle_corrupt(&self, position: u64, is_readable: bool) -> Result<(), StoreError> {
         let segments = &self.state.segments;
         if segments.request_repair(position) {
@@ -336,7 +336,7 @@ impl<'a> VerifiedRead<'a> {
     }
 }
 
-/// A classic record with the position at which it lies. It is copied only if it bears a damaged one.
+/// Fixes a classic record's stored position, copying the record only if that is corrupt.
 pub(super) fn with_position(record: Bytes, position: u64) -> Bytes {
     if physical_offset(&record) == Some(position) {
         return record;

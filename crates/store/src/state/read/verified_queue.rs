@@ -1,8 +1,9 @@
-//! The verified read of a consume queue. Its files have no checksums, so each unit from a file is compared with its record.
+//! Verified reads of a consume queue. Its files have no checksums, so each unit from a file is compared with its
+//! record.
 //!
-//! Where a unit names the wrong record, the queue is built again from the log, and the read fails until then. A wrong tags code
-//! starts no rebuild, because the record has the tags, and a rebuild changes a queue that RocketMQ has left inconsistent. Always true:
-//! an offset is passed only if its message has expired, or is damaged and has no other copy.
+//! If a unit points to the wrong record, the queue is rebuilt from the log, and reads fail until then. A wrong tags
+//! code triggers no rebuild: the record has the tags, and a rebuild would alter a queue that RocketMQ left
+//! inconsistent. Invariant: an offset is skipped only if its message has expired, or is corrupt and has no other copy.
 
 use std::ops::Range;
 
@@ -21,15 +22,15 @@ use crate::state::StoreState;
 const SEARCHED_BYTES: u64 = 8 << 20;
 /// A due time may differ from its record's by so much, because the two were read from different clocks.
 const DUE_TOLERANCE_MS: u64 = 1_000;
-/// So much of the next record is loaded while one is checked. The processor foresees the rest of a longer one.
+/// How much of the next record is CPU-prefetched. The hardware prefetcher handles the rest.
 const PREFETCHED_BYTES: usize = 4 << 10;
 
 /// What a read finds at an offset.
 #[derive(Debug)]
 pub(super) enum QueueSlot {
-    /// The message, which bears that offset.
+    /// The message, carrying that offset.
     Message(Bytes),
-    /// It has expired, or is lost. The queue goes on at `next`.
+    /// The message has expired or is lost. Continue at `next`.
     Missing { next: u64 },
 }
 
@@ -41,7 +42,7 @@ pub(super) struct VerifiedQueue<'a> {
     pub(super) read: VerifiedRead<'a>,
     /// The units from this offset on came from memory.
     in_memory_from: u64,
-    /// By how much the last message's offset differed from its place.
+    /// The last message's stored offset minus its logical offset.
     shift: u64,
 }
 
@@ -50,7 +51,7 @@ impl<'a> VerifiedQueue<'a> {
         Self { state, queue, read, in_memory_from: u64::MAX, shift: 0 }
     }
 
-    /// As [`ConsumeQueue::units`]. The other methods take these units from the one at their offset on.
+    /// Like [`ConsumeQueue::units`]. The other methods take a slice of these units that starts at their `offset`.
     pub(super) fn units(
         &mut self,
         offset: u64,
@@ -114,7 +115,7 @@ impl<'a> VerifiedQueue<'a> {
             }
             bytes => bytes,
         };
-        // A checksum waits for memory longer than it computes.
+        // Checksumming is memory-bound, so prefetch the next record.
         if let Some(next) = units.get(1) {
             self.read.prefetch(next, PREFETCHED_BYTES);
         }
@@ -157,8 +158,8 @@ impl<'a> VerifiedQueue<'a> {
         difference == 0 || (is_schedule && (difference < DUE_TOLERANCE_MS || !difference.is_power_of_two()))
     }
 
-    /// Fails if a unit is not between its neighbours, or if its message lies where one other bit of its position says. Returns the
-    /// visible part of the log between the neighbours.
+    /// Fails if a unit is out of order, or if flipping one bit of its position finds its message. Returns the visible
+    /// log range between its neighbours.
     fn check_position(&self, offset: u64, unit: &ConsumeQueueUnit) -> Result<Range<u64>, StoreError> {
         let (bounds, segments) = (self.queue.neighbour_bounds(offset)?, &self.state.segments);
         let bounds = bounds.start.max(segments.start())..bounds.end.min(self.state.applied());
@@ -176,8 +177,8 @@ impl<'a> VerifiedQueue<'a> {
         Ok(bounds)
     }
 
-    /// Fails if a unit is out of order with the one at the offset that its record bears. A sector that the disk has misplaced is in
-    /// order with its neighbours.
+    /// Fails if a unit is out of order with the unit at its record's stored offset. This catches a misplaced sector,
+    /// whose units agree with their neighbours.
     fn check_order(
         &self,
         offset: u64,
@@ -194,7 +195,7 @@ impl<'a> VerifiedQueue<'a> {
         if other.is_none_or(is_in_order) { Ok(()) } else { Err(self.queue.mark_corrupt()) }
     }
 
-    /// Goes on behind a record that is damaged, unless the log has the message nearby and only the unit is wrong.
+    /// Skips a corrupt record, unless the message is nearby and only the unit is wrong.
     fn skip_corrupt(
         &self,
         offset: u64,
@@ -227,7 +228,7 @@ impl<'a> VerifiedQueue<'a> {
         Ok(QueueSlot::Missing { next })
     }
 
-    /// Where the next sound message behind a damaged one begins.
+    /// The position of the next intact message after a corrupt one.
     fn next_intact_after(&self, position: u64) -> Result<u64, StoreError> {
         let segments = &self.state.segments;
         let start = segments.segment_start(position);
