@@ -1,7 +1,7 @@
 //! The address server: gives the list of name servers to clients that are configured without one.
 //!
-//! RocketMQ's clients read `http://<domain>:8080/rocketmq/nsaddr` at their start and every two minutes, and follow the answer. So
-//! a name server can be replaced without a change of the clients: `mqadmin updateNamesrvConfig -k addressServerList` is enough.
+//! RocketMQ's clients fetch `http://<domain>:8080/rocketmq/nsaddr` at startup and every two minutes. So a name server
+//! can be replaced without reconfiguring clients: `mqadmin updateNamesrvConfig -k addressServerList` is enough.
 
 use daemon::{PLAIN_TEXT, Page, PageRequest};
 
@@ -10,7 +10,7 @@ use crate::config::Config;
 /// Clients append their `rocketmq.namesrv.domain.subgroup` and their unit name. Source: RocketMQ 5.3.3 `MixAll.getWSAddr`.
 const PATH: &str = "/rocketmq/";
 
-/// The answer to one client.
+/// The response to one client.
 pub(crate) fn page(config: &Config, request: PageRequest<'_>) -> Page {
     if !request.path.starts_with(PATH) {
         return Page::Missing("name servers are at /rocketmq/nsaddr\n");

@@ -1,6 +1,6 @@
 //! The command line `mqnamesrv [-c file] [-n addresses] [-p] [-m] [-h]`.
 //!
-//! Called by `mqnamesrv` itself, and by `mqlocal`, which starts itself again as a name server.
+//! Called by `mqnamesrv`, and by `mqlocal`, which re-executes itself as a name server.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use crate::error::NamesrvError;
 use crate::name_server::NameServer;
 use crate::other_machines;
 
-/// Threads for sockets and timers: every answer is a look-up.
+/// Threads for sockets and timers. Two suffice, because every request is a lookup.
 const THREADS: usize = 2;
 
 /// A RocketMQ-compatible name server: brokers register with it, and clients query it for topic routes.
@@ -74,7 +74,7 @@ fn serve(arguments: &Arguments) -> Result<(), NamesrvError> {
     })
 }
 
-/// The configuration from a file; changes at run time are then written to that file.
+/// Loads the configuration. If it comes from a file, changes at run time are written to that file.
 fn load(arguments: &Arguments) -> Result<(Config, BindReport), NamesrvError> {
     let mut config = Config::default();
     let file = arguments.config_file.as_deref();

@@ -1,8 +1,8 @@
-//! The configuration of a name server: those of RocketMQ's keys of `NamesrvConfig` and `NettyServerConfig` that have a
-//! meaning here, and a few of our own.
+//! The configuration of a name server: the relevant keys of RocketMQ's `NamesrvConfig` and `NettyServerConfig`, and a
+//! few of Trireme's own.
 //!
-//! Always true: a key that RocketMQ knows is never called unknown. Called by the command line and
-//! by UPDATE_NAMESRV_CONFIG; `mqlocal` and tests build one directly.
+//! Invariant: a key that RocketMQ knows is never reported as unknown. Used by the command line and by
+//! UPDATE_NAMESRV_CONFIG; `mqlocal` and tests build a [`Config`] directly.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -140,20 +140,20 @@ pub const INERT_KEYS: &[&str] = &[
 /// The whole configuration of a name server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Config {
-    /// The routes.
+    /// Routing, storage, logging and metrics.
     pub namesrv: NamesrvConfig,
     /// The listener.
     pub netty: NettyServerConfig,
     /// TLS.
     pub tls: TlsKeys,
-    /// Who may change something.
+    /// Authentication.
     pub guard: AuthKeys,
     /// The unknown keys that the name server was started with. Only the command line sets it.
     pub unknown_settings: UnknownSettings,
 }
 
 impl Config {
-    /// Sets the values of the text; one error lists all that is wrong.
+    /// Applies `properties`. A single error lists all invalid values.
     pub fn update(&mut self, properties: &Properties) -> Result<BindReport, DaemonError> {
         let mut binding = Binding::new(properties)
             .bind(&mut self.namesrv)
@@ -197,7 +197,7 @@ impl Config {
             .finish()
     }
 
-    /// All present values, or the important ones.
+    /// All current values, or only the important ones.
     pub fn effective(&self, important_only: bool) -> Properties {
         effective(&[&self.namesrv, &self.netty, &self.tls, &self.guard], important_only)
     }
@@ -213,7 +213,7 @@ impl Config {
         keys.into_iter().any(|known| known.name == key && known.is_live())
     }
 
-    /// What keeps strangers out of this name server.
+    /// How access to this name server is restricted.
     pub fn protection(&self) -> AccessProtection {
         AccessProtection::from_settings(self.guard.authentication_enabled, &self.tls, self.guard.open_to_all)
     }
@@ -224,7 +224,7 @@ impl Config {
         SocketAddr::new(address, self.netty.listen_port)
     }
 
-    /// Where to listen for clients outside, if that is enabled.
+    /// Where to listen for external clients, if enabled.
     pub fn external_address(&self) -> Option<SocketAddr> {
         let port = self.netty.external_listen_port;
         (port != 0).then(|| SocketAddr::new(self.listen_address().ip(), port))
@@ -259,8 +259,9 @@ impl Config {
         self.record_path("order")
     }
 
-    /// A file beside the KV configuration. All name servers of a user share the default directory, so there the file's name depends on
-    /// the port, the configuration file and the working directory; one with a random port has no file.
+    /// The path of a state file beside the KV configuration. All name servers of a user share the default directory, so
+    /// there the name includes the port and a hash of the configuration path and working directory. With a random port
+    /// there is no file.
     fn record_path(&self, kind: &str) -> Option<PathBuf> {
         let (kv, port) = (self.kv_config_path(), self.netty.listen_port);
         if self.namesrv.kv_config_path != NamesrvConfig::default().kv_config_path {
@@ -355,7 +356,7 @@ mod tests {
         let (config, bound) = read(sample).unwrap();
         assert_eq!((bound.unknown, bound.inert), (vec![], vec![]));
         assert_eq!(config.netty.listen_port, 9876);
-        // A commented key must be right too: every line `#key=default` must load and be the default.
+        // Every commented-out line `#key=default` must also load and be the default.
         let commented = sample.lines().filter_map(|line| line.strip_prefix('#'));
         let commented: Vec<_> = commented.filter(|line| line.contains('=') && !line.contains(' ')).collect();
         let (all, bound) = read(&commented.join("\n")).unwrap();

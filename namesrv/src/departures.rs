@@ -1,13 +1,14 @@
-//! How broker processes have recently left the route table, for `mqadmin doctor`: a process that crashed cannot tell. Pure.
+//! Tracks how broker processes recently left the route table. `mqadmin doctor` needs this because a crashed process
+//! cannot report it. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use diagnostics::DepartedBroker;
 
-/// The most addresses that are kept.
+/// The most addresses tracked.
 const ADDRESSES_MAX: usize = 256;
-/// The most dropouts that are kept of each.
+/// The most dropouts tracked per address.
 const DROPOUTS_MAX: usize = 20;
 /// How long a departure is reported. No planned stop takes longer: this is the limit of `handOverWaitTimeSeconds`.
 const DEPARTURE_TTL: Duration = Duration::from_secs(3600);
@@ -39,7 +40,7 @@ pub(crate) struct Departures(BTreeMap<String, DepartureHistory>);
 struct DepartureHistory {
     broker: String,
     last: (DepartureReason, Instant),
-    /// When it left without unregistering, the latest first.
+    /// When the process left without unregistering, latest first.
     dropouts: VecDeque<Instant>,
 }
 
@@ -60,7 +61,7 @@ impl Departures {
         );
     }
 
-    /// Forgets the processes of a broker name.
+    /// Removes the history of a broker name's processes.
     pub(crate) fn remove(&mut self, broker: &str) {
         self.0.retain(|_, known| known.broker != broker);
     }

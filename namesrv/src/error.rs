@@ -20,7 +20,7 @@ pub enum NamesrvError {
     /// The port is taken, or the address does not belong to this machine.
     #[error(transparent)]
     Listen(#[from] RemotingError),
-    /// It serves only its own machine, and would refuse a Raft group that it has served.
+    /// The name server is local-only, but knows a Raft group with a remote replica, which it would refuse.
     #[error(
         "the Raft group {broker_name} has a replica at {address}, which is another machine, but a name server without users serves only \
          its own. {}. If that group is gone, delete {} and its backup",
@@ -30,7 +30,7 @@ pub enum NamesrvError {
     KnowsOtherMachine {
         /// The group's name.
         broker_name: String,
-        /// The replica.
+        /// The replica's address.
         address: String,
         /// The file of the known groups.
         path: PathBuf,
@@ -46,15 +46,15 @@ pub enum NamesrvError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// The thread for files or the runtime cannot be created.
+    /// The file thread or the runtime cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
 }
 
-/// The longest name that an answer repeats.
+/// The longest name that a response echoes.
 const ECHO_CHARS_MAX: usize = 512;
 
-/// A name as an answer repeats it: a peer may have sent megabytes.
+/// Truncates a name for a response: a peer may have sent megabytes.
 pub(crate) fn truncate_name(name: &str) -> String {
     name.chars().take(ECHO_CHARS_MAX).collect()
 }
@@ -118,15 +118,15 @@ pub enum RequestError {
     /// The table is full, or a name too long.
     #[error("register broker failed, a limit of this name server is reached")]
     LimitExceeded,
-    /// A replica that does not lead has an earlier generation. Only the replica knows whether it is copying the later one.
+    /// A non-leader claims an earlier generation. Only that replica knows whether it is catching up with the later one.
     #[error(
         "register broker failed: the group is in generation {known}, and this replica's log has reached generation {claimed}. A \
          replica that is copying the log registers when it has caught up; for any other, see mqadmin raftStatus"
     )]
     EarlierGeneration {
-        /// That of the group.
+        /// The group's generation.
         known: u64,
-        /// That of the replica.
+        /// The replica's generation.
         claimed: u64,
     },
     /// The broker name belongs to another Raft group, or to a later generation.
@@ -139,7 +139,7 @@ pub enum RequestError {
         /// Why.
         objection: ClaimObjection,
     },
-    /// The broker name is kept for another broker.
+    /// The broker name is reserved for another broker.
     #[error("the broker name {broker_name} is taken: {reason}")]
     NameTaken {
         /// The broker name.
@@ -147,14 +147,15 @@ pub enum RequestError {
         /// Why.
         reason: NameTaken,
     },
-    /// Another master is registered under the broker name. The registration is repeated when that has been probed.
+    /// Another master is registered under the broker name. The registration is retried after probing that master.
     #[error("another master is registered under the broker name")]
     Contested {
-        /// The connection of that master.
+        /// The connection of the registered master.
         connection: u64,
-        /// How long it may take to respond.
+        /// The probe's timeout.
         timeout: Duration,
-        /// Whether the applicant serves under another name server's route. A master that refuses sends yields to it.
+        /// Whether the applicant serves under another name server's route. If so, a master that refuses sends yields to
+        /// it.
         is_serving: bool,
     },
     /// The name server waits for brokers to register.

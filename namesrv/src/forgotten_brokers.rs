@@ -1,14 +1,14 @@
-//! The broker names that an operator has given up, for the gRPC endpoints. Pure.
+//! The broker names removed with `mqadmin forgetBroker`, as reported to the gRPC endpoints. Pure.
 
 use std::collections::VecDeque;
 
-/// The most names that are kept.
+/// The most names retained.
 const NAMES_MAX: usize = 100;
-/// The longest name that is kept. Source: RFC 1035, for the host name that is a broker's default.
+/// The longest name retained. Source: RFC 1035, since a broker name defaults to the host name.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The names that an operator has given up and that have not registered since, the oldest first. A gRPC endpoint keeps any other
-/// name in its routes: a name server that has lost its files does not know of a name that is down either.
+/// The forgotten names that have not registered since, oldest first. A gRPC endpoint drops only these from its routes:
+/// a name that is merely unknown may be down while the name server has lost its files.
 #[derive(Debug, Default)]
 pub(crate) struct ForgottenBrokers(VecDeque<String>);
 

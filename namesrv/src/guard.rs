@@ -1,7 +1,8 @@
-//! Checks who may change the data of a name server: registrations, the KV configuration, write permissions, its own configuration.
+//! Authorizes the requests that change a name server: registrations, the KV configuration, write permissions and its
+//! own configuration.
 //!
-//! A name server has no table of users: its configuration names two, one for brokers and one for tools. Reading needs neither of
-//! them: a client finds its brokers here before it signs in there.
+//! A name server has no user table: its configuration names two users, one for brokers and one for tools. Reads need
+//! neither, because a client must find its brokers before it can authenticate with them.
 
 use std::time::Instant;
 
@@ -14,7 +15,7 @@ use protocol::json::Json;
 use crate::kv_config::ORDER_TOPIC_CONFIG;
 use crate::requests::NamesrvRequest;
 
-/// The keys with the users of brokers and of tools.
+/// The configuration keys of the brokers' and the tools' credentials.
 const BROKER_USER_KEY: &str = "innerClientAuthenticationCredentials";
 const TOOL_USER_KEY: &str = "initAuthenticationUser";
 
@@ -37,7 +38,7 @@ daemon::settings! {
 }
 
 impl AuthKeys {
-    /// The first wrong key, and what it allows.
+    /// The first invalid key, and the format it allows.
     pub(crate) fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
         if !self.inner_credentials.text().is_empty() && self.broker_user().is_none() {
             return Some((BROKER_USER_KEY, r#"{"accessKey":"…","secretKey":"…"}"#));
@@ -74,14 +75,14 @@ pub(crate) struct AuthGuard {
 
 impl AuthGuard {
     pub(crate) fn new(keys: &AuthKeys) -> Self {
-        // A tool that uses the brokers' name is found first.
+        // The tools' user comes first, in case both have the same name.
         let named = [(TOOL_USER_KEY, keys.tool_user()), (BROKER_USER_KEY, keys.broker_user())];
         let named = named.into_iter().filter_map(|(key, user)| Some((key, user?)));
         let users = keys.authentication_enabled.then(|| named.collect());
         Self { users, is_admin_local: keys.local_admin_only, attempts: LoginThrottle::default() }
     }
 
-    /// Lets a request pass, or says why not.
+    /// Authorizes a request.
     pub(crate) fn check(
         &self,
         code: RequestCode,
@@ -95,7 +96,7 @@ impl AuthGuard {
             matches!(permission(code), Permission::Cluster(actions) if actions.contains(Action::Update));
         let Some(users) = self.users.as_ref().filter(|_| is_update) else { return Ok(()) };
         let name = request.command.ext_fields.get(ACCESS_KEY).ok_or(AuthError::NoUser)?;
-        // This request arrived together with one that failed.
+        // The request was pipelined behind a failed login.
         if request.connection.throttle_remaining().is_some() {
             return Err(AuthError::TooManyAttempts);
         }
@@ -106,7 +107,7 @@ impl AuthGuard {
         outcome
     }
 
-    /// The configuration key that has another password for the signer of a request which needs no signature.
+    /// For a request that needs no signature: the configuration key whose password does not match its signature.
     pub(crate) fn key_with_other_password(
         &self,
         request: &NamesrvRequest<'_>,
@@ -114,7 +115,7 @@ impl AuthGuard {
     ) -> Option<&'static str> {
         let name = request.command.ext_fields.get(ACCESS_KEY)?;
         let (key, user) = self.users.as_ref()?.iter().find(|(_, user)| user.name() == name)?;
-        // The result tells whether a password is right, so guesses are slowed down as in `check`.
+        // The result reveals whether a password is right, so throttle guesses as `check` does.
         if request.connection.throttle_remaining().is_some() || user.check_signature(request.command).is_ok()
         {
             return None;
@@ -135,11 +136,11 @@ fn check_user(
     code: RequestCode,
     request: &NamesrvRequest<'_>,
 ) -> Result<(), AuthError> {
-    // Both keys may name one user, whose passwords differ while they change.
+    // Both keys may name the same user, with different passwords during a rotation.
     let named = users.iter().filter(|(_, user)| user.name() == name);
     let checked = named.map(|(_, user)| user.check_signature(request.command).map(|_| user));
     let user = checked.reduce(Result::or).ok_or_else(|| AuthError::UserUnknown(name.to_owned()))??;
-    // Brokers delete a topic's route and its order for their super users.
+    // Brokers delete a topic's route and order configuration on behalf of their super users.
     let is_order_config = request.command.ext_fields.get("namespace") == Some(ORDER_TOPIC_CONFIG);
     let deletes_topic =
         code == RequestCode::DeleteTopicInNamesrv || (code == RequestCode::DeleteKvConfig && is_order_config);

@@ -1,7 +1,7 @@
-//! The KV configuration: namespaces of keys and values that tools keep in a name server.
+//! The KV configuration: namespaced keys and values that tools store in a name server.
 //!
-//! A table, its limits, and the JSON text of its file, which is RocketMQ's. The one namespace with a meaning is
-//! [`ORDER_TOPIC_CONFIG`]. `requests` reads and writes the table.
+//! Its file has RocketMQ's JSON format. The name server itself interprets only [`ORDER_TOPIC_CONFIG`]. `requests` reads
+//! and writes the table.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,6 @@ impl KvConfig {
 
     /// The text of a file.
     pub fn to_json(&self) -> Vec<u8> {
-        // Maps of strings cannot fail to be written to memory.
         serde_json::to_vec_pretty(self)
             .unwrap_or_else(|error| unreachable!("maps of strings are JSON: {error}"))
     }

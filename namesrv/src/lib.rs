@@ -1,8 +1,9 @@
 //! The name server: a route table and its housekeeping.
 //!
 //! Brokers register here every 30 seconds, and clients look up the queues of a topic. Everything but the small KV
-//! configuration and the records of the broker names lives in memory and is rebuilt from registrations; name servers never talk to each other. The rules
-//! are in [`RouteTable`], which knows no socket and no clock; [`NameServer`] connects it to both.
+//! configuration and the records of the broker names lives in memory and is rebuilt from registrations; name servers
+//! never talk to each other. The rules are in [`RouteTable`], which has no I/O and no clock; [`NameServer`] supplies
+//! both.
 
 mod address_server;
 mod command;

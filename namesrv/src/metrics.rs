@@ -12,7 +12,7 @@ use remoting::Server;
 
 use crate::state::NamesrvState;
 
-/// The requests that a name server answers.
+/// The requests that a name server serves.
 pub const REQUESTS: &[RequestCode] = &[
     RequestCode::PutKvConfig,
     RequestCode::GetKvConfig,
@@ -61,23 +61,21 @@ impl Default for RequestCounters {
 }
 
 impl RequestCounters {
-    /// A request with this code came.
     pub(crate) fn count_request(&self, code: i32) {
         self.requests.get(&code).unwrap_or(&self.unknown).fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request was refused with this code.
     pub(crate) fn count_refusal(&self, code: ResponseCode) {
         *self.refused.lock().entry(code.name()).or_default() += 1;
     }
 
-    /// A route was answered without encoding it.
+    /// Counts a route served from the cache.
     pub(crate) fn count_cache_hit(&self) {
         self.routes_cached.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// Writes the page for each reader.
+/// Writes the metrics page for each scrape.
 #[derive(Debug)]
 pub(crate) struct NamesrvCollector {
     pub(crate) state: Weak<NamesrvState>,

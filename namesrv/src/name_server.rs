@@ -23,16 +23,16 @@ use crate::metrics::NamesrvCollector;
 use crate::requests::RequestHandler;
 use crate::state::{NamesrvState, Notification};
 
-/// How many notices to brokers may wait to be sent.
+/// The capacity of the queue of notifications to brokers.
 const NOTIFICATIONS_MAX: usize = 1024;
 
-/// File descriptors that are not available to clients: for configuration files, notices, the metrics page.
+/// File descriptors withheld from clients, for configuration files, notifications and the metrics page.
 const RESERVED_DESCRIPTORS: u64 = 256;
 
-/// The limit for unfinished frames, of all connections together: only registrations are long, and a few come at a time.
+/// The memory limit for partial frames across all connections. Only registrations are large, and few arrive at once.
 const PARTIAL_FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// How long a notice may take, connecting included.
+/// The timeout of a notification, including the connect.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stop waits for the name server's own tasks.
@@ -42,7 +42,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct NameServer {
     state: Arc<NamesrvState>,
-    /// That of `listenPort`, and that of `externalListenPort` if there is one.
+    /// The server on `listenPort`, then the one on `externalListenPort`, if any.
     servers: Arc<Vec<Server>>,
     tasks: Tasks,
     metrics: Option<MetricsServer>,
@@ -102,7 +102,7 @@ impl NameServer {
         Ok(Self { state, servers, tasks, metrics, addresses })
     }
 
-    /// Where it listens.
+    /// The address of the main listener.
     pub fn local_addr(&self) -> SocketAddr {
         self.servers[0].local_addr()
     }
@@ -122,14 +122,14 @@ impl NameServer {
         self.state.table.read().address_count()
     }
 
-    /// Stops its own tasks first, then the sockets, which wait until all requests are answered, then the files.
+    /// Stops the background tasks, then the sockets, which drain their pending requests, then the file thread.
     pub async fn stop(self) {
         self.tasks.stop(STOP_TIMEOUT).await;
-        // Before the sockets close, because the brokers that leave with them are not down.
+        // Flush before the sockets close: the brokers that this disconnects must not be recorded as down.
         if let Err(error) = self.state.flush_names().await {
             tracing::error!(%error, "failed to save the records of the broker names");
         }
-        // The metrics page borrows the servers only while it is written, and has stopped.
+        // The metrics page holds the servers only during a scrape, and has stopped.
         for server in Arc::into_inner(self.servers).unwrap_or_default().into_iter().rev() {
             server.stop().await;
         }
@@ -148,8 +148,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), NamesrvError>
     Ok(())
 }
 
-/// The ports, each with whether it is for clients outside. Each has its own share of the open files, so that those clients cannot
-/// lock the brokers out.
+/// The listeners, each with whether it is external. Each has its own share of the file descriptors, so that external
+/// clients cannot lock the brokers out.
 fn socket_configs(config: &Config) -> Vec<(ServerConfig, bool)> {
     let mut ports = vec![(config.listen_address(), false)];
     ports.extend(config.external_address().map(|address| (address, true)));
@@ -170,7 +170,7 @@ fn socket_configs(config: &Config) -> Vec<(ServerConfig, bool)> {
     ports.into_iter().map(|(address, is_external)| (socket(address, is_external), is_external)).collect()
 }
 
-/// Sends notices one by one: a broker that cannot be reached holds up the others for a second at most.
+/// Sends notifications one by one: an unreachable broker delays the others by a second at most.
 async fn send_notifications(
     client: RemotingClient,
     mut notification_queue: mpsc::Receiver<Notification>,

@@ -1,6 +1,6 @@
-//! Refuses the start of a name server that serves only its own machine, and knows a Raft group on several (docs/adr/0102).
+//! Refuses to start a local-only name server that knows a Raft group spanning several machines (docs/adr/0102).
 //!
-//! Always true: a group on one host stops no start, because a laptop's address changes.
+//! A group on a single host never prevents a start, because a laptop's address changes.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::error::NamesrvError;
 use crate::state::group_file::GroupFile;
 
-/// Checks that the name server serves the replicas that its file of groups names.
+/// Checks that the name server would accept the replicas in its groups file.
 pub(crate) async fn check(
     config: &Config,
     network: &Network,

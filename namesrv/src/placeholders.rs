@@ -1,9 +1,11 @@
-//! Stand-ins for the broker names of an order configuration that have left the route (docs/adr/0041). Pure.
+//! Placeholders for the broker names of an order configuration that have left the route (docs/adr/0041). Pure.
 //!
-//! RocketMQ's proxy cannot load a route whose order configuration has a name without a broker. It passes over a name without a
-//! master. Source: RocketMQ 5.3.3 `MessageQueueSelector.buildWrite`. Always true:
-//! - A stand-in has the place and the number of the absent queues, and no master. So keys stay, and their sends fail.
-//! - Its address is that of a live broker, because consumers ask any broker of a route for the members of their group.
+//! RocketMQ's proxy cannot load a route whose order configuration has a name without a broker, but it skips a name
+//! without a master. Source: RocketMQ 5.3.3 `MessageQueueSelector.buildWrite`. Invariants:
+//! - A placeholder has the position and the number of the absent queues, and no master. So keys keep their queues, and
+//!   their sends fail.
+//! - Its address is that of a live broker, because consumers query any broker of a route for the members of their
+//!   group.
 //! - It has a name of its own. Otherwise a consumer would pull and commit the absent name's queues at that address.
 
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ use crate::route_table::MASTER_ID;
 
 /// The first version of RocketMQ that has a proxy. Source: `MQVersion.V5_0_0_SNAPSHOT`.
 const FIRST_VERSION_WITH_PROXY: i32 = 412;
-/// Follows the absent name. Clients show it in the error of a send.
+/// Appended to the absent name. Clients show it in the error of a send.
 const SUFFIX: &str = "(down)";
 
 /// The proxy's requests look like those of Java's client of the same release.

@@ -1,7 +1,7 @@
-//! Warns when a client gets a broker address that cannot work from where the client is. This is the first thing that goes
-//! wrong with a new installation, and hard to see, because the client only reports that it cannot connect.
+//! Warns when a remote client is given a broker address that works only on the broker's machine. This is a common error
+//! in new installations, and hard to see because the client only reports that it cannot connect.
 //!
-//! Always true: each client's address is checked once, and a limited number is remembered.
+//! Invariant: each client address is checked at most once, and their number is bounded.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use remoting::Connection;
 
 use crate::state::NamesrvState;
 
-/// How many addresses are remembered; after that many the log has had enough warnings.
+/// The most clients checked; by then the log has enough warnings.
 const CLIENTS_MAX: usize = 1000;
 
 /// The clients that were checked.
@@ -45,8 +45,8 @@ impl ReachabilityCheck {
     }
 }
 
-/// Whether a client cannot reach a broker under this address. `own` is the address under which the client reached this name
-/// server: a client on the same machine may well use a loopback address.
+/// Whether `client` cannot reach the address `broker`. `own` is the address at which the client reached this name
+/// server: a client on the same machine can use loopback.
 fn is_unreachable(broker: &str, client: IpAddr, own: IpAddr) -> bool {
     let is_local = client.is_loopback() || client == own;
     let host = broker.rsplit_once(':').map_or(broker, |(host, _)| host);

@@ -1,7 +1,7 @@
-//! The request table of a name server: which function serves which code.
+//! Dispatches a name server's requests to their handlers.
 //!
-//! Always true: a request that is not one-way gets exactly one answer. A request that cannot be read or done is
-//! refused, with a code that is chosen in `error`. Called by the sockets.
+//! Invariant: a request that is not one-way gets exactly one response. A malformed or failed request is refused with a
+//! code chosen in `error`.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ mod masters;
 
 pub use brokers::RAFT_GROUP;
 
-/// The answer to a request.
+/// The response to a request.
 pub(crate) type RequestResult = Result<RemotingCommand, RequestError>;
 
 /// A request and its connection.
@@ -36,7 +36,7 @@ pub(crate) struct NamesrvRequest<'a> {
     pub(crate) is_external: bool,
 }
 
-/// Answers the requests of all connections of one port.
+/// Serves the requests of all connections on one port.
 #[derive(Debug)]
 pub(crate) struct RequestHandler {
     pub(crate) state: Arc<NamesrvState>,
@@ -46,7 +46,8 @@ pub(crate) struct RequestHandler {
 }
 
 impl RequestHandler {
-    /// Java's clients ask another name server for routes only when their connection has closed.
+    /// Refuses a remote host's requests. Closes the connection after a route query, because only then do Java clients
+    /// try another name server.
     fn refuse(
         &self,
         connection: &Connection,
@@ -118,7 +119,7 @@ const ADMIN_CHANGES: [RequestCode; 8] = [
     RequestCode::ForgetBroker,
 ];
 
-/// A longer description of a change is cut.
+/// A longer description of a change is truncated.
 const AUDIT_CHARS_MAX: usize = 1_024;
 
 /// Logs one line for each change: the user, its address and the request. A refusal has a line of its own.
@@ -133,7 +134,7 @@ fn audit(connection: &Connection, command: &RemotingCommand) {
     tracing::info!(target: "audit", user, client = %connection.peer(), request = code.name(), what, "asked");
 }
 
-/// Serves a request. `None`: the answer is sent when a file is written, or a master was probed.
+/// Serves a request. `None` means that the response is deferred until a file is written or a master is probed.
 fn dispatch(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>) -> Option<RequestResult> {
     let command = request.command;
     let code = command.request_code();
@@ -182,9 +183,9 @@ fn dispatch(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>) -> Option<R
     })
 }
 
-/// Sends the answer, unless the request is one-way.
+/// Sends the response, unless the request is one-way.
 fn reply(state: &NamesrvState, connection: &Connection, command: &RemotingCommand, response: RequestResult) {
-    // A topic is unknown if its only broker name was forgotten.
+    // Include `TopicUnknown`: the topic's only broker name may be the forgotten one.
     let is_served = matches!(response, Ok(_) | Err(RequestError::TopicUnknown { .. }));
     let mut response = response.unwrap_or_else(|refusal| refused(state, connection, command, &refusal));
     if is_served
@@ -214,7 +215,8 @@ fn refused(
     let code = ResponseCode::from(refusal);
     state.counters.count_refusal(code);
     record_refusal(state, connection, command, refusal);
-    // A lookup that finds nothing is routine: clients poll for topics, and tools for KV entries. The audience has logged another machine.
+    // A lookup that finds nothing is routine: clients poll for topics, and tools for KV entries. `AllowedHosts` logs
+    // remote hosts itself.
     let is_not_found = matches!(code, ResponseCode::TopicNotExist | ResponseCode::QueryNotFound);
     if !is_not_found && !matches!(refusal, RequestError::OtherMachine(_)) {
         tracing::info!(peer = %connection.peer(), request = command.code, "refused: {refusal}");

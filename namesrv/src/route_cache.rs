@@ -1,7 +1,7 @@
-//! Encoded route answers, so that a client's poll costs a look-up and not an encoding.
+//! Caches encoded route responses, so that a client's poll costs only a lookup.
 //!
-//! Always true: an answer from the cache was encoded from the table's present generation. The cache has a limit in
-//! bytes; beyond it all answers are dropped and encoded again.
+//! Invariant: a cached response was encoded from the table's current generation. When the cache exceeds its size limit,
+//! it is cleared.
 
 use std::collections::HashMap;
 
@@ -13,22 +13,22 @@ use crate::route_table::advertised::RouteAudience;
 /// The size of the cache. A route with three brokers takes about 600 bytes.
 pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What makes two answers about one topic differ.
+/// What distinguishes the responses for one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteVariant {
     /// How the JSON is written.
     pub dialect: Dialect,
-    /// Whether a Raft group has a second broker name in it.
+    /// Whether a Raft group is also listed under a second broker name.
     pub has_second_name: bool,
     /// Whether an order configuration keeps the queues of broker names that are down.
     pub keeps_queues: bool,
-    /// Whether RocketMQ's proxy must be able to load that configuration.
+    /// Whether RocketMQ's proxy must be able to load the order configuration.
     pub may_be_proxy: bool,
-    /// Whose addresses it has.
+    /// Which addresses the route lists.
     pub audience: RouteAudience,
 }
 
-/// Answers by topic, for one generation of the table.
+/// Responses by topic, for one generation of the table.
 #[derive(Debug, Default)]
 pub struct RouteCache {
     generation: u64,
@@ -37,7 +37,7 @@ pub struct RouteCache {
 }
 
 impl RouteCache {
-    /// An answer, if it is in the cache and the table has not changed since.
+    /// The cached response, unless the table has changed since.
     pub fn get(&self, generation: u64, topic: &str, variant: RouteVariant) -> Option<Bytes> {
         if generation != self.generation {
             return None;
@@ -46,7 +46,7 @@ impl RouteCache {
         Some(response.clone())
     }
 
-    /// Keeps an answer that was encoded from this generation.
+    /// Caches a response that was encoded from `generation`.
     pub fn put(&mut self, generation: u64, topic: &str, variant: RouteVariant, response: Bytes) {
         if generation < self.generation {
             return;

@@ -1,11 +1,11 @@
-//! The reports of replicas that wait, kept for tools. They change no route.
+//! The reports of replicas that are waiting to start, buffered for tools. They change no route.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// A replica repeats its report every second or two.
 const REPORT_TTL: Duration = Duration::from_secs(5);
-/// The most reports, and the longest.
+/// The limits for the number of reports and for the size of each.
 const REPORTS_MAX: usize = 128;
 const REPORT_BYTES_MAX: usize = 32 << 10;
 

@@ -24,12 +24,12 @@ use runtime::Runtime;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// A variant has a megabyte at most: it takes some hundred milliseconds without optimisation on a busy machine.
+/// A variant has at most a megabyte, which takes a few hundred milliseconds in a debug build on a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(60);
-/// For the server and for the test's own client, whatever was sent before.
+/// The peak memory of the server and the test's client together, including the effects of earlier requests.
 const MEMORY_MAX: usize = 500 << 20;
 
-/// A good request of each code.
+/// A valid request for `code`.
 fn valid_request(code: RequestCode) -> RemotingCommand {
     let request = |fields: &[(&str, &str)]| {
         let request = RemotingCommand::request(code);

@@ -19,11 +19,11 @@ use raft_log::*;
 
 use crate::owner::{AckSink, NoopStamper};
 
-/// Records under way at a time.
+/// Records in flight at a time.
 const IN_FLIGHT: usize = 256;
 const RECORD_BYTES: usize = 4096;
 
-/// Counts a record that is done.
+/// Counts completed records.
 struct CountingTicket {
     in_flight: Arc<AtomicU64>,
     committed: Arc<AtomicU64>,

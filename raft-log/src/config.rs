@@ -18,9 +18,9 @@ use crate::error::LogError;
 use crate::fatal::FatalHandler;
 use crate::storage::entry_header::{ENTRY_HEADER_BYTES, FILLER_BYTES};
 
-/// The largest system command, and by default the largest proposal of any kind. Members of every release accept it.
+/// The largest system command, and the default limit for any proposal. Members of every release accept it.
 pub const PROPOSAL_BYTES_DEFAULT: usize = 5 * 1024 * 1024;
-/// No configuration allows a larger entry: the searches around damage rely on that.
+/// The hard limit on an entry's size. Scans past corruption rely on it.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The smallest segment that holds the largest entry of the default configuration.
 pub const SEGMENT_BYTES_MIN: u64 = (PROPOSAL_BYTES_DEFAULT + ENTRY_HEADER_BYTES + FILLER_BYTES) as u64;
@@ -38,85 +38,86 @@ pub struct RaftLogConfig {
     pub network: Network,
     /// The name of the group; peers of another group are refused.
     pub group: String,
-    /// The secret that members prove to each other. Default: none.
+    /// The shared secret that authenticates members. Default: none.
     pub secret: GroupSecret,
     /// This node, unique in the group.
     pub node: u64,
     /// The address under which the others reach this node's listener.
     pub address: String,
-    /// Where this node reaches other members, if not under the addresses that they advertise: it may see them through
-    /// another network than they see each other.
+    /// Overrides of the members' advertised addresses, for a node that reaches them through another network.
     pub peer_addresses: HashMap<u64, String>,
     /// Where votes, manifest and snapshots live; not the directory of the segments.
     pub directory: PathBuf,
-    /// When an append counts as done.
+    /// When an append is acknowledged.
     pub flush: FlushMode,
     /// How often ASYNC_FLUSH syncs. Default 500 ms, RocketMQ's `flushIntervalCommitLog`.
     pub flush_interval: Duration,
     /// A leader's heartbeat. Default 50 ms.
     pub heartbeat: Duration,
-    /// The shortest time without a leader before an election. Default 150 ms.
+    /// The minimum election timeout. Default 150 ms.
     pub election_min: Duration,
-    /// The longest; also the leader's lease. Default 300 ms.
+    /// The maximum election timeout, and the leader's lease. Default 300 ms.
     pub election_max: Duration,
     /// The most records in one entry. Default 1024.
     pub batch_records_max: u32,
     /// The most bytes in one entry, unless a single proposal is larger. Default 1 MiB.
     pub batch_bytes_max: usize,
-    /// The largest proposal. Default 5 MiB: RocketMQ's `maxMessageSize` of 4 MiB and its head. It also limits what this node
-    /// accepts from a leader, so the owner must not propose more than every member allows.
+    /// The largest proposal. Default 5 MiB: RocketMQ's `maxMessageSize` of 4 MiB plus headers. Also limits what this
+    /// node accepts from a leader, so the owner must not propose more than every member allows.
     pub proposal_bytes_max: usize,
     /// The most proposals that wait to be appended. Default 20 000.
     pub waiting_max: usize,
     /// The most bytes that wait to be appended. Default 64 MiB.
     pub waiting_bytes_max: usize,
-    /// How long a proposal waits to be appended, if its ticket [is awaited](crate::Ticket::is_awaited). Default one minute.
+    /// How long a proposal may be queued if its ticket [has a deadline](crate::Ticket::has_deadline). Default one
+    /// minute.
     pub wait_max: Duration,
-    /// Lets system commands that wait share an entry. Each begins with the same head of so many bytes, and the entry has that head
-    /// once. By default each command is an entry of its own.
+    /// Lets queued system commands share an entry. Each starts with the same header of this size, which the entry
+    /// stores once. Default: one entry per command.
     pub command_head_bytes: Option<usize>,
     /// The pause between two scrubs of the whole log. Default one hour.
     pub scrub_interval: Duration,
     /// How fast the scrub reads. Default 4 MiB a second.
     pub scrub_bytes_per_second: u64,
-    /// Where a classic store's records end: the log begins there. 0 for an empty store; later starts ignore it.
+    /// Where a classic store's records end and the entries start. 0 for an empty store; ignored after the first start.
     pub prefix_end: u64,
-    /// Whether an import has created the store. Without records, it then waits for the member that has them. Default false.
+    /// Whether an import created the store. If empty, it then waits for the member that has the records. Default false.
     pub is_import: bool,
     /// How the records before `prefix_end` are checked, on every member. Without it they are neither checked nor repaired.
     pub record_validator: Option<RecordValidator>,
-    /// A node whose log begins behind this position, and behind what has expired, sends no snapshot: the receiver would drop its
-    /// segments, and they may be the last copy. Default `u64::MAX`.
+    /// A node sends no snapshot if its log starts after both this position and the expired range: the receiver would
+    /// drop its segments, which may be the last copy. Default `u64::MAX`.
     pub needed_from: Arc<AtomicU64>,
-    /// The end of the entries that the owner's saved state contains: they were committed and durable. Default 0.
+    /// The end of the entries in the owner's persisted state, which were committed and durable. Default 0.
     pub applied_end: u64,
     /// Whether the log's thread runs with higher priority than others, where that is allowed. Default true.
     pub has_priority: bool,
     /// The latest group version that the owner reads; see [`RaftLog::version_max_of`](crate::RaftLog::version_max_of). Default 1.
     pub version_max: u32,
-    /// What the name servers say until [`RaftLog::set_witness`](crate::RaftLog::set_witness) is called. Default: nothing.
+    /// The name servers' report until [`RaftLog::set_witness`](crate::RaftLog::set_witness) is called. Default:
+    /// unknown.
     pub witness: NameServerReport,
     /// What the owner knows of this replica, for the diagnosis of a log that does not run.
     pub facts: ReplicaFacts,
-    /// Where a log that waits for a repair publishes what it sees.
+    /// Where a log that waits for a repair publishes its diagnostics.
     pub wait_diagnostics: WaitDiagnostics,
     /// The budget of the process for bulk reads. Default: one for this log alone.
     pub bulk_budget: Arc<BulkBudget>,
-    /// Called when the log cannot go on.
+    /// Called on a fatal error.
     pub fatal: FatalHandler,
 }
 
-/// Called with the address of a peer that did not prove the secret, and with the reason.
+/// Called with a peer's address and the reason when its authentication fails.
 pub type OnAuthFailure = Arc<dyn Fn(SocketAddr, &dyn fmt::Display) + Send + Sync>;
 
-/// The secret that members prove to each other. Members without one accept each other.
+/// The shared secret that authenticates members. Members without one accept each other.
 #[derive(Clone, Default)]
 pub struct GroupSecret {
     /// The passwords that this node signs with and accepts.
     pub passwords: PeerPasswords,
-    /// Whether it refuses peers without a proof.
+    /// Whether unauthenticated peers are refused.
     pub is_needed: bool,
-    /// Reports such a peer.
+    /// Reports an authentication failure.
     pub on_auth_failure: Option<OnAuthFailure>,
 }
 
@@ -174,8 +175,8 @@ impl RaftLogConfig {
         }
     }
 
-    /// Batches in flight. With more of them the throughput falls, because entries get smaller; with fewer the disk is idle
-    /// while the followers answer.
+    /// More batches in flight mean smaller entries and less throughput; with fewer, the disk idles while the followers
+    /// respond.
     pub(crate) fn batches_in_flight(&self) -> usize {
         match self.flush {
             FlushMode::Async => 2,
@@ -183,7 +184,7 @@ impl RaftLogConfig {
         }
     }
 
-    /// What the manifest of this log says, in segments of this size.
+    /// The expected manifest of this log.
     pub(crate) fn manifest_spec(&self, segment_bytes: u64) -> ManifestSpec {
         ManifestSpec {
             group: self.group.clone(),
@@ -193,7 +194,7 @@ impl RaftLogConfig {
         }
     }
 
-    /// Lists all wrong values.
+    /// Reports all invalid values at once.
     pub(crate) fn validate(&self, segment_bytes: u64) -> Result<(), LogError> {
         let mut errors = Vec::new();
         let mut check = |is_wrong: bool, text: &str| {

@@ -22,10 +22,10 @@ pub enum LogError {
         /// The codec's message.
         reason: String,
     },
-    /// The configuration is wrong; every wrong value is named.
+    /// The configuration is invalid; lists every invalid value.
     #[error("invalid configuration: {}", .0.join("; "))]
     Config(Vec<String>),
-    /// A member runs, and shows its log only to a caller with its secret.
+    /// A running member has data, but failed authentication.
     #[error(
         "n{node} runs and has data, but does not prove the same password: give both replicas the same \
          innerClientAuthenticationCredentials, or stop n{node}"
@@ -34,7 +34,7 @@ pub enum LogError {
         /// The member.
         node: u64,
     },
-    /// The directory belongs to another node or group, or has another shape.
+    /// The directory belongs to another node or group, or has another layout.
     #[error("this log has {what} {found}, the configuration says {expected}")]
     Mismatch {
         /// Which property differs.
@@ -44,7 +44,7 @@ pub enum LogError {
         /// What the configuration says.
         expected: String,
     },
-    /// The log holds entries, and the file that says where they begin is gone.
+    /// The log holds entries, but the manifest, which says where they start, is missing.
     #[error(
         "the commit log holds bytes at {position}, and {path} is lost, which says what they are: put the file back, or move this \
          store away, so that the replica copies the log of the others"
@@ -55,7 +55,7 @@ pub enum LogError {
         /// The first of these bytes.
         position: u64,
     },
-    /// A new group was to begin with a store that holds no entries.
+    /// A new group cannot be started from a store without entries.
     #[error("this store has never been in a group, so it cannot begin a new one")]
     NoGroup,
     /// These bytes are not an entry.
@@ -66,26 +66,26 @@ pub enum LogError {
     EntryChecksum {
         /// The entry's index, as far as it can be trusted.
         index: u64,
-        /// Its position, as far as it can be trusted.
+        /// The entry's position, as far as it can be trusted.
         position: u64,
     },
-    /// Bytes that were durable cannot be read back. They are not cut: `repair` fetches them from a peer.
+    /// Durable bytes cannot be read back. They are not truncated: `repair` fetches them from a peer.
     #[error(
         "the log is corrupt at {position}, below its durable end {durable}; it must be repaired from a peer"
     )]
     Corrupt {
         /// Where the first bad entry begins.
         position: u64,
-        /// The position up to which all was durable once.
+        /// The durable watermark.
         durable: u64,
     },
-    /// An entry is damaged, and there is no member that could have it.
+    /// An entry is corrupt, and no other member could have a copy.
     #[error(
         "the log is corrupt at {position}, and no other replica has a copy: restore a backup, or run mqbroker --beginNewGroup --salvage, \
          which keeps every sound entry, and lists what is lost"
     )]
     LastCopyCorrupt {
-        /// Where the damage begins.
+        /// Where the corruption starts.
         position: u64,
     },
     /// Entries were replaced by a snapshot that is missing.
@@ -113,12 +113,12 @@ pub enum LogError {
         "the leader would truncate this log from entry {from}, but entries up to {committed} are committed here: this replica does not belong to that group"
     )]
     CommittedConflict {
-        /// The first entry that would be cut.
+        /// The first entry that would be truncated.
         from: u64,
         /// The last committed one.
         committed: u64,
     },
-    /// A flush failed, and what the disk kept is unknown.
+    /// A flush failed, and what the disk persisted is unknown.
     #[error("the log could not be made durable: {0}")]
     Flush(String),
     /// openraft stopped by itself.
@@ -138,7 +138,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether the disk is full: the log is good, and the same operation may succeed later.
+    /// Whether the disk is full: the log is intact, and a retry may succeed.
     pub(crate) fn is_full(&self) -> bool {
         matches!(self, Self::Disk(error) if error.is_full())
     }
@@ -161,23 +161,23 @@ pub enum GroupError {
     /// The group has members already.
     #[error("the group exists already")]
     AlreadyFormed,
-    /// Too few members answered for a group to be formed.
+    /// Too few members responded to bootstrap a group.
     #[error("{present} of {members} members are reachable, {needed} are needed to form the group")]
     TooFewMembers {
-        /// How many answered, this node included.
+        /// How many responded, this node included.
         present: usize,
         /// How many the group will have.
         members: usize,
-        /// How many must be there.
+        /// How many must respond.
         needed: usize,
     },
-    /// A member holds a classic store's records, which would be lost in a group that another node forms.
+    /// A member holds a classic store's records, which would be lost if another node bootstrapped the group.
     #[error("node {node} holds records of its own: it must be the one that forms the group")]
     HasRecords {
         /// The node.
         node: u64,
     },
-    /// A member has joined an import, so only the imported store may form the group.
+    /// A member has joined an import, so only the imported store may bootstrap the group.
     #[error(
         "node {node} ran mqbroker import --join, and waits for the imported store: start the replica that has it"
     )]
@@ -185,7 +185,7 @@ pub enum GroupError {
         /// The node.
         node: u64,
     },
-    /// A member that had records or committed entries does not answer.
+    /// A member that had records or committed entries does not respond.
     #[error(
         "node {node} had data when it was last seen, and does not answer: start it. If its data is lost, start it with an empty \
          store, or empty the stores of the other nodes"
@@ -197,17 +197,17 @@ pub enum GroupError {
     /// The group may exist elsewhere.
     #[error("the name servers have not answered yet, or know of messages under this broker name")]
     MayExistElsewhere,
-    /// A peer did not answer.
+    /// A peer did not respond.
     #[error("node {node} at {address} is unreachable: {reason}")]
     PeerUnreachable {
         /// The node.
         node: u64,
-        /// Its address.
+        /// The peer's address.
         address: String,
         /// The reason.
         reason: String,
     },
-    /// A peer runs, and has another secret.
+    /// A running peer has a different secret.
     #[error(
         "n{node} at {address} does not prove the same password: give all replicas the same innerClientAuthenticationCredentials, or \
          stop n{node}"
@@ -215,25 +215,25 @@ pub enum GroupError {
     PeerAuthFailed {
         /// The node.
         node: u64,
-        /// Its address.
+        /// The peer's address.
         address: String,
     },
-    /// No member has supplied a damaged entry. The text has their answers.
+    /// No member supplied a copy of a corrupt entry. The text has their responses.
     #[error("{0}")]
     Unrepaired(String),
-    /// No member has a part of the log that is damaged here: its messages have expired.
+    /// The corrupt range has expired on all other members.
     #[error("the other members have deleted everything before {before}")]
     Deleted {
-        /// Where the log begins at the member that has kept the most.
+        /// The earliest log start among the members.
         before: u64,
     },
-    /// A node cannot read the group's log. The text is the owner's, which knows the versions.
+    /// A node's release cannot read the group's log. The log's owner supplies the text.
     #[error("{0}")]
     TooOld(String),
-    /// A change of members must not be made. The text says why.
+    /// A membership change is invalid. The text says why.
     #[error("{0}")]
     Invalid(String),
-    /// openraft refused, for instance because another change is under way.
+    /// openraft refused, for instance because another change is in progress.
     #[error("refused: {0}")]
     Refused(String),
     /// The change was not done in time; it may still happen.
@@ -250,19 +250,19 @@ pub enum GroupError {
 /// Why a proposal was not committed here.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// It was not appended and never will be: this node does not lead, or is not ready yet.
+    /// Not appended, and never will be: this node is not the leader, or is not ready yet.
     #[error("not the leader; the leader is {leader:?}")]
     NotLeader {
         /// The leader, as far as known.
         leader: Option<u64>,
     },
-    /// It was not appended: the queue of proposals is full.
+    /// Not appended: the proposal queue is full.
     #[error("too many proposals are pending")]
     Busy,
-    /// It was not appended: it would not have been committed while its proposer waits.
+    /// Not appended: it would not have committed before the proposer's deadline.
     #[error("the proposal has waited too long")]
     Expired,
-    /// It was not appended: it is larger than an entry may be.
+    /// Not appended: it exceeds the entry size limit.
     #[error("{bytes} bytes are more than an entry may hold ({bytes_max})")]
     TooLarge {
         /// The proposal's size.
@@ -270,13 +270,13 @@ pub enum ProposeError {
         /// The largest size.
         bytes_max: usize,
     },
-    /// It was not appended: there is no room for another segment.
+    /// Not appended: there is no space for another segment.
     #[error("no disk space for another segment")]
     DiskFull,
-    /// It was not appended: the log is stopping.
+    /// Not appended: the log is stopping.
     #[error("the log is stopping")]
     Stopping,
-    /// It was appended, and this node lost its leadership: it may be committed or not.
+    /// Appended, but this node lost leadership: the entry may or may not be committed.
     #[error("leadership lost while the entry was in flight")]
     Unknown,
 }

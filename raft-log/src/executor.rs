@@ -1,6 +1,5 @@
-//! The thread or the tasks on which a log runs. In production each log has a thread with a tokio runtime of its own, so that a
-//! flood of clients elsewhere in the process cannot hold up an election. In a simulation it consists of tasks beside everything
-//! else.
+//! Runs a log's tasks. In production each log has its own thread and tokio runtime, so that client load elsewhere in
+//! the process cannot delay an election. In a simulation the tasks share the simulator's runtime.
 
 use std::io;
 use std::time::Duration;
@@ -108,7 +107,7 @@ impl LogExecutor {
         handle.await.map_err(|_| GroupError::Stopped)
     }
 
-    /// Ends everything that runs for the log. Nothing of it is left when this returns, or, in a simulation, after the next wait.
+    /// Stops all of the log's tasks. They are gone on return, or in a simulation after the next await.
     pub(crate) fn stop(&self) {
         match self {
             Self::Thread { thread, .. } => {

@@ -1,4 +1,4 @@
-//! Ends the process when the log cannot go on.
+//! Ends the process on a fatal error of the log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::LogError;
 
-/// Called once, from any thread, when the log cannot go on. The process is expected to end.
+/// Called once, from any thread, on a fatal error of the log. The process is expected to end.
 #[derive(Clone)]
 pub struct FatalHandler {
     stop: Arc<dyn Fn(&LogError) + Send + Sync>,

@@ -1,5 +1,5 @@
-//! Files and frames as this version writes them. `format_samples.txt` keeps their bytes. A change of a format raises its
-//! version, keeps the old samples, and makes the old files readable or refused.
+//! Golden tests of the file and frame formats, against `format_samples.txt`. A format change must raise its version,
+//! keep the old samples, and either read or refuse old files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -33,7 +33,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The kept bytes of a format, which must be the same as the bytes written now.
+/// Asserts that `written` equals the golden sample, and returns it.
 fn assert_golden(name: &str, written: &[u8]) -> Vec<u8> {
     let line = format!("{name} {}", hex(written));
     let golden = SAMPLES.lines().find(|golden| golden.starts_with(&format!("{name} ")));

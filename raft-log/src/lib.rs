@@ -1,10 +1,16 @@
-//! A replicated log of bytes; the only crate that names openraft and bincode.
+//! A Raft-replicated log of bytes; the only crate that uses openraft and bincode.
 //!
-//! The Raft log *is* the commit log: one entry is a batch of records behind a header, written once, in segments that a consumer
-//! reads directly. Always true: replicas are byte-identical up to the commit index. An entry is acknowledged once a majority
-//! holds it as durably as the flush mode promises. A torn tail is cut, and nothing below the durable end ever is.
+//! The Raft log *is* the commit log: an entry is a header and a batch of records, written once, in segments that
+//! consumers read directly. Invariant: replicas are byte-identical up to the commit index. An entry is acknowledged
+//! once a majority holds it as durably as the flush mode promises. A torn tail is truncated, but never anything below
+//! the durable watermark.
 //!
-//! `broker` owns a log through [`RaftLog`], stamps records through [`Stamper`] and builds its queues through [`ApplySink`].
+//! The log's *owner*, `broker`, drives it through [`RaftLog`], stamps records through [`Stamper`] and builds its queues
+//! through [`ApplySink`].
+//!
+//! A *store* is a replica's data on disk, identified by a random id. A *classic store* was written without Raft; its
+//! records may precede the first entry. A *take-over* starts a new *generation* of the group from one store, and
+//! supersedes the other members.
 //!
 //! Each folder uses only those to its left:
 //!

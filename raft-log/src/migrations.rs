@@ -1,11 +1,12 @@
-//! What earlier releases have left: spare segments, and logs in the first format. Such a log becomes the beginning of a new group.
+//! Migrates what earlier releases left: spare segments, and logs in the legacy (first) format. A legacy log starts a
+//! new group.
 //!
-//! Its entries have the same format as today. The files beside them have not, and neither has the state in system commands and
-//! snapshots, which only the owner can read. So the whole log is replayed to the owner once more, and one snapshot in today's
-//! format then replaces all entries; their bytes stay where they are.
+//! Its entries have the current format. Its metadata files do not, nor does the state in system commands and snapshots,
+//! which only the owner can read. So the whole log is replayed to the owner, and one snapshot in the current format
+//! then replaces all entries; their bytes stay in place.
 //!
-//! Always true: the manifest is replaced last, and decides which format a log has. A migration that ends before that can be
-//! repeated: until then the entries and the old snapshot are complete, or the owner has made their content durable.
+//! Invariant: the manifest is replaced last, and determines a log's format. An interrupted migration can be repeated:
+//! until then the entries and the old snapshot are complete, or the owner has made their content durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -62,8 +63,8 @@ pub trait TranslateLegacy {
 }
 
 impl LegacyLog {
-    /// Opens the log of `config`, if it has the first format: such a log bears the bare name of its group. Reads all of it, and
-    /// refuses a damaged one.
+    /// Opens the log of `config` if it has the legacy format, whose manifest has the group's bare name. Reads the whole
+    /// log, and fails on corruption.
     pub fn open(
         config: &RaftLogConfig,
         bare_name: &str,
@@ -90,7 +91,7 @@ impl LegacyLog {
         Ok(Some(Self { disk, segments, config, manifest, snapshot, end }))
     }
 
-    /// The last entry; `None` when the log was in no group yet, or was taking over a snapshot when it ended.
+    /// The last entry; `None` if the log was in no group yet, or stopped while installing a snapshot.
     pub fn last(&self) -> Option<EntryId> {
         self.end.last.filter(|_| !self.manifest.is_resetting)
     }

@@ -56,8 +56,8 @@ use crate::storage::vote::{Vote, VoteFile};
 /// published at once.
 const STATUS_INTERVAL: Duration = Duration::from_millis(40);
 
-/// A recovered log, whose begin and end are known, and which does not run yet. At this point the owner opens what it builds on
-/// the log's bytes.
+/// A recovered log that does not run yet. Its start and end are known, so the owner can open what it builds on the
+/// log's bytes.
 pub struct RecoveredLog {
     pub(crate) config: RaftLogConfig,
     callbacks: Arc<FlushCallbacks>,
@@ -107,15 +107,15 @@ impl RecoveredLog {
         })
     }
 
-    /// Checks the next few megabytes between two positions again, before something is built on them: recovery trusts its checkpoints,
-    /// and does not read what they describe. Returns the position after them, which is at most `to`. After an error
-    /// [`damage`](crate::damage) finds what has to be repaired.
+    /// Verifies the next few megabytes between two positions before something is built on them: recovery skips what its
+    /// checkpoints cover. Returns the position reached, at most `to`. After an error,
+    /// [`find_corruption`](crate::find_corruption) finds what to repair.
     pub fn check_step(&self, from: u64, to: u64) -> Result<u64, LogError> {
         self.replica.log.check_step(from, to)
     }
 
-    /// Reads `applied`, the last entry that the owner has applied, and the other entries that the start needs. After an error
-    /// [`damage`](crate::damage) finds what has to be repaired.
+    /// Verifies `applied`, the owner's last applied entry, and the other entries that startup reads. After an error,
+    /// [`find_corruption`](crate::find_corruption) finds what to repair.
     pub fn check_applied(&self, applied: u64) -> Result<(), LogError> {
         self.replica.log.check_applied(applied)
     }
@@ -139,7 +139,7 @@ pub fn belongs_to_group(
         return Ok(true);
     }
     let start = ScanCursor::at(manifest.first_position);
-    // A first entry that was durable is damaged, not lost.
+    // A first entry that was durable is corrupt, not missing.
     let was_durable = || {
         SlotFile::open(&**disk, &directory.join("durable"))
             .map(|opened| decode_position(opened.record.as_deref()))
@@ -149,7 +149,7 @@ pub fn belongs_to_group(
     {
         return Ok(true);
     }
-    // A member may have lost its whole log. A classic store that began to form a group, and lost the first entry, begins again.
+    // A member may have lost its whole log. A classic store that lost the first entry of its bootstrap starts over.
     let has_voted = || VoteFile::open(&**disk, &directory.join("vote")).map(|file| file.get().is_some());
     Ok(manifest.prefix_end == 0 && has_voted()?)
 }
@@ -266,7 +266,7 @@ fn open(
         }
     }
     if log.has_unadopted_records() && log.vote().is_some_and(|vote| vote.term > 0) {
-        // This node began to form a group, and lost the first entry. It had added no other member, and can try again.
+        // This node's bootstrap lost its first entry. It had added no other member, so it can retry.
         log.save_vote(Vote { term: 0, node: config.node, is_committed: false })?;
     }
     // A vote is always durable: it distinguishes a member that lost its whole log from a node that never was a member.
@@ -304,8 +304,8 @@ fn open(
     Ok(replica)
 }
 
-/// Brings the log in line with the snapshot. A snapshot is saved before the log begins behind it, and covers committed entries
-/// only.
+/// Makes the log consistent with the snapshot, which is saved before the log is reset and covers only committed
+/// entries.
 fn reconcile_with_snapshot(log: &LocalLog, snapshot: &Snapshot) -> Result<(), LogError> {
     let Some(last) = snapshot.last else { return Ok(()) };
     if !log.contains(last)? {
@@ -354,15 +354,15 @@ fn raft_config(config: &RaftLogConfig) -> Result<Config, LogError> {
         election_timeout_min: millis(config.election_min),
         election_timeout_max: millis(config.election_max),
         enable_pre_vote: Some(!planted(Bug::ElectionUnasked)),
-        // The pacemaker sends the heartbeats.
+        // `heartbeat_loop` sends the heartbeats.
         enable_tick: false,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX / 4,
         max_payload_entries: 1024,
         // A former leader may have lost its tail, and must not ask for votes before `vote_eligibility` allows it.
         enable_leader_restore: Some(false),
-        // A follower whose machine lost power, or whose disk was set back, comes back with a shorter log. Without this it would
-        // never be brought up to date. That it does not vote meanwhile is up to `vote_eligibility`.
+        // A follower returns with a shorter log after a power cut or a disk rollback, and would otherwise never catch
+        // up. `vote_eligibility` suspends its vote meanwhile.
         allow_log_reversion: Some(true),
         install_snapshot_timeout: 10_000,
         ..Config::default()
@@ -421,7 +421,7 @@ async fn supervise(
         }
         tokio::select! {
             biased;
-            // openraft closes this channel without a word. Its last metrics say why it ended.
+            // openraft closes this channel without a reason; its last metrics have it.
             changed = role.changed() => has_ended = changed.is_err(),
             () = replica.status_changed.notified() => {}
             () = replica.sleep_until_tick(STATUS_INTERVAL) => {}

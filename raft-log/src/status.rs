@@ -22,23 +22,23 @@ pub enum Role {
 pub struct PeerStatus {
     /// The node.
     pub node: u64,
-    /// Where it listens for the others.
+    /// The member's Raft address.
     pub address: String,
     /// Whether it votes.
     pub is_voter: bool,
     /// Whether it stays without a vote.
     pub is_standby: bool,
-    /// The last index known to be the same there.
+    /// The last index known to match on the member.
     pub matched: Option<u64>,
-    /// Whether it answers. A leader knows this of every member, the others only of the leader.
+    /// Whether the member responds. A leader knows this for every member, others only for the leader.
     pub is_alive: Option<bool>,
 }
 
 /// Why this node takes no part in its group until an operator acts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exclusion {
-    /// The group knows this node by another store: its disk was emptied or replaced. No leader has taken it in, because the
-    /// others are no majority.
+    /// The group knows this node by another store: its disk was wiped or replaced. No leader has admitted it, because
+    /// the others have no quorum.
     StoreReplaced,
     /// The group was formed without this node, which holds records of its own.
     HoldsRecords,
@@ -46,7 +46,7 @@ pub enum Exclusion {
     NotAMember,
     /// A later generation has taken the group over.
     Retired {
-        /// That generation.
+        /// The later generation.
         generation: u64,
     },
 }
@@ -54,9 +54,9 @@ pub enum Exclusion {
 /// Why a group may have lost entries that it had committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataLoss {
-    /// A leader was elected with the vote of a member that lacked entries.
+    /// A leader was elected with the vote of a member that was missing entries.
     PowerCut = 2,
-    /// An operator began a new group with one store.
+    /// An operator started a new group from one store.
     Restore = 3,
 }
 
@@ -72,7 +72,7 @@ pub struct Status {
     /// Whether this node leads, has applied the first entry of its term, and knows the store of every voter: it accepts
     /// proposals, and what it has applied is up to date.
     pub ready: bool,
-    /// Whether this node neither votes nor asks for votes, because it lacks entries that it acknowledged.
+    /// Whether this node neither votes nor campaigns, because it is missing entries that it acknowledged.
     pub is_vote_suspended: bool,
     /// Why this node takes no part in its group, if an operator has to act.
     pub exclusion: Option<Exclusion>,
@@ -86,7 +86,7 @@ pub struct Status {
     pub last: Option<u64>,
     /// Where the log ends.
     pub last_position: u64,
-    /// The first byte that is kept.
+    /// The position of the first retained byte.
     pub first_position: u64,
     /// The members.
     pub peers: Vec<PeerStatus>,
@@ -99,7 +99,7 @@ impl Status {
     }
 }
 
-/// How far a member that does not lead is behind its group, by its own account.
+/// A follower's own measure of its lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaLag {
     /// The time since it last had everything that its leader had committed; `None` while it has applied nothing.
@@ -111,13 +111,13 @@ pub struct ReplicaLag {
 /// Whether a member has applied what its group has committed, as far as its leader's heartbeats show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// It lacks at most the entries of the last second.
+    /// At most the last second's entries are missing.
     Current,
-    /// It hears from a leader, and may lack more.
+    /// In contact with a leader, but more may be missing.
     CatchingUp,
-    /// It hears from no leader. It had caught up when it last did.
+    /// No contact with a leader; caught up at the last contact.
     Disconnected,
-    /// It hears from no leader, and may lack any number of entries.
+    /// No contact with a leader; any number of entries may be missing.
     Unknown,
 }
 

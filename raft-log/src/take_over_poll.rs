@@ -1,4 +1,4 @@
-//! Asks the members of a stopped log whether it may take their group over, and for the entries that it lacks.
+//! Before a take-over, polls a stopped log's members for their state, and for the entries that the log is missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,24 +26,24 @@ use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
 use crate::storage::recovery::ScanCursor;
 
-/// How long a member may take to answer. One that is only slow must not count as dead.
+/// Long enough that a slow member does not count as dead.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most bytes of missing entries, which are held in memory until every store of a take-over has been checked.
 const MISSING_BYTES_MAX: u64 = 256 << 20;
 
-/// What a stopped log has found out.
+/// The result of polling the members.
 #[derive(Debug, Default)]
 pub struct TakeOverPollResult {
-    /// For the decision.
+    /// The input to the take-over decision.
     pub poll: TakeOverFacts,
-    /// What this replica would see if it ran. It names damage only if no survivor can repair any of it.
+    /// What this replica would see if it ran. Lists corruption only if no survivor can repair any of it.
     pub view: GroupView,
     /// Whether every member that runs would repair this log after its take-over. None does that for a copy of a store.
     pub may_check_later: bool,
 }
 
-/// Greets the members that the log names, and the configured peers. The log may be damaged, and does not change.
-/// `known_generation` is the latest that the name servers know. Before a salvage the whole log is read.
+/// Polls the log's members and the configured peers. The log may be corrupt, and is not changed. `known_generation` is
+/// the latest that the name servers know. With `is_salvage` the whole log is read.
 pub fn poll_members<'a>(
     config: &'a RaftLogConfig,
     disk: &'a Arc<dyn Disk>,
@@ -190,7 +190,7 @@ fn corrupt_survivor(facts: &ReplicaFacts, is_voter: bool, log: &StoppedLog<'_>) 
     SurvivingMember { node: facts.node, is_voter: is_voter && is_repairable, last: facts.last.or(next) }
 }
 
-/// The first of these holes, if each survivor says of each that it has no copy.
+/// The first hole, if no survivor has a copy of any of them.
 async fn unrepairable_corruption(
     dialer: &Dialer,
     log: &StoppedLog<'_>,
@@ -213,10 +213,11 @@ async fn unrepairable_corruption(
     Some(corruption)
 }
 
-/// Fetches the entries by which the log of a survivor, whose last index is `last`, continues this one. The log does not change.
+/// Fetches the entries by which a survivor's log, whose last index is `last`, continues this one. The log is not
+/// changed.
 ///
-/// `None` if the logs have diverged or the entries are too many. Also if they change the members, or the survivor has got more
-/// meanwhile: the survey may then have missed a live majority.
+/// `None` if the logs have diverged or the entries are too many. Also `None` if they change the membership, or the
+/// survivor's log has grown: the poll may then have missed a live majority.
 pub fn missing_entries<'a>(
     config: &'a RaftLogConfig,
     disk: &'a Arc<dyn Disk>,

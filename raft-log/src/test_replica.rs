@@ -71,7 +71,6 @@ pub(crate) fn records(byte: u8, bytes: usize) -> EntryContent {
     EntryContent::Proposed(SharedBatch::new(EntryKind::Records, ProposalBatch { proposals: vec![proposal] }))
 }
 
-/// The replica.
 pub(crate) struct TestReplica {
     pub(crate) disk: MemDisk,
     pub(crate) node: u64,
@@ -131,7 +130,7 @@ impl TestReplica {
         self.disk.open(Path::new("/raft/committed"), OpenMode::Create).unwrap().sync_data().unwrap();
     }
 
-    /// Its parts, without anything that runs.
+    /// The replica's state, without running tasks.
     pub(crate) fn replica(&self, past: PreviousRun) -> ReplicaState {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let log = Arc::new(self.open(FlushMode::Sync).unwrap());

@@ -1,4 +1,5 @@
-//! What a replica sees while it waits, before or after its log has started. This is the only place that logs a diagnosis.
+//! Publishes what a replica sees while it waits, before or after its log has started. The only place that logs a
+//! diagnosis.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +45,7 @@ impl WaitDiagnostics {
         self.view.send_if_modified(|last| last.replace(view).is_none());
     }
 
-    /// Notes that the replica does not wait.
+    /// Ends the wait, if any.
     pub fn end(&self) {
         self.view.send_if_modified(|view| view.take().is_some());
         if self.logged.lock().take().is_some() {

@@ -1,6 +1,7 @@
-//! The broker names that are down, for `mqadmin`, the console and the brokers: no route shows them (docs/adr/0115).
+//! Tracks the broker names that are down, which no route shows, for `mqadmin`, the console and the brokers
+//! (docs/adr/0115).
 //!
-//! A name is absent if it has a [`LastSeen`] and is not in the route table. The record is kept up to date while the name is
+//! A name is absent if it has a [`LastSeen`] and is not in the route table. The record is updated while the name is
 //! registered, because a name server that loses power together with a broker does not see that broker leave.
 
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use super::{KnownNames, NameRecord};
 use crate::route_table::name_snapshot::{NameSnapshot, TopicHashes};
 use crate::route_table::{BrokerAddress, RouteTable};
 
-/// The most names that are remembered after their departure. Beyond that, the earliest departure is evicted.
+/// The most departed names tracked. Beyond that, the earliest departure is evicted.
 const DEPARTED_MAX: usize = 100;
 /// A shorter absence counts as an outage, from which the name is expected to return.
 const OUTAGE_MS_MAX: i64 = 24 * 3_600_000;
@@ -21,13 +22,13 @@ const REPLACED_TTL_MS: i64 = 24 * 3_600_000;
 /// The length of the host name that Docker and Podman give to a container.
 const CONTAINER_ID_DIGITS: usize = 12;
 
-/// Where a broker name that was open to producers last ran, and what it had. Times are in milliseconds since 1970.
+/// Where a writable broker name last ran, and its topics. Times are Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LastSeen {
     cluster: String,
     address: String,
     topics: TopicHashes,
-    /// `None` while the name is registered, and if the name server has stopped first.
+    /// `None` while the name is registered, or if the name server stopped first.
     left_at_ms: Option<i64>,
     replaced_at_ms: Option<i64>,
 }
@@ -56,10 +57,10 @@ impl KnownNames {
         }
     }
 
-    /// Lets a name that has just entered the table replace absent names, if it is new. `store` is the id of its store, unless
-    /// that is a copy.
+    /// Marks the absent names that `name` replaces, if it is new to the table. `store` is its store id, unless the
+    /// store is a copy.
     ///
-    /// A name that returns replaces none: after a reboot, two containers may well swap their addresses.
+    /// A returning name replaces none: after a reboot, two containers may have swapped addresses.
     pub(crate) fn record_arrival(
         &mut self,
         table: &RouteTable,
@@ -80,7 +81,8 @@ impl KnownNames {
             let is_renamed = owner.as_ref().is_some_and(|owner| store == Some(owner.store));
             let is_replaced =
                 seen.address == process.address || (is_alone && seen.cluster == process.cluster);
-            // A renamed store still serves its messages. A container with a volume keeps its name, so this one had none.
+            // A renamed store still serves its messages. A container with a volume would have kept its name, so its
+            // store is gone.
             if is_renamed || (is_replaced && is_container_id(other)) {
                 tracing::info!(
                     name,

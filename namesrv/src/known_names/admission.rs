@@ -1,8 +1,11 @@
-//! The rule by which a master or a replica gets a broker name (docs/design/membership.md#who-owns-a-broker-name).
+//! Decides whether a master or a replica gets a broker name (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: a name passes to another store only after its master has left the table or refuses sends, and after that store has
-//! heard of its predecessor. A store that has had the name before hides its successor's messages only on an operator's word. Two
-//! brokers that both name no store, such as RocketMQ's, take id 0 from each other as they do at RocketMQ.
+//! Invariants:
+//! - A name passes to another store only after its master has left the table or refuses sends, and after the new store
+//!   has been told of its predecessor.
+//! - A former owner hides its successor's messages only on an operator's command.
+//!
+//! Two brokers without store ids, such as RocketMQ's, take id 0 from each other as they do in RocketMQ.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,19 +18,21 @@ use super::{GroupRecord, KnownNames, NameRecord};
 use crate::error::NameTaken;
 use crate::route_table::{BrokerLiveInfo, MASTER_ID, RouteTable};
 
-/// How long a master may take to show that it is alive.
+/// How long a master may take to respond to a liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same when its own store registers from another address. That is a restart, unless the disk was cloned.
+/// The probe timeout when the master's own store registers from another address. That is a restart, unless the disk was
+/// cloned.
 const SAME_STORE_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-/// A master that runs registers within this time after the name server's start: it tries every 2 s.
+/// A running master registers within this time after the name server's start: it retries every 2 s.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(4);
-/// How long a rival waits for a master that has left, which covers a reboot.
+/// How long a contender waits for a master that has left: enough for a reboot.
 const REBOOT_GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// A master that leaves within this time after a newcomer's start is being replaced. A deployment first waits until that is ready.
+/// A master that leaves within this time after a newcomer's start is being replaced. A rolling deployment first waits
+/// until the newcomer is ready.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(35);
-/// How long that newcomer waits, which covers the restart of a process.
+/// How long a replacing newcomer waits for the old master: enough for a process restart.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// A rival that runs beside the master for longer is barred.
+/// A contender that runs alongside the master for longer is barred.
 const OVERLAP_MAX: Duration = Duration::from_secs(300);
 /// How long a refused broker is reported after its last attempt.
 const REFUSAL_TTL: Duration = Duration::from_secs(10);
@@ -38,7 +43,7 @@ pub(crate) struct Applicant<'a> {
     pub(crate) broker_name: &'a str,
     pub(crate) address: &'a str,
     pub(crate) connection: u64,
-    /// The id of its store; `None` from replicas and from RocketMQ.
+    /// The store id; `None` from replicas and from RocketMQ.
     pub(crate) store: Option<u64>,
     pub(crate) is_replica: bool,
     /// Whether it is a master whose store has never had a message.
@@ -47,34 +52,35 @@ pub(crate) struct Applicant<'a> {
     pub(crate) log_end: Option<u64>,
     /// Whether it is a promoted slave that has stored no message of its own.
     pub(crate) has_inherited_log: bool,
-    /// Whether an operator has restored its store, and has thereby given up later messages.
+    /// Whether an operator has restored its store, and so accepted the loss of later messages.
     pub(crate) is_restored: bool,
-    /// Whether its store is a copy of the one that drew the id.
+    /// Whether its store is a copy of the one that generated the id.
     pub(crate) is_copy: bool,
-    /// An operator has chosen this slave to replace its master, so it never becomes a rival.
+    /// An operator chose this slave to replace its master, so it never counts as a contender.
     pub(crate) is_promoted: bool,
-    /// Whether some name server keeps the name for it.
+    /// Whether some name server has granted it the name.
     pub(crate) has_name: bool,
     /// Whether it refuses sends, because a name server has said that the name is another broker's.
     pub(crate) was_refused: bool,
-    /// The previous store that it has heard of.
+    /// The previous owner's store that the applicant has been told of.
     pub(crate) known_predecessor: Option<u64>,
     /// The connection of a master that has just responded to a probe.
     pub(crate) probed_master: Option<u64>,
 }
 
 impl Applicant<'_> {
-    /// Whether it accepts sends under the route of some name server. It is then no rival at the others.
+    /// Whether the applicant accepts sends under some name server's route. The other name servers then do not treat it
+    /// as a contender.
     pub(crate) fn is_serving(&self) -> bool {
         self.has_name && !self.was_refused
     }
 }
 
-/// What becomes of a registration.
+/// The decision on a registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NameAdmission {
     Granted,
-    /// The applicant first has to hear that this store or group had messages under the name; 0 for one without an id.
+    /// The applicant must first be told that store or group `previous` (0 if it had no id) had messages under the name.
     HasPredecessor {
         previous: u64,
     },
@@ -87,7 +93,8 @@ pub(crate) enum NameAdmission {
 }
 
 impl KnownNames {
-    /// Judges a registration before it changes the table, and remembers a rival. `started` is the start of the name server.
+    /// Decides on a registration before it changes the table, and records a contender. `started` is the name server's
+    /// start.
     pub(crate) fn admit(
         &mut self,
         table: &RouteTable,
@@ -108,7 +115,7 @@ impl KnownNames {
             Some(owner) => match owner.check_live_owner(table, applicant, now) {
                 Some(refusal @ NameAdmission::Refused(_)) => {
                     let is_contender = !applicant.is_promoted && !applicant.is_serving();
-                    // A rival that has waited for long asks as soon as the name server has started.
+                    // A long-waiting contender also registers right after the name server's start, but is no newcomer.
                     let is_newcomer = applicant.is_empty && !(applicant.was_refused && is_starting);
                     self.changed.masters |=
                         is_contender && owner.record_contender(applicant, is_newcomer, now);
@@ -133,7 +140,7 @@ impl KnownNames {
         }
     }
 
-    /// Records an applicant that is in the table, if it has id 0.
+    /// Records a registered applicant as the owner, if it has id 0.
     pub(crate) fn record_owner(&mut self, table: &RouteTable, applicant: Applicant<'_>, now: Instant) {
         if table.owner(applicant.broker_name, MASTER_ID) == Some(applicant.address) {
             self.evict_if_full(table);
@@ -155,16 +162,16 @@ impl KnownNames {
     }
 }
 
-/// A master, or the leader of a Raft group.
+/// The owner of a broker name: a master, or the leader of a Raft group.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NameOwner {
-    /// The last store that has named its id; 0 for none. It stays while a broker without an id has the name.
+    /// The last store id reported; 0 for none. It is retained while a broker without an id owns the name.
     pub(super) store: u64,
     pub(super) address: String,
-    /// Whether a Raft group has had the name. Their claims then decide on replicas.
+    /// Whether a Raft group has owned the name. Replicas are then admitted by their group claims.
     pub(super) has_had_group: bool,
-    /// By [`Self::contender_key`].
+    /// Keyed by [`Self::contender_key`].
     #[serde(rename = "rivals")]
     pub(super) contenders: Contenders<String>,
     /// The connection over which `store` has registered.
@@ -179,7 +186,7 @@ pub(super) struct NameOwner {
 }
 
 impl NameOwner {
-    /// Records an applicant that has got id 0. Returns whether the file has to be written.
+    /// Makes the applicant, which has got id 0, the owner. Returns whether the record must be persisted.
     pub(super) fn transfer_to(&mut self, applicant: Applicant<'_>, now: Instant) -> bool {
         let was_contender = self.contenders.remove(&self.contender_key(applicant));
         let store = applicant.store.unwrap_or(self.store);
@@ -197,13 +204,13 @@ impl NameOwner {
         is_changed
     }
 
-    /// What tells another broker from the master. A cloned disk has the master's id.
+    /// Identifies a contender by its store id, or by its address if it has none or, as a cloned disk does, the owner's.
     pub(super) fn contender_key(&self, applicant: Applicant<'_>) -> String {
         let store = applicant.store.filter(|store| *store != self.store);
         store.map_or_else(|| applicant.address.to_owned(), |store| store.to_string())
     }
 
-    /// Whether the applicant is another process than this master, and one of the two names its store.
+    /// Whether the applicant is a different process from this master, and at least one of them has a store id.
     pub(super) fn conflicts_with(
         &self,
         address: &str,
@@ -218,7 +225,7 @@ impl NameOwner {
             && (has_store || applicant.store.is_some())
     }
 
-    /// Returns whether the file has to be written.
+    /// Records a contender, and bars it after `OVERLAP_MAX`. Returns whether the record must be persisted.
     pub(super) fn record_contender(
         &mut self,
         applicant: Applicant<'_>,
@@ -248,12 +255,12 @@ impl NameOwner {
             .map(|(address, _)| address.as_str())
     }
 
-    /// Returns whether there were rivals.
+    /// Returns whether there were contenders.
     pub(super) fn clear_contenders(&mut self) -> bool {
         !std::mem::take(&mut self.contenders).is_empty()
     }
 
-    /// The response while another process has id 0.
+    /// The decision if a conflicting process has id 0; `None` otherwise.
     fn check_live_owner(
         &mut self,
         table: &RouteTable,
@@ -265,7 +272,8 @@ impl NameOwner {
         if !self.conflicts_with(address, live, applicant) {
             return None;
         }
-        // A known rival asks every 2 s, and must not remove a master that pauses once. A Raft group replaces its own leader.
+        // No probe for a known contender, which retries every 2 s and must not evict a master that pauses once. Nor for
+        // a Raft group, which replaces its own leader.
         let is_group = table.brokers.get(applicant.broker_name).is_some_and(|broker| broker.raft_group);
         if applicant.probed_master == Some(live.connection)
             || self.as_contender(applicant).is_some()
@@ -278,7 +286,7 @@ impl NameOwner {
         Some(NameAdmission::Contested { connection: live.connection, timeout })
     }
 
-    /// The response while no other process has id 0.
+    /// The decision while no other process has id 0.
     fn admit_successor(
         &self,
         history: &OwnerHistory,
@@ -289,14 +297,16 @@ impl NameOwner {
         if let Some(reason) = self.reason_to_wait(history, applicant, started, now) {
             return NameAdmission::Refused(reason);
         }
-        // A Raft group leaves the id of the last master in place.
+        // A Raft group leaves the last master's store id in place, so check the history too.
         let other_store =
             applicant.store.filter(|store| *store != self.store || history.has_superseded(*store));
         let Some(store) = other_store else { return NameAdmission::Granted };
+        // The persisted owner may be alive, and not have registered since this name server's start.
         if now < started + STARTUP_GRACE_PERIOD && self.seen_at.is_none() && self.address != applicant.address
         {
             return NameAdmission::Refused(NameTaken::Starting);
         }
+        // Consumers still have the predecessor's offsets, so the new store must know of it before it gets a route.
         match history.predecessor_of(store).filter(|_| !history.is_continued_by(applicant)) {
             Some(previous) if applicant.known_predecessor != Some(previous) => {
                 NameAdmission::HasPredecessor { previous }
@@ -305,7 +315,7 @@ impl NameOwner {
         }
     }
 
-    /// Why a store that is superseded or a rival does not get the name now.
+    /// Why a superseded store or a contender does not get the name now.
     fn reason_to_wait(
         &self,
         history: &OwnerHistory,
@@ -323,6 +333,7 @@ impl NameOwner {
         if contender.is_barred && !applicant.has_name {
             return Some(NameTaken::Barred { address });
         }
+        // Give the owner time to come back: it may only be restarting.
         let left_at = self.seen_at.unwrap_or(started);
         let replaces = contender.is_newcomer
             && contender.since.is_some_and(|since| left_at < since + REPLACEMENT_WINDOW);
@@ -338,7 +349,7 @@ impl NameOwner {
 /// The process that has id 0 of a name.
 fn master_of<'a>(table: &'a RouteTable, name: &str) -> Option<(&'a str, &'a BrokerLiveInfo)> {
     let address = table.owner(name, MASTER_ID)?;
-    // Its cluster may differ from that of a slave that has kept the name in the table.
+    // Search by address: the master's cluster may differ from that of a slave that kept the name in the table.
     let (_, live) = table.live.iter().find(|(broker, _)| broker.address == address)?;
     Some((address, live))
 }

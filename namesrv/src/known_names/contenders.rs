@@ -1,16 +1,16 @@
-//! The brokers that were refused beside the holder of a name, and must not take the name while that restarts.
+//! Contenders: brokers that were refused while a name's owner ran, and must not take the name while the owner restarts.
 //!
-//! Always true: a barred rival stays barred until an operator forgets the name, also across a restart of the name server.
+//! Invariant: a barred contender stays barred until `mqadmin forgetBroker`, even across a restart of the name server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How many rivals are remembered for a broker name.
+/// The most contenders tracked per broker name.
 pub(super) const CONTENDERS_MAX: usize = 64;
 
-/// The rivals, by what tells each from the holder.
+/// The contenders for one name, by a key that distinguishes them from the owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Contenders<K: Ord>(BTreeMap<K, Contender>);
@@ -18,12 +18,13 @@ pub(super) struct Contenders<K: Ord>(BTreeMap<K, Contender>);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Contender {
-    /// It gets the name only after `forgetBroker`, or after another name server has given it the name.
+    /// A barred contender gets the name only after `forgetBroker`, or once another name server has granted it.
     pub(super) is_barred: bool,
-    /// Its first refusal since the name server's start.
+    /// The first refusal since the name server's start.
     #[serde(skip)]
     pub(super) since: Option<Instant>,
-    /// Whether it was empty then, and had not waited before. It may be a replacement that starts before the master stops.
+    /// Whether it was empty at its first refusal and had not waited before. It may be a replacement that starts before
+    /// the master stops.
     #[serde(skip)]
     pub(super) is_newcomer: bool,
 }
@@ -33,7 +34,7 @@ impl<K: Ord + Clone> Contenders<K> {
         self.0.get(key).copied()
     }
 
-    /// Remembers a rival. Beyond the limit it displaces another one, and a barred one last.
+    /// Records a contender. At the limit it evicts another, preferably one that is not barred.
     pub(super) fn record(&mut self, key: K) -> &mut Contender {
         if !self.0.contains_key(&key) && self.0.len() >= CONTENDERS_MAX {
             let (displaced, _) =
@@ -43,7 +44,7 @@ impl<K: Ord + Clone> Contenders<K> {
         self.0.entry(key).or_default()
     }
 
-    /// Returns whether it was a rival.
+    /// Returns whether `key` was a contender.
     pub(super) fn remove(&mut self, key: &K) -> bool {
         self.0.remove(key).is_some()
     }
@@ -61,7 +62,7 @@ impl<K: Ord + Clone> Contenders<K> {
     }
 }
 
-/// The file of groups lists only the barred rivals.
+/// The groups file lists only the barred contenders.
 impl Contenders<u64> {
     pub(super) fn write_barred<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().filter(|(_, contender)| contender.is_barred).map(|(key, _)| key))

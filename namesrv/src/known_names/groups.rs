@@ -1,7 +1,8 @@
-//! The Raft group of each broker name, and how far it has committed (docs/design/membership.md#who-owns-a-broker-name). `KnownGroup::evaluate` decides on a
-//! claim, and this file keeps the facts for it.
+//! Tracks the Raft group of each broker name, and how far it has committed
+//! (docs/design/membership.md#who-owns-a-broker-name). `KnownGroup::evaluate` decides on claims from these records.
 //!
-//! Always true: only the process that has id 0 of a name, or one that replaces the group, changes its identity or its last entry.
+//! Invariant: only the process with id 0 of a name, or one that replaces the group, changes the recorded identity or
+//! commit point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,55 +16,56 @@ use super::KnownNames;
 use super::contenders::Contenders;
 use crate::route_table::{ADDRESSES_MAX, MASTER_ID, RouteTable};
 
-/// The longest list of standbys that is kept for a broker name.
+/// The longest standby list accepted for a broker name.
 const STANDBYS_BYTES_MAX: usize = 4096;
 
-/// A Raft group. This is also an entry in the file of groups.
+/// A name server's record of a Raft group, as persisted in the groups file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupRecord {
     #[serde(flatten)]
     identity: GroupIdentity,
     committed: CommitPoint,
-    /// Such an entry stays until a leader takes the name: replicas that were stopped meanwhile learn from it what they lack.
+    /// Set by `forgetBroker`. The record stays until a leader takes the name, so that stopped replicas can learn what
+    /// they are missing.
     #[serde(default)]
     is_forgotten: bool,
     /// The replicas of this group by address.
     #[serde(default)]
     replicas: BTreeMap<String, ReplicaStatus>,
-    /// The restored copies that were refused, which are drills, by the generation in which each began. The leader's next report bars
-    /// them: until then that leader may be dead, and still registered.
+    /// The restored copies that were refused (drills), by the generation in which each started. They are barred only at
+    /// the leader's next report, which proves that it is not dead but still registered.
     #[serde(default, rename = "outlived")]
     #[serde(serialize_with = "Contenders::write_barred", deserialize_with = "Contenders::read_barred")]
     contenders: Contenders<u64>,
-    /// The groups with messages that release 0.9.0 or an earlier one has replaced. They are only read, to be logged.
+    /// The groups with messages that were replaced under release 0.9.0 or earlier. Read only to be logged.
     #[serde(default, skip_serializing)]
     replaced: Vec<serde_json::Value>,
     /// Whether every claim of this group has said that it has no messages.
     #[serde(default)]
     is_empty: bool,
-    /// As its leader has last reported them.
+    /// The standbys, as the leader last reported them.
     #[serde(default, skip_serializing_if = "Standbys::is_empty")]
     standbys: Standbys,
 }
 
-/// What a replica has said since the name server's start. The file has only its address.
+/// What a replica has reported since the name server's start. Only its address is persisted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ReplicaStatus {
-    /// Until it has, or its time for that is over, it may be serving.
+    /// Until the replica registers or the grace period ends, it is assumed to be serving.
     #[serde(skip)]
     has_registered: bool,
-    /// Whether it leads a majority.
+    /// Whether the replica is a leader with a quorum.
     #[serde(skip)]
     leads: bool,
 }
 
-/// A replica and what it says of its group.
+/// A replica and its claim.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Claimant<'a> {
     pub(crate) broker_name: &'a str,
     pub(crate) address: &'a str,
     pub(crate) claim: GroupClaim,
-    /// Its group's standbys as JSON, if it names them.
+    /// The group's standbys as JSON, if reported.
     pub(crate) standbys: Option<&'a str>,
 }
 
@@ -76,7 +78,7 @@ impl KnownNames {
         self.records.get_mut(name)?.group.as_mut()
     }
 
-    /// The group that has or last had a name, for the replica with this claim.
+    /// The record of the group that owns or last owned `name`, as it applies to `claim`.
     pub(crate) fn last_group(&self, table: &RouteTable, name: &str, claim: GroupClaim) -> Option<KnownGroup> {
         let record = self.records.get(name)?;
         let group = record.group.as_ref()?;
@@ -95,7 +97,7 @@ impl KnownNames {
         })
     }
 
-    /// The groups that have a name.
+    /// The groups that own a name.
     pub(crate) fn known_groups(&self, table: &RouteTable) -> BTreeMap<&str, KnownGroup> {
         let known = |name: &str| {
             self.last_group(table, name, GroupClaim::default()).filter(|group| !group.is_forgotten)
@@ -115,12 +117,12 @@ impl KnownNames {
         found
     }
 
-    /// The standbys of the group that has a name.
+    /// The standbys of the group that owns `name`.
     pub(crate) fn standbys(&self, name: &str) -> Standbys {
         self.group(name).map(|group| group.standbys.clone()).unwrap_or_default()
     }
 
-    /// Judges a claim, and remembers a rival. A request is judged once, before it changes the table.
+    /// Decides on a claim, and records a contender. Call once per request, before it changes the table.
     pub(crate) fn evaluate_claim(&mut self, table: &RouteTable, claimant: Claimant<'_>) -> ClaimDecision {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
         if self.group(name).is_some_and(|group| !group.has_member(claim)) {
@@ -130,7 +132,8 @@ impl KnownNames {
             return ClaimDecision::Belongs;
         };
         if known.is_forgotten {
-            // Its consumers may still run, and only this record tells the next leader to begin a loss epoch for them.
+            // The forgotten group's consumers may still run, and only this record tells the next leader to start a loss
+            // epoch for them.
             let is_early = claim.committed.is_some()
                 && known.awaits_epoch(&claim)
                 && known.is_unrelated_to(claim.identity);
@@ -153,14 +156,15 @@ impl KnownNames {
         }
     }
 
-    /// Notes that the process at this address is no replica of the group. An empty store does not keep a lost group running.
+    /// Records that the process at `address` is not a replica of the group, so that an empty store does not make a lost
+    /// group look alive.
     pub(crate) fn record_non_member(&mut self, name: &str, address: &str) {
         if let Some(group) = self.group_mut(name) {
             group.replicas.remove(address);
         }
     }
 
-    /// Takes the claim of a replica that is in the table.
+    /// Records the claim of a registered replica.
     pub(crate) fn record_claim(
         &mut self,
         table: &RouteTable,
@@ -205,14 +209,14 @@ impl KnownNames {
         }
         self.changed.groups |= before.as_ref() != Some(&group);
         let record = self.records.entry(name.to_owned()).or_default();
-        // A replica without id 0 can be the first to report a message. Its later reports say nothing of who has the name.
+        // A replica without id 0 can be the first to report a message. Its later reports say nothing about ownership.
         if !group.is_empty && (is_authoritative || before.is_some_and(|before| before.is_empty)) {
             self.changed.masters |= record.history.record(group.id(), address);
         }
         record.group = Some(group);
     }
 
-    /// Takes the replicas that have not registered since the start for down.
+    /// Treats the replicas that have not registered since the name server's start as down.
     pub(crate) fn end_grace_period(&mut self) {
         let groups = self.records.values_mut().filter_map(|record| record.group.as_mut());
         groups.for_each(|group| group.replicas.retain(|_, replica| replica.has_registered));
@@ -228,7 +232,7 @@ impl GroupRecord {
         !self.is_forgotten
     }
 
-    /// Whether it has the name, and has stored a message.
+    /// Whether the group owns the name and has stored a message.
     pub(super) fn has_messages(&self) -> bool {
         self.has_name() && !self.is_empty
     }
@@ -245,7 +249,7 @@ impl GroupRecord {
         }
     }
 
-    /// Ends what was known only of the present group or generation.
+    /// Clears the state that applies only to the current group or generation.
     fn transfer_name_to(&mut self, successor: GroupIdentity) {
         self.replicas.clear();
         self.contenders.retain_barred();
@@ -259,7 +263,8 @@ impl GroupRecord {
         KnownGroup { identity, committed, is_empty, is_forgotten, ..KnownGroup::default() }
     }
 
-    /// Whether the claimant is a replica of this group. A follower that knows no id may be one of a group that was just founded.
+    /// Whether the claimant is a replica of this group. A follower without an id may belong to a newly bootstrapped
+    /// group.
     fn has_member(&self, claim: GroupClaim) -> bool {
         !self.known().is_other_group(claim.identity)
             && (claim.identity.id == self.identity.id || claim.committed.is_some())

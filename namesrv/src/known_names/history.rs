@@ -1,6 +1,6 @@
 //! The stores and Raft groups that have had messages under a broker name.
 //!
-//! Always true: a holder without messages leaves no trace here. So it is no predecessor, and supersedes no other store.
+//! Invariant: an owner without messages is not recorded, so it is no predecessor and supersedes no store.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,13 +9,13 @@ use super::Applicant;
 /// How many superseded stores are remembered for a broker name.
 const SUPERSEDED_MAX: usize = 64;
 
-/// The holders with messages. Each is known by the id of its store or of its group; 0 if it has named none.
+/// The owners that had messages, each identified by its store or group id; 0 if it reported none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct OwnerHistory {
     /// `None` while the name has never had a message.
     last: Option<LastOwner>,
-    /// The earlier ones, the oldest first.
+    /// The earlier owners, oldest first.
     superseded: Vec<u64>,
 }
 
@@ -23,30 +23,31 @@ pub(super) struct OwnerHistory {
 struct LastOwner {
     id: u64,
     address: String,
-    /// Whether an operator has given its messages up. Its consumers may still run.
+    /// Whether an operator has abandoned this owner's messages. Its consumers may still run.
     is_given_up: bool,
-    /// The end of a promoted slave's commit log, while that has only the messages that it copied from its master. It is not
-    /// persisted: the slave may store messages while the name server is down.
+    /// The end of a promoted slave's commit log, while that has only messages copied from its master. Not persisted:
+    /// the slave may store messages while the name server is down.
     #[serde(skip)]
     inherited_end: Option<u64>,
 }
 
 impl OwnerHistory {
-    /// Records that the holder of the name has messages. Returns whether that is news.
+    /// Records that the owner has messages. Returns whether the history changed.
     pub(super) fn record(&mut self, id: u64, address: &str) -> bool {
         self.set_last(LastOwner { id, address: address.to_owned(), is_given_up: false, inherited_end: None })
     }
 
     /// Like [`Self::record`], and also tracks whether a promoted slave has stored a message of its own.
     pub(super) fn record_master(&mut self, id: u64, master: Applicant<'_>) -> bool {
-        // Only the run that follows the promotion knows of it. After a restart, the unchanged end shows that no message was stored.
+        // Only the first run after a promotion reports an inherited log. After a restart, an unchanged end shows that
+        // no message was stored.
         let known_end = self.last.as_ref().filter(|last| last.id == id).and_then(|last| last.inherited_end);
         let inherited_end = master.log_end.filter(|end| master.has_inherited_log || known_end == Some(*end));
         self.set_last(LastOwner { id, address: master.address.to_owned(), is_given_up: false, inherited_end })
     }
 
-    /// Whether the last holder is a promoted slave, and the applicant is its former master and has all of its messages. A master
-    /// that lost the end of its log in a power cut does not.
+    /// Whether the last owner is a promoted slave, and the applicant is its former master with all of its messages. A
+    /// master that lost its log's tail in a power failure does not qualify.
     pub(super) fn is_continued_by(&self, applicant: Applicant<'_>) -> bool {
         let Some(inherited_end) = self.last.as_ref().and_then(|last| last.inherited_end) else {
             return false;
@@ -73,23 +74,24 @@ impl OwnerHistory {
         self.last.is_none()
     }
 
-    /// The holder whose consumers would carry their offsets into this store.
+    /// The owner whose consumers would carry their offsets into `store`.
     pub(super) fn predecessor_of(&self, store: u64) -> Option<u64> {
         self.last.as_ref().map(|last| last.id).filter(|id| *id != store)
     }
 
-    /// Whether another holder has had messages since this store.
+    /// Whether another owner has had messages since `store`.
     pub(super) fn has_superseded(&self, store: u64) -> bool {
         self.superseded.contains(&store)
     }
 
-    /// The address of that holder, unless its messages were given up. The return of the store would hide them.
+    /// The address of the owner that superseded `store`, whose messages the store's return would hide. `None` if they
+    /// were abandoned.
     pub(super) fn successor_of(&self, store: u64) -> Option<&str> {
         let last = self.last.as_ref().filter(|last| !last.is_given_up && self.has_superseded(store))?;
         Some(&last.address)
     }
 
-    /// Gives up the messages of the last holder. Returns whether that is news.
+    /// Abandons the last owner's messages. Returns whether the history changed.
     pub(super) fn abandon_last(&mut self) -> bool {
         self.last.as_mut().is_some_and(|last| !std::mem::replace(&mut last.is_given_up, true))
     }

@@ -1,7 +1,8 @@
-//! Who has each broker name: one record for a name, whether a master or a Raft group serves it (docs/design/membership.md#who-owns-a-broker-name, docs/design/membership.md#who-owns-a-broker-name). Pure.
+//! Tracks who owns each broker name, whether a master or a Raft group serves it
+//! (docs/design/membership.md#who-owns-a-broker-name). Pure.
 //!
-//! `admission` decides whether a process may have the name. `groups` then compares a replica's claim with its group's identity.
-//! `absence` derives the names that are down.
+//! `admission` decides whether a process may have the name. `groups` then compares a replica's claim with the group's
+//! identity. `absence` derives the names that are down.
 
 mod absence;
 mod admission;
@@ -27,7 +28,7 @@ pub(crate) struct KnownNames {
     pub(crate) changed: ChangedFiles,
 }
 
-/// The files that have to be written.
+/// Which files have unsaved changes.
 #[derive(Debug, Default)]
 pub(crate) struct ChangedFiles {
     pub(crate) groups: bool,
@@ -46,10 +47,10 @@ struct NameRecord {
     last_seen: Option<LastSeen>,
 }
 
-/// An entry in the file of masters.
+/// An entry in the masters file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MasterEntry {
-    /// Its address is empty if only slaves or followers have registered under the name.
+    /// The address is empty if only slaves or followers have registered under the name.
     #[serde(flatten)]
     owner: NameOwner,
     /// The files of release 0.10.0 have none.
@@ -60,7 +61,7 @@ pub(crate) struct MasterEntry {
 }
 
 impl KnownNames {
-    /// Joins the contents of the two files. Where they have no history, the last holder counts as one with messages.
+    /// Joins the contents of the two files. Without a history, the last owner is assumed to have messages.
     pub(crate) fn read(
         groups: BTreeMap<String, GroupRecord>,
         masters: BTreeMap<String, MasterEntry>,
@@ -85,7 +86,7 @@ impl KnownNames {
         Self { records, changed: ChangedFiles::default() }
     }
 
-    /// The content of the file of groups.
+    /// The content of the groups file.
     pub(crate) fn groups(&self) -> BTreeMap<&str, &GroupRecord> {
         self.records
             .iter()
@@ -93,7 +94,7 @@ impl KnownNames {
             .collect()
     }
 
-    /// The content of the file of masters.
+    /// The content of the masters file.
     pub(crate) fn masters(&self) -> BTreeMap<String, MasterEntry> {
         let entry = |record: &NameRecord| MasterEntry {
             owner: record.owner.clone().unwrap_or_default(),
@@ -105,8 +106,8 @@ impl KnownNames {
         stored.map(|(name, record)| (name.clone(), entry(record))).collect()
     }
 
-    /// Ends the absence of a name, and lets any broker have it once its holder has left. The holder stays known, because its consumers
-    /// may still run. Returns whether the name was known.
+    /// Stops reporting a name as absent, and lets any broker have it once its owner has left. The owner stays on
+    /// record, because its consumers may still run. Returns whether the name was known.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
         let Some(record) = self.records.get_mut(name) else { return false };
         let had_contenders = record.owner.as_mut().is_some_and(NameOwner::clear_contenders);
@@ -117,7 +118,7 @@ impl KnownNames {
         was_known
     }
 
-    /// Drops the records of absent names when there are too many, except those of groups that keep their names.
+    /// Evicts the records of absent names when there are too many, except those that a Raft group owns.
     fn evict_if_full(&mut self, table: &RouteTable) {
         if self.records.len() >= ADDRESSES_MAX {
             let keeps_name = |record: &NameRecord| record.group.as_ref().is_some_and(GroupRecord::has_name);
@@ -151,7 +152,7 @@ mod tests {
         assert!(!names.records["b"].history.is_empty());
     }
 
-    /// Reads a file of masters, and checks that nothing of it would be lost in the next write.
+    /// Reads a masters file, and checks that the next write would lose nothing.
     fn read_losslessly(masters: &str) -> KnownNames {
         let names = KnownNames::read(BTreeMap::new(), serde_json::from_str(masters).unwrap());
         assert_eq!(serde_json::to_string_pretty(&names.masters()).unwrap(), masters.trim_end());

@@ -1,8 +1,7 @@
-//! Requests by which operators and tools change something: topics, permissions, the KV configuration, the name server's
-//! own.
+//! Admin requests that change topics, permissions, the KV configuration or the name server's configuration.
 //!
-//! A change that must be kept is made on the one thread that writes files: the file first, then the table, then the answer.
-//! A change that could not be written is not made.
+//! A persistent change runs on the single file thread: first the file, then the table, then the response. A change that
+//! cannot be written is not applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,14 +79,14 @@ pub(super) fn forget_broker(
     let ForgetBrokerRequestHeader { broker_name } = request.command.header()?;
     run_file_job(state, request, move |state| {
         let table = state.table.read();
-        // Replicas that wait for this command keep their name.
+        // A name with registered replicas, which may be waiting for this command, is not reported as forgotten.
         if !table.brokers.contains_key(&*broker_name) {
             state.forgotten.lock().add(&broker_name);
         }
         drop(table);
         state.table.write().release_keys(&broker_name);
         state.departures.lock().remove(&broker_name);
-        // It counts also if this write fails: a disk that is full must not keep a broker out.
+        // Takes effect even if the write fails: a full disk must not keep a broker out.
         let was_known = state.group_file.change(|names| names.forget(&broker_name));
         // A name that is still registered gets a new record of its topics.
         state.table.write().mark_name_changed(&broker_name);
@@ -135,7 +134,7 @@ pub(super) fn delete_kv(state: &Arc<NamesrvState>, request: &NamesrvRequest<'_>)
     })
 }
 
-/// Changes the KV configuration on the thread for files, which is its only writer.
+/// Changes the KV configuration on the file thread, which is its only writer.
 fn change_kv(
     state: &Arc<NamesrvState>,
     request: &NamesrvRequest<'_>,
@@ -203,7 +202,7 @@ fn persist_config(state: &NamesrvState, config: &Config, changes: &Properties) -
     Ok(persist_file(state.disk.as_ref(), path, &text)?)
 }
 
-/// Runs a change that writes a file on the thread for files, and then answers.
+/// Runs `change` on the file thread, and then responds.
 fn run_file_job(
     state: &Arc<NamesrvState>,
     request: &NamesrvRequest<'_>,
@@ -211,7 +210,7 @@ fn run_file_job(
 ) -> Result<(), RequestError> {
     let owner = Arc::clone(state);
     let connection = Arc::clone(request.connection);
-    // The answer needs the request's opaque, and neither its fields nor its body.
+    // The response needs only the request's opaque, not its fields or body.
     let command =
         RemotingCommand { ext_fields: ExtFields::new(), body: Bytes::new(), ..request.command.clone() };
     let job = move || {

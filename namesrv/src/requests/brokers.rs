@@ -1,4 +1,4 @@
-//! Requests of brokers: registration, unregistration, heartbeats, and questions about their own group.
+//! Requests of brokers: registration, unregistration, heartbeats, and queries about their own group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub const RAFT_GROUP: &str = "raftGroup";
 /// and sends `compressed=false` in the header (recorded in `tests/golden`).
 const ZLIB: u8 = 0x78;
 
-/// Longest silence that a registration may ask for: a day.
+/// The longest heartbeat timeout that a registration may request: a day.
 const HEARTBEAT_TIMEOUT_MAX_MS: i64 = 24 * 60 * 60 * 1000;
 
 pub(super) fn register(
@@ -46,7 +46,7 @@ pub(super) fn register(
 ) -> RequestResult {
     let header: RegisterBrokerRequestHeader = request.command.header()?;
     let new = registration(&header, request)?;
-    // Before the broker is in the table, so that a connection that closes meanwhile removes it again.
+    // Track the connection first, so that a close during the registration still removes the broker.
     state.track_connection(request.connection);
     let (broker, version, is_classic) = (new.broker.clone(), new.data_version.state_version, !new.raft_group);
     let claimant = claimant(request.command, &header.broker_name, &header.broker_addr);
@@ -66,7 +66,7 @@ pub(super) fn register(
     {
         return response;
     }
-    // After the judgement, which may have removed the broker name with its topics.
+    // Check only after `apply_decision`, which may have removed the broker name and its topics.
     if is_delta && !table.is_continued_by(&new) {
         // The broker sends all of its topics next.
         return Ok(success());
@@ -96,7 +96,7 @@ pub(super) fn register(
         });
     }
     drop(table);
-    // RocketMQ ignores such a registration. Our masters learn that they have no route.
+    // RocketMQ silently ignores such a registration. Trireme's masters are told that they have no route.
     if let Some(applicant) = applicant.filter(|applicant| applicant.store.is_some())
         && matches!(registered, RegistrationResult::Fenced { .. } | RegistrationResult::ForeignProcess)
     {
@@ -146,7 +146,7 @@ pub(super) fn register(
     }
 }
 
-/// What a replica says of its group; `None` from other brokers, and before it has a group.
+/// A replica's claim; `None` from other brokers, and from a replica without a group.
 fn claimant<'a>(
     command: &'a RemotingCommand,
     broker_name: &'a str,
@@ -157,7 +157,8 @@ fn claimant<'a>(
     Some(Claimant { broker_name, address, claim, standbys: command.ext_fields.get(GROUP_STANDBYS) })
 }
 
-/// The answer to a replica that may not have the id it asks for. A group that gets the name removes the one before from the routes.
+/// Applies the decision on a claim, and returns a response if the registration must not proceed. A group that takes the
+/// name removes its predecessor from the routes.
 fn apply_decision(
     state: &NamesrvState,
     table: &mut RouteTable,
@@ -187,7 +188,7 @@ fn apply_decision(
             state.after_removal(&table.unregister_name(&cluster, name), DepartureReason::Unregistered);
             None
         }
-        // It stays in the routes under its own id, where tools find it.
+        // The replica stays in the routes under its own id, where tools find it.
         ClaimDecision::Refused(ClaimObjection::Behind { .. }) if new.broker_id != MASTER_ID => None,
         ClaimDecision::Refused(objection @ ClaimObjection::Behind { .. }) => {
             tracing::warn!(address, name, "registration as id 0 ignored: this name server {objection}");
@@ -322,7 +323,8 @@ pub(super) fn heartbeat(state: &NamesrvState, command: &RemotingCommand) -> Requ
     Ok(success())
 }
 
-/// A replica also reports with this request how far its group has committed, and learns which group has its name.
+/// QUERY_DATA_VERSION. A replica also uses it to report its group's commit point, and to learn which group owns its
+/// name.
 pub(super) fn query_data_version(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
     let command = request.command;
     if let Some(view) = command.ext_fields.get(GROUP_VIEW) {
@@ -374,7 +376,7 @@ fn broker(cluster: &Text, address: &Text) -> BrokerAddress {
     BrokerAddress { cluster: cluster.to_string(), address: address.to_string() }
 }
 
-/// The queues under the topic's own name; the key replaces a missing name.
+/// A topic's name and queues. `key` is the fallback for a missing name.
 fn named_queues(key: String, topic: &TopicConfig) -> (String, TopicQueues) {
     let name = if topic.topic_name.is_empty() { key } else { topic.topic_name.clone() };
     let queues = TopicQueues {

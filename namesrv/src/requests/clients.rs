@@ -41,7 +41,7 @@ pub(super) fn route(state: &NamesrvState, request: &NamesrvRequest<'_>) -> Reque
     let keeps_queues = keep_queues_enabled && follows_order_conf(command, &header);
     let may_be_proxy = keeps_queues && placeholders::may_be_proxy(command);
     let variant = RouteVariant { dialect, has_second_name, keeps_queues, may_be_proxy, audience };
-    // One lock for the body and the field: a broker name that leaves or returns must be in one of them.
+    // Hold one lock for the body and `DOWN_BROKERS`, so that a broker name that leaves or returns is in one of them.
     let table = state.table.read();
     let body = match zone_of(command) {
         Some(zone) => zone_route(state, &table, &header.topic, zone, variant),
@@ -58,14 +58,14 @@ pub(super) fn route(state: &NamesrvState, request: &NamesrvRequest<'_>) -> Reque
     Ok(response)
 }
 
-/// Whether the client learns of broker names that are down by an order configuration. Our own programs ask for standard JSON, and
-/// get those names in a field. Go's client would not notice the end of the configuration, and would not retry a send without a key.
-/// Source: rocketmq-client-go `TopicRouteData.equals` and `defaultProducer.sendSync`.
+/// Whether the client learns of down broker names through an order configuration. Trireme's programs request standard
+/// JSON, and get them in a field instead. Go's client would not notice the configuration's removal, and would not retry
+/// a send without a key. Source: rocketmq-client-go `TopicRouteData.equals` and `defaultProducer.sendSync`.
 fn follows_order_conf(request: &RemotingCommand, header: &GetRouteInfoRequestHeader) -> bool {
     header.accept_standard_json_only.is_none() && request.language != LanguageCode::Go
 }
 
-/// The zone to which the client wants to keep, if it does.
+/// The zone that the client restricts itself to, if any.
 fn zone_of(command: &RemotingCommand) -> Option<&str> {
     let is_zone_mode =
         command.ext_fields.get("__ZONE_MODE").is_some_and(|mode| mode.eq_ignore_ascii_case("true"));
@@ -105,7 +105,7 @@ fn current_route(
     variant: RouteVariant,
 ) -> Option<TopicRouteData> {
     let mut route = table.route(topic)?;
-    // The order configuration is read under the table's lock: a change of it raises the generation afterwards.
+    // Read the order configuration under the table's lock: a change to it bumps the generation afterwards.
     route.order_topic_conf = order_conf(state, topic);
     let is_configured = route.order_topic_conf.is_some();
     if !is_configured && variant.keeps_queues {
@@ -132,7 +132,7 @@ fn order_conf(state: &NamesrvState, topic: &str) -> Option<String> {
 }
 
 pub(super) fn cluster_info(state: &NamesrvState, request: &NamesrvRequest<'_>) -> RequestResult {
-    // Tools take each address here for one process.
+    // Tools assume that each address is one process, so list no group address.
     let audience = RouteAudience { is_external: request.is_external, wants_leader: true };
     let table = state.table.read();
     let mut info = table.cluster_info();
@@ -173,7 +173,8 @@ pub(super) fn lost_brokers(state: &NamesrvState, topic: Option<&str>) -> String 
     let table = state.table.read();
     let names = state.group_file.names.lock();
     let mut lost = names.absent(&table, state.started_ms, now_ms);
-    // Sends fail while ordered keys wait for a name. So that name is reported even if it has no record, as after an upgrade.
+    // Sends of ordered keys fail while their broker name is down, so report it even without a record, as after an
+    // upgrade.
     for (name, last) in table.awaited_brokers() {
         lost.entry(name).or_insert_with(|| LostBroker {
             cluster: last.cluster.clone(),

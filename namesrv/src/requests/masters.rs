@@ -1,6 +1,6 @@
 //! The part of a registration that decides whether a master may have its broker name. `known_names` has the rules.
 //!
-//! Always true: a registration waits only for the probe of another master, and without a lock.
+//! Invariant: a registration waits only for the probe of another master, and holds no lock meanwhile.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::route_table::registration::Registration;
 use crate::route_table::{MASTER_ID, NAME_BYTES_MAX, RouteTable};
 use crate::state::NamesrvState;
 
-/// REGISTER_BROKER. Returns `None` if the master that has the name is probed first: its machine may have died without closing the
-/// connection. `responding` is the connection of a master that has passed that probe.
+/// REGISTER_BROKER. Returns `None` if the current owner must be probed first: its machine may have died without closing
+/// the connection. `probed_master` is the connection of a master that has passed that probe.
 pub(super) fn register(
     state: &Arc<NamesrvState>,
     request: &NamesrvRequest<'_>,
@@ -47,7 +47,7 @@ pub(super) fn register(
     };
     match probed {
         Some(probed) => {
-            // Every broker, also RocketMQ's, responds that it does not support this request.
+            // Any live broker, including RocketMQ's, responds to this with "not supported".
             let probe = RemotingCommand::request(RequestCode::BrokerHeartbeat);
             let done = move |response: Result<RemotingCommand, RemotingError>| {
                 let yields = |response: RemotingCommand| {
@@ -62,7 +62,7 @@ pub(super) fn register(
     None
 }
 
-/// What the rules need of a registration; `None` for a slave's, and for one that the table refuses for its size.
+/// The facts that admission needs; `None` for a slave, and for an address that the table rejects as too long.
 pub(super) fn applicant<'a>(
     request: &NamesrvRequest<'_>,
     header: &'a RegisterBrokerRequestHeader,

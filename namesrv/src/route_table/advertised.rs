@@ -1,7 +1,7 @@
-//! Which addresses a client gets for a broker name (docs/adr/0061).
+//! Chooses the addresses that a client gets for a broker name (docs/adr/0061).
 //!
-//! The table knows each broker by the address that it registers. A broker may advertise more: an address for clients outside, and
-//! addresses of its Raft group, which outlive each replica. They replace the registered ones only in responses.
+//! The table knows each broker by its registered address. A broker may also advertise an external address, and group
+//! addresses, which outlive any one replica. These replace the registered ones only in responses.
 
 use protocol::body::BrokerData;
 
@@ -10,32 +10,31 @@ use crate::route_table::{BrokerAddress, BrokerLiveInfo, MASTER_ID, RouteTable};
 /// What a broker advertises besides the address that it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdvertisedAddresses {
-    /// Its address for clients outside.
+    /// The address for external clients.
     pub external: Option<String>,
-    /// The address that leads to any replica of its group.
+    /// The address that leads to any replica of the group.
     pub group: Option<String>,
-    /// The same for clients outside.
+    /// The group address for external clients.
     pub group_external: Option<String>,
-    /// Its id while it does not lead.
+    /// The broker id that the replica has while it is not the leader.
     pub replica_id: Option<i64>,
 }
 
-/// Who asks for addresses.
+/// Who requests a route, which determines the addresses in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RouteAudience {
     /// The request came through `externalListenPort`.
     pub is_external: bool,
-    /// Id 0 is to be the leader itself, and not its group's address.
+    /// Id 0 must be the leader's own address, not the group address.
     pub wants_leader: bool,
 }
 
 impl AdvertisedAddresses {
-    /// Its addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
         [&self.external, &self.group, &self.group_external].into_iter().flatten()
     }
 
-    /// A broker without an external address looks the same from both sides.
+    /// The group address for `audience`. A broker without an external address gives external clients the internal one.
     fn group_for(&self, audience: RouteAudience) -> Option<&String> {
         if audience.is_external && self.external.is_some() { &self.group_external } else { &self.group }
             .as_ref()
@@ -45,7 +44,7 @@ impl AdvertisedAddresses {
 impl RouteTable {
     /// Replaces the registered addresses of a broker name with those for this audience.
     pub(crate) fn advertise(&self, data: &mut BrokerData, audience: RouteAudience) {
-        // Consumers send heartbeats to every address of the route, so the leader keeps a place in it.
+        // Consumers send heartbeats to every address in the route, so the leader stays listed under its own id.
         if let Some((group, leader_id)) = self.group_address(data, audience)
             && let Some(leader) = data.broker_addrs.insert(MASTER_ID, group.clone())
         {
@@ -61,8 +60,9 @@ impl RouteTable {
         }
     }
 
-    /// The group's address for this audience, and the own id of the replica that it replaces as id 0. Every replica must advertise
-    /// one: a replica that stops withdraws it, so that clients leave their connections to it before it closes them.
+    /// The group address for `audience`, and the replica id of the leader that it replaces as id 0. `None` unless every
+    /// replica advertises one: a stopping replica withdraws it, so that clients move away before it closes their
+    /// connections.
     pub(crate) fn group_address(&self, data: &BrokerData, audience: RouteAudience) -> Option<(&String, i64)> {
         let advertised = |address: &String| self.advertised(&data.cluster, address);
         let group_of = |address: &String| advertised(address)?.group_for(audience);
@@ -71,7 +71,8 @@ impl RouteTable {
         }
         let leader = data.broker_addrs.get(&MASTER_ID)?;
         let group = group_of(leader)?;
-        // After a copied file or a wrong port, it leads the clients of this name to the queues of another one.
+        // After a copied configuration or a wrong port, the group address could lead clients to another broker name's
+        // queues.
         let is_used_by_other_name = |(other, live): (&BrokerAddress, &BrokerLiveInfo)| {
             let external = live.advertised.external.as_ref().filter(|_| audience.is_external);
             live.broker_name != data.broker_name
@@ -82,7 +83,7 @@ impl RouteTable {
         (!self.live.iter().any(is_used_by_other_name)).then_some((group, replica_id))
     }
 
-    /// The external address of the broker that is registered under this one.
+    /// The external address of the broker that is registered at `address`.
     pub(crate) fn external_address(&self, address: &str) -> Option<String> {
         let (_, live) = self.live.iter().find(|(broker, _)| broker.address == address)?;
         live.advertised.external.clone()

@@ -1,12 +1,13 @@
 //! The route table: which broker holds which queues of which topic, and which brokers are alive.
 //!
-//! Pure: time is an argument, answers are values, no socket, file or clock. Always true:
+//! Pure: time is an argument, and there is no I/O. Invariants:
 //! - a topic has at least one queue entry, and each entry's broker name was registered;
 //! - a broker name has at least one address and belongs to the cluster that lists it;
-//! - every address in the table has a live entry, and leaves with it;
-//! - `generation` grows whenever an answer to a client can have changed.
+//! - every address in the table has a live entry, and is removed with it;
+//! - `generation` grows whenever a response to a client may have changed.
 //!
-//! The operations are in `registration`, `removal`, `route`, `topics` and `ordered_topics`. Called by `requests`, under one lock.
+//! The operations are in `registration`, `removal`, `route`, `topics` and `ordered_topics`. Called by `requests`, under
+//! one lock.
 
 pub(crate) mod advertised;
 pub(crate) mod name_snapshot;
@@ -30,8 +31,8 @@ use crate::route_table::ordered_topics::OrderedTopics;
 /// The id of a master.
 pub const MASTER_ID: i64 = 0;
 
-/// A broker that is silent for this long is removed, unless its registration says otherwise. Source: RocketMQ 5.3.3
-/// `RouteInfoManager.DEFAULT_BROKER_CHANNEL_EXPIRED_TIME`.
+/// A broker without a heartbeat for this long is removed, unless its registration sets a timeout. Source: RocketMQ
+/// 5.3.3 `RouteInfoManager.DEFAULT_BROKER_CHANNEL_EXPIRED_TIME`.
 pub const DEFAULT_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many addresses may be registered at a time.
@@ -47,10 +48,10 @@ pub const QUEUE_ENTRIES_MAX: usize = 1_000_000;
 /// The longest name or address in the table.
 pub const NAME_BYTES_MAX: usize = 512;
 
-/// The longest description of a static topic, as JSON.
+/// The largest static topic mapping, as JSON.
 pub const MAPPING_BYTES_MAX: usize = 64 * 1024;
 
-/// The limit for descriptions of static topics in the whole table.
+/// The most static topic mappings in the whole table.
 pub const MAPPINGS_MAX: usize = 4_096;
 
 /// The limit for filter servers of one broker. RocketMQ 5 has none any more.
@@ -83,9 +84,9 @@ pub struct TopicQueues {
     pub write_nums: i32,
     /// Permission bits.
     pub perm: i32,
-    /// Unit bits.
+    /// RocketMQ's `topicSysFlag`: the unit bits.
     pub sys_flag: i32,
-    /// Whether the topic is for messages in order.
+    /// Whether the topic is ordered (FIFO).
     pub is_ordered: bool,
     /// Whether the topic has lite topics, whose names choose the queue.
     pub is_lite: bool,
@@ -94,7 +95,7 @@ pub struct TopicQueues {
 }
 
 impl TopicQueues {
-    /// With valid numbers of queues: clients allocate something for each queue in a route.
+    /// Clamps the queue counts, because clients allocate memory for each queue in a route.
     pub(crate) fn clamped(self) -> Self {
         let number = |queues: i32| queues.clamp(0, topic::QUEUES_MAX);
         Self { read_nums: number(self.read_nums), write_nums: number(self.write_nums), ..self }
@@ -110,21 +111,21 @@ impl TopicQueues {
 pub(crate) struct TopicEntry {
     /// By broker name.
     pub(crate) queues: BTreeMap<String, TopicQueues>,
-    /// Static topics: by broker name, passed on unchanged.
+    /// Static topic mappings by broker name, passed on unchanged.
     pub(crate) mappings: BTreeMap<String, Value>,
-    /// Brokers whose last registration had the topic without the mapping that is known.
+    /// The broker names whose last registration had the topic but not its known mapping.
     pub(crate) unconfirmed_mappings: BTreeSet<String>,
 }
 
 impl TopicEntry {
-    /// Forgets the static mapping of a broker name; false when there was none.
+    /// Removes the static mapping of a broker name; false if there was none.
     pub(crate) fn drop_mapping(&mut self, broker_name: &str) -> bool {
         self.unconfirmed_mappings.remove(broker_name);
         self.mappings.remove(broker_name).is_some()
     }
 }
 
-/// A broker name and the processes behind it.
+/// A broker name and its processes.
 #[derive(Debug)]
 pub(crate) struct BrokerEntry {
     pub(crate) cluster: String,
@@ -134,8 +135,7 @@ pub(crate) struct BrokerEntry {
     pub(crate) enable_acting_master: bool,
     /// The processes form a Raft group: id 0 never stays empty, and is fenced by term.
     pub(crate) raft_group: bool,
-    /// The highest state version (in a Raft group: term) that was registered as id 0, as far as a live process knows
-    /// it.
+    /// The highest state version (in a Raft group, the term) registered as id 0 that a live process still vouches for.
     pub(crate) fence: i64,
     /// The topics that a follower has added while no leader was registered.
     pub(crate) unconfirmed_topics: BTreeSet<String>,
@@ -161,7 +161,7 @@ impl BrokerEntry {
         addresses
     }
 
-    /// The addresses in answers to clients: in a Raft group there is always an id 0.
+    /// The addresses in responses to clients: a Raft group always has an id 0.
     pub(crate) fn route_addresses(&self) -> BTreeMap<i64, String> {
         if self.raft_group { self.with_smallest_as_master() } else { self.addresses.clone() }
     }
@@ -192,7 +192,7 @@ pub struct MinIdChange {
     pub address: String,
     /// The address that left, if that was the cause.
     pub offline_address: Option<String>,
-    /// Where the new smallest id serves replication, if it has just registered.
+    /// The HA (replication) address of the new smallest id, if it has just registered.
     pub ha_address: Option<String>,
     /// The addresses to notify.
     pub members: Vec<String>,
@@ -229,17 +229,17 @@ impl RouteTable {
         self.bump_generation();
     }
 
-    /// Grows whenever an answer to a client can have changed: encoded answers are cached by it.
+    /// Grows whenever a response to a client may have changed. It invalidates the route cache.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Notes a change outside the table that affects answers.
+    /// Records a change outside the table that affects responses.
     pub fn bump_generation(&mut self) {
         self.generation += 1;
     }
 
-    /// Notes a change of a broker name's addresses or topics.
+    /// Records a change of a broker name's addresses or topics.
     pub(crate) fn mark_name_changed(&mut self, broker_name: &str) {
         self.generation += 1;
         if !self.changed_names.contains(broker_name) {
@@ -257,7 +257,7 @@ impl RouteTable {
         self.topics.len()
     }
 
-    /// Notes a heartbeat. False when the broker is not registered.
+    /// Records a heartbeat. False if the broker is not registered.
     pub fn heartbeat(&mut self, broker: &BrokerAddress, now: Instant) -> bool {
         self.live.get_mut(broker).map(|live| live.last_seen = now).is_some()
     }
@@ -284,7 +284,7 @@ impl RouteTable {
         self.mark_name_changed(broker_name);
     }
 
-    /// Removes a broker name from the topics for which `goes` is true; topics without a broker are removed.
+    /// Removes a broker name from the topics for which `should_drop` is true; topics without a broker are removed.
     pub(crate) fn drop_queues(&mut self, broker_name: &str, should_drop: impl Fn(&str) -> bool) {
         let (mut dropped, mut is_changed) = (0, false);
         self.topics.retain(|name, topic| {

@@ -1,4 +1,4 @@
-//! What the route table has of one broker name, in the form that outlives the name's registration. Pure.
+//! A snapshot of one broker name's entries in the route table, which outlives its registration. Pure.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::route_table::RouteTable;
 
-/// Replicas that stop one after the other hand over to each other, which opens a closed name for a moment. A name that leaves so
-/// soon afterwards still counts as closed.
+/// In a rolling stop each leadership transfer undoes `wipeWritePerm` for a moment. A name that leaves within this time
+/// afterwards still counts as closed to producers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most topics that are recorded for one name. A name with more counts as having every topic.
 const TOPICS_MAX: usize = 250_000;
@@ -46,7 +46,7 @@ impl NameSnapshot {
 }
 
 impl RouteTable {
-    /// The snapshot of a broker name that is in the table. It looks at every topic.
+    /// The snapshot of a registered broker name. Scans every topic.
     pub(crate) fn snapshot(&self, broker_name: &str) -> Option<NameSnapshot> {
         let broker = self.brokers.get(broker_name)?;
         let (mut hashes, mut is_open) = (Vec::new(), false);
@@ -66,7 +66,7 @@ impl RouteTable {
     }
 }
 
-/// A set of topics that can err only by containing too many: the sorted hashes of their names, or `None` for all topics.
+/// A set of topics that allows false positives only: the sorted hashes of their names, or `None` for all topics.
 ///
 /// It is stored as one hexadecimal string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

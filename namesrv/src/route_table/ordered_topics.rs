@@ -1,10 +1,11 @@
-//! The write queues of ordered topics, remembered while their broker names are down (docs/adr/0041). Pure.
+//! Retains the write queues of ordered topics while their broker names are down (docs/adr/0041). Pure.
 //!
-//! Producers hash a key over all write queues of a topic. If a broker name that is down left that list, the keys of all names would
-//! move. Always true:
-//! - A broker name with a master has the queues that the route table lists, so the record changes no route of a healthy cluster.
-//! - A broker name without a master keeps the write queues that it had last, until an operator takes them away.
-//! - A topic that is created again on other broker names inherits nothing.
+//! Producers hash a key over all write queues of a topic. If a broker name left that list while it is down, the keys of
+//! all names would move. Invariants:
+//! - A broker name with a master has the queues that the route table lists, so the record changes no route of a healthy
+//!   cluster.
+//! - A broker name without a master keeps its last write queues until an operator removes them.
+//! - A topic that is recreated on other broker names inherits nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,8 @@ impl RouteTable {
         to_conf(self.down_write_queues(topic))
     }
 
-    /// While a broker name of the topic is down: the order configuration that gives producers the queues of the healthy topic.
+    /// While a broker name of the topic is down: the order configuration that preserves the topic's full queue list for
+    /// producers.
     pub(crate) fn order_conf_in_outage(&self, topic: &str, zone: Option<&str>) -> Option<String> {
         let is_in_zone = |name: &String| {
             let own = || self.location(name)?.zone;
@@ -53,7 +55,7 @@ impl RouteTable {
         to_conf(all)
     }
 
-    /// The broker names without a registered process for which the keys of a served topic wait.
+    /// The broker names that have no registered process but still own keys of a served topic.
     pub(crate) fn awaited_brokers(&self) -> BTreeMap<&str, &MasterLocation> {
         let served = self.ordered.topics.keys().filter(|topic| self.topics.contains_key(*topic));
         let down: BTreeSet<_> = served.flat_map(|topic| self.down_write_queues(topic).into_keys()).collect();
@@ -74,7 +76,7 @@ impl RouteTable {
         let mut entries = 0;
         for topic in served.chain(unserved) {
             let queues = self.write_queues(topic);
-            // The keys of a single broker name have no other place.
+            // With a single broker name, keys cannot move.
             if queues.len() > 1 && entries + queues.len() <= QUEUE_ENTRIES_MAX {
                 entries += queues.len();
                 record.topics.insert(topic.clone(), queues);
@@ -99,7 +101,7 @@ impl RouteTable {
         }
     }
 
-    /// Forgets the queues of a deleted topic, everywhere or in one cluster.
+    /// Removes the recorded queues of a deleted topic, everywhere or in one cluster.
     pub(crate) fn remove_ordered(&mut self, topic: &str, cluster: Option<&str>) {
         let OrderedTopics { brokers, topics } = &mut self.ordered;
         let Some(queues) = topics.get_mut(topic) else { return };
@@ -132,7 +134,8 @@ impl RouteTable {
         down.map(|(name, queues)| (name.clone(), *queues)).collect()
     }
 
-    /// Whether the table knows what a broker name has of a topic. A follower that replays its log may not have the topic yet.
+    /// Whether the table's entry for this broker name and topic is authoritative. A follower that replays its log may
+    /// not have the topic yet.
     fn is_up(&self, broker_name: &str, topic: &str) -> bool {
         let is_listed = || self.topics.get(topic).is_some_and(|topic| topic.queues.contains_key(broker_name));
         let broker = self.brokers.get(broker_name);

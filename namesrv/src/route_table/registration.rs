@@ -1,9 +1,9 @@
-//! How a broker enters the route table: the rules for its registration.
+//! The rules by which a registration adds a broker to the route table.
 //!
-//! The order of the rules is RocketMQ's; where two processes want the same id, the higher state version wins. In a Raft group
-//! the state version is the term. An older term never comes back as id 0, even when the newer master is gone, as long as
-//! another replica knows the newer term. And a process that does not belong to the group takes no id from a live replica: a
-//! test system may have the same broker name.
+//! They run in RocketMQ's order. If two processes want the same id, the higher state version wins; in a Raft group that
+//! is the term. An older term never returns as id 0 while any replica knows the newer one, even if the newer leader is
+//! gone. A process outside the group takes no id from a live replica, because a test system may use the same broker
+//! name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -27,36 +27,36 @@ pub struct Registration {
     pub broker_name: String,
     /// 0 is the master.
     pub broker_id: i64,
-    /// Where it serves replication.
+    /// The HA (replication) address.
     pub ha_address: String,
-    /// Its further addresses for clients.
+    /// Additional addresses for clients.
     pub advertised: AdvertisedAddresses,
-    /// Its availability zone.
+    /// The availability zone.
     pub zone: Option<String>,
-    /// After this silence the broker is removed; `None` is the default.
+    /// The time without a heartbeat after which the broker is removed; `None` for the default.
     pub heartbeat_timeout: Option<Duration>,
     /// Whether a slave may act for it; `None` for a 4.x broker.
     pub acting_master: Option<bool>,
     /// Whether its broker name is a Raft group, whose id 0 must never stay empty.
     pub raft_group: bool,
-    /// Version of its topics; its state version fences the id.
+    /// The version of the topics; its state version fences the id.
     pub data_version: DataVersion,
-    /// Its topics.
+    /// The topics.
     pub topics: BTreeMap<String, TopicQueues>,
-    /// Its static topics, passed on unchanged.
+    /// The static topic mappings, passed on unchanged.
     pub mappings: BTreeMap<String, Value>,
-    /// Its filter servers; `None` leaves them unchanged.
+    /// The filter servers; `None` leaves them unchanged.
     pub filter_servers: Option<Vec<String>>,
-    /// The connection that carried this.
+    /// The connection that carried the registration.
     pub connection: u64,
 }
 
 /// The live master of a broker name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterAddresses {
-    /// Its address.
+    /// The address for clients.
     pub address: String,
-    /// Where it serves replication.
+    /// The HA (replication) address.
     pub ha_address: String,
 }
 
@@ -70,13 +70,13 @@ pub enum RegistrationResult {
         /// Set when the new broker has the smallest id now.
         min_id_change: Option<MinIdChange>,
     },
-    /// A newer state version holds the id: ignored, and answered as a success without data.
+    /// A newer state version holds the id. The registration is ignored, with an empty success response.
     Fenced {
         /// The newer state version.
         by: i64,
     },
-    /// A live replica of a Raft group holds the id, and the new process does not belong to the group: ignored, and answered as
-    /// a success without data.
+    /// A live replica holds the id, and the new process does not belong to its Raft group. The registration is ignored,
+    /// with an empty success response.
     ForeignProcess,
     /// A first registration with a single topic: the full one must come first.
     SingleTopic,
@@ -85,13 +85,13 @@ pub enum RegistrationResult {
 }
 
 impl RouteTable {
-    /// Whether brokers may register only their changed topics. A deletion is not among the changes.
+    /// Whether brokers may register only their changed topics. Such a delta cannot express a deletion.
     pub fn accepts_deltas(&self) -> bool {
         !self.rules.delete_missing_topics
     }
 
-    /// Whether a registration with only the changed topics continues the last one of its broker: that came over the same connection,
-    /// and the broker has its id since.
+    /// Whether a delta registration continues its broker's last one: the connection is the same, and the broker still
+    /// has its id.
     pub fn is_continued_by(&self, new: &Registration) -> bool {
         let owner =
             self.brokers.get(&new.broker_name).and_then(|broker| broker.addresses.get(&new.broker_id));
@@ -179,14 +179,14 @@ impl RouteTable {
             || (self.queue_entries + new.topics.len() > QUEUE_ENTRIES_MAX && self.grows_past_limit(new))
     }
 
-    /// Whether the table would hold too many descriptions of static topics. Few clusters have any.
+    /// Whether the table would hold too many static topic mappings. Few clusters have any.
     fn has_too_many_mappings(&self, new: &Registration) -> bool {
         let others = self.topics.values().flat_map(|topic| topic.mappings.keys());
         let others = others.filter(|broker_name| **broker_name != new.broker_name).count();
         others + new.mappings.len() > MAPPINGS_MAX
     }
 
-    /// Whether the table, or the connection, has as many brokers as it may have.
+    /// Whether the table or the connection has reached its limit of brokers.
     fn is_at_address_limit(&self, connection: u64) -> bool {
         let connection_count = || self.live.values().filter(|live| live.connection == connection).count();
         self.live.len() >= ADDRESSES_MAX || connection_count() >= ADDRESSES_PER_CONNECTION_MAX
@@ -213,7 +213,7 @@ impl RouteTable {
         members.map(|live| live.data_version.state_version).max()
     }
 
-    /// The exact count, computed only near the limit.
+    /// Counts the new queue entries exactly. Called only near the limit.
     fn grows_past_limit(&self, new: &Registration) -> bool {
         let has_queues = |topic: &&String| {
             self.topics.get(*topic).is_some_and(|topic| topic.queues.contains_key(&new.broker_name))
@@ -235,7 +235,7 @@ impl RouteTable {
         (owner_version > version).then_some(owner_version)
     }
 
-    /// A process that was refused an id must not stay alive without one. Under another id of the group it stays as it is.
+    /// Removes the live entry of a refused process, unless it has another id of its broker name.
     fn remove_if_without_id(&mut self, process: &BrokerAddress) {
         let Some(live) = self.live.get(process) else { return };
         let stays = self
@@ -295,7 +295,8 @@ impl RouteTable {
         };
         let is_changed =
             before != (broker.route_addresses(), broker.zone.clone(), broker.enable_acting_master);
-        // A stand-in that becomes the leader keeps its place in the routes, but now decides which ordered topics the name has.
+        // A follower listed as id 0 that becomes the leader changes no address, but now determines the name's ordered
+        // topics.
         let is_changed = is_changed || had_master != broker.has_master();
         let names = self.clusters.entry(new.broker.cluster.clone()).or_default();
         if names.insert(new.broker_name.clone()) || is_changed {
@@ -347,8 +348,9 @@ impl RouteTable {
         self.drop_old_mappings(new);
     }
 
-    /// Forgets the mappings of topics that are no longer static. With `enableSplitRegistration` a broker of RocketMQ sends a topic
-    /// first and its mapping with the last part, so a mapping goes when the topic comes without it for the second time.
+    /// Removes the mappings of topics that are no longer static. With `enableSplitRegistration` RocketMQ sends a topic
+    /// first and its mapping in the last part, so a mapping is removed only the second time that its topic comes
+    /// without it.
     fn drop_old_mappings(&mut self, new: &Registration) {
         let name = &new.broker_name;
         for topic in new.mappings.keys() {
@@ -416,10 +418,10 @@ impl RouteTable {
 
 /// How the new entry affects the rest of a registration.
 struct InsertResult {
-    /// Broker name or id are new: topics are taken whatever their version.
+    /// The broker name or the id is new, so the topics apply whatever their version.
     is_first: bool,
-    /// Its topics count for the broker name.
+    /// The process determines the broker name's topics.
     is_source: bool,
-    /// It has a smaller id than any before it.
+    /// The process has a smaller id than any before it.
     is_new_min: bool,
 }

@@ -1,8 +1,8 @@
-//! How a broker leaves the route table: it unregisters, its connection closes, or it falls silent.
+//! Removes a broker from the route table when it unregisters, its connection closes, or its heartbeat times out.
 //!
-//! The table stays consistent: an address takes its live entry with it, the last address takes the broker name, its
-//! queues and its cluster membership. A Raft group that keeps an address keeps its queues with all permissions;
-//! elsewhere an acting master's group loses its write bits.
+//! Removing an address removes its live entry. Removing the last one also removes the broker name, its queues and its
+//! cluster membership. A Raft group with a remaining address keeps its queues and permissions; a name with acting
+//! masters loses its write permission with its master.
 
 use std::time::Instant;
 
@@ -14,13 +14,13 @@ use crate::route_table::{BrokerAddress, MinIdChange, RouteTable, TopicQueues};
 pub struct Removal {
     /// The processes that left.
     pub removed: Vec<BrokerAddress>,
-    /// The broker name of each.
+    /// The broker name of each process in `removed`.
     pub broker_names: Vec<String>,
-    /// Their connections.
+    /// The connections of the removed processes.
     pub connections: Vec<u64>,
     /// Broker names whose smallest id is gone.
     pub min_id_changes: Vec<MinIdChange>,
-    /// The broker names whose last process has left, with what each had.
+    /// The broker names whose last process has left, each with its snapshot.
     pub vacated: Vec<(String, NameSnapshot)>,
 }
 
@@ -47,7 +47,7 @@ impl RouteTable {
         self.remove(removed)
     }
 
-    /// Removes brokers that were silent for too long; the caller closes the connections.
+    /// Removes brokers whose heartbeat has timed out; the caller closes the connections.
     pub fn expire(&mut self, now: Instant) -> Removal {
         let expired = self
             .live
@@ -90,7 +90,7 @@ impl RouteTable {
 
     /// Removes an address from its broker name, with everything that depended on it.
     fn remove_address(&mut self, broker_name: &str, process: &BrokerAddress) -> Option<MinIdChange> {
-        // A term that no other replica knows leaves with the process that claimed it.
+        // Lower the fence: a term that no other replica knows leaves with the process that claimed it.
         let known = self.known_term(self.brokers.get(broker_name)?).unwrap_or(i64::MIN);
         let broker = self.brokers.get_mut(broker_name)?;
         broker.fence = broker.fence.min(known);

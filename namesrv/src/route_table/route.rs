@@ -1,7 +1,7 @@
-//! Answers about routes: where the queues of a topic are, and which brokers belong to a cluster or a broker name.
+//! Route queries: where the queues of a topic are, and which brokers belong to a cluster or a broker name.
 //!
-//! In a Raft group the smallest live id is shown as id 0 while there is no id 0: old clients without an id 0 fail at
-//! once, and a replica can hold or forward their requests.
+//! While a Raft group has no id 0, its smallest live id is listed as id 0. Old clients would otherwise fail at once,
+//! whereas a replica can hold or forward their requests.
 
 use protocol::body::{BrokerData, BrokerMemberGroup, ClusterInfo, QueueData, TopicRouteData};
 use protocol::json::Value;

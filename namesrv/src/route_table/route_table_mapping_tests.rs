@@ -1,4 +1,4 @@
-//! Static topics: their mappings come and leave with their brokers.
+//! Static topic mappings are added and removed with their brokers.
 
 use super::*;
 

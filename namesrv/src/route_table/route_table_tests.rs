@@ -82,7 +82,7 @@ fn accept(table: &mut RouteTable, registration: Registration) {
     assert_invariants(table);
 }
 
-/// Checks what the header of `route_table.rs` promises.
+/// Checks the invariants in the header of `route_table/mod.rs`.
 fn assert_invariants(table: &RouteTable) {
     let mut entries = 0;
     for (name, topic) in &table.topics {

@@ -1,10 +1,11 @@
 //! A second broker name for the producers of a Raft group (docs/design/membership.md#several-groups-and-names).
 //!
-//! RocketMQ's producers retry a failed send at another broker name. A topic of one group has no other, so its route gets a second
-//! name: it leads to a follower, which forwards to the leader. Consumers do not use it, because its queues cannot be read.
+//! RocketMQ's producers retry a failed send at another broker name. A topic on a single group has no other, so its
+//! route gets a second name that leads to a follower, which forwards to the leader. Consumers ignore it, because it has
+//! no read queues.
 //!
-//! Always true: the second name has as many queues as the first, whichever replicas live. A producer that chooses a queue by the
-//! hash of a key finds the same queue with and without the second name.
+//! Invariant: the second name has as many write queues as the first, whichever replicas are up. So a key hashes to the
+//! same queue with and without it.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,11 @@ use protocol::{LanguageCode, RemotingCommand, perm, topic};
 
 use crate::route_table::{MASTER_ID, RouteTable};
 
-/// The first version of RocketMQ's client whose source has the retry at another name. Source: `MQVersion.V4_0_0`.
+/// The first version of RocketMQ's client that retries at another broker name. Source: `MQVersion.V4_0_0`.
 const FIRST_VERSION_WITH_RETRY: i32 = 213;
 
-/// Whether a route request comes from RocketMQ's Java client. All other clients and tools that give its language ask for standard
-/// JSON by a field that it does not send.
+/// Whether a route request comes from RocketMQ's Java client. All other clients and tools that claim to be Java send
+/// `acceptStandardJsonOnly`, which it does not.
 pub(crate) fn applies_to(request: &RemotingCommand, accepts_standard_json_only: Option<bool>) -> bool {
     request.language == LanguageCode::Java
         && request.version >= FIRST_VERSION_WITH_RETRY
@@ -26,7 +27,7 @@ pub(crate) fn applies_to(request: &RemotingCommand, accepts_standard_json_only: 
 }
 
 impl RouteTable {
-    /// Adds the second name, if the topic lies in one Raft group and nowhere else.
+    /// Adds the second name, if the topic exists only on one Raft group.
     pub(crate) fn add_second_name(&self, topic_name: &str, route: &mut TopicRouteData) {
         let has_order = route.order_topic_conf.as_ref().is_some_and(|order| !order.is_empty());
         if has_order || route.topic_queue_mapping_by_broker.is_some() || self.is_reserved(topic_name) {

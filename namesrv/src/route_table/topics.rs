@@ -14,7 +14,7 @@ pub enum UnitTopics {
     Unit,
     /// Topics that a unit subscribes to.
     HasUnitSubscription,
-    /// The same without the topics of a unit.
+    /// Topics that a unit subscribes to, and that are not unit topics.
     HasUnitSubscriptionAndNoUnit,
 }
 
@@ -32,7 +32,7 @@ impl RouteTable {
         found.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Names that are topics of the system, clusters and broker names, and some broker's address.
+    /// The cluster and broker names, which are system topics, and the address of any one broker.
     pub fn system_topics(&self) -> (Vec<String>, Option<String>) {
         let names = self.clusters.iter().flat_map(|(cluster, names)| std::iter::once(cluster).chain(names));
         let names: BTreeSet<_> = names.cloned().collect();

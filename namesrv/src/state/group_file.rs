@@ -1,6 +1,8 @@
-//! Keeps the records of the broker names on disk: their Raft groups in one file, and their masters and topics in a second one beside it.
+//! Persists the records of the broker names: their Raft groups in the groups file, and their masters and topics in the
+//! masters file beside it.
 //!
-//! Always true: no route waits for this file or fails with it. Without it the name server learns the groups again from their leaders.
+//! Invariant: no route waits for these files or fails with them. Without them the name server relearns the groups from
+//! their leaders.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -20,18 +22,19 @@ use crate::state::{NamesrvState, persist_file};
 
 /// The shortest time between two writes, whatever the number of groups.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// The shortest time between two rounds of snapshots. Each snapshot looks at every topic, and may cause a write of megabytes.
+/// The shortest time between two rounds of snapshots. Each snapshot scans every topic, and may cause a write of
+/// megabytes.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
-/// A group that runs registers within this time after the name server's start: its replicas try every 2 s.
+/// A running group registers within this time after the name server's start: its replicas retry every 2 s.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The groups and their file.
+/// The records of the broker names, and their two files.
 #[derive(Debug)]
 pub(crate) struct GroupFile {
     pub(crate) names: Mutex<KnownNames>,
-    /// Whether the file of masters is outdated. It is larger than that of groups, and changes far less often.
+    /// Whether the masters file is outdated. It is larger than the groups file, and changes far less often.
     has_unsaved_masters: AtomicBool,
-    /// Learns of every request that may have changed the route table.
+    /// Marked dirty by every request that may have changed the route table.
     pub(crate) snapshots: FileSaver,
     saver: FileSaver,
     /// Locked while the file is written.
@@ -40,7 +43,7 @@ pub(crate) struct GroupFile {
 }
 
 impl GroupFile {
-    /// Reads the file. Without a path the groups are kept in memory.
+    /// Reads the files. Without a path the records stay in memory.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>) -> Self {
         let groups = read(&*disk, path.clone(), "Raft groups");
         let masters = read(&*disk, path.as_deref().map(masters_path), "masters");
@@ -54,7 +57,7 @@ impl GroupFile {
         }
     }
 
-    /// Calls a function that may change the records, and has the files written if it does.
+    /// Runs `change` on the records, and schedules a write if it modified them.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut KnownNames) -> T) -> T {
         let mut names = self.names.lock();
         let outcome = change(&mut names);
@@ -66,7 +69,7 @@ impl GroupFile {
         outcome
     }
 
-    /// Writes the file; blocks.
+    /// Writes the groups file, and the masters file if it is outdated. Blocks.
     pub(crate) fn save(&self) -> Result<(), DiskError> {
         let path = self.path.lock();
         let Some(path) = &*path else { return Ok(()) };
@@ -90,7 +93,7 @@ impl GroupFile {
         Some(FailingTask { effect, error, for_ms: now.saturating_duration_since(since).as_millis() as i64 })
     }
 
-    /// Gives the groups of the file their time to register, in which no other group replaces them.
+    /// Ends the startup grace period, in which the persisted groups can register and no other group replaces them.
     pub(crate) async fn await_groups(self: Arc<Self>) {
         tokio::time::sleep(STARTUP_GRACE_PERIOD).await;
         self.names.lock().end_grace_period();
@@ -115,7 +118,7 @@ impl NamesrvState {
         snapshots.run("the topics of the broker names", SNAPSHOT_INTERVAL, &self.runtime, record).await;
     }
 
-    /// Writes the changes that still wait for their turn.
+    /// Writes the pending changes.
     pub(crate) async fn flush_names(self: &Arc<Self>) -> Result<(), DiskError> {
         let state = Arc::clone(self);
         let flush = move || {
@@ -128,7 +131,8 @@ impl NamesrvState {
     fn record_snapshots(&self) {
         let changed = std::mem::take(&mut self.table.write().changed_names);
         for name in changed {
-            // The lock is held until the snapshot is recorded, so that it cannot overwrite that of a later departure.
+            // Hold the lock until the snapshot is recorded, so that it cannot overwrite the snapshot of a later
+            // departure.
             let table = self.table.read();
             if let Some(snapshot) = table.snapshot(&name) {
                 self.group_file.change(|names| names.record_snapshot(&name, snapshot, None));

@@ -1,7 +1,7 @@
-//! The state of a name server: its tables, behind locks that are held only briefly.
+//! The shared state of a name server: its tables, behind briefly held locks.
 //!
-//! Always true: no lock is held during a wait for a socket or a disk; where two are taken, the route table's comes
-//! first. Called by the request modules and by the name server's own tasks.
+//! Invariant: no table lock is held while waiting for a socket or a disk. Where two are taken, the route table's comes
+//! first. Called by the request modules and the background tasks.
 
 pub(crate) mod group_file;
 mod order_file;
@@ -42,7 +42,7 @@ use crate::waiting_replicas::WaitingReplicas;
 const FILE_JOBS: PoolLimits =
     PoolLimits { threads: 1, jobs_max: 256, jobs_per_owner_max: 64, bytes_max: 4 * kv_config::BYTES_MAX };
 
-/// A request that the name server itself sends to a broker.
+/// A broker's address, and a one-way request to send to it.
 pub(crate) type Notification = (String, RemotingCommand);
 
 /// The state that all connections share.
@@ -61,15 +61,15 @@ pub(crate) struct NamesrvState {
     pub(crate) kv: RwLock<KvConfig>,
     pub(crate) group_file: Arc<GroupFile>,
     pub(crate) order_file: OrderFile,
-    /// The one thread that writes the two configurations, so that no socket waits for a disk.
+    /// The file thread: writes the KV and the server configuration, so that no socket waits for a disk.
     pub(crate) file_jobs: BlockingPool,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) counters: RequestCounters,
     pub(crate) runtime: Runtime,
     pub(crate) started: Instant,
-    /// The start in milliseconds since 1970.
+    /// The start time in Unix milliseconds.
     pub(crate) started_ms: i64,
-    /// Connections over which brokers have registered, so that a silent one can be closed.
+    /// The connections that carried a registration, so that an unresponsive one can be closed.
     registered: Mutex<HashMap<u64, Arc<Connection>>>,
     notifications: mpsc::Sender<Notification>,
     pub(crate) reachability: ReachabilityCheck,
@@ -121,7 +121,7 @@ impl NamesrvState {
         self.refusals.lock().record(refused, peer.ip(), reason, self.runtime.now());
     }
 
-    /// Has the records that are derived from the route table brought up to date.
+    /// Schedules an update of the records that are derived from the route table.
     pub(crate) fn notify_table_change(&self) {
         self.order_file.saver.mark_dirty();
         self.group_file.snapshots.mark_dirty();
@@ -173,7 +173,7 @@ impl NamesrvState {
         }
     }
 
-    /// Removes brokers that were silent for too long and closes their connections.
+    /// Removes brokers whose heartbeat has timed out, and closes their connections.
     pub(crate) fn expire(&self) {
         let removal = self.table.write().expire(self.runtime.now());
         let expired: Vec<_> = {
@@ -242,7 +242,7 @@ fn check_writable(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
     let name = PathBuf::from(name);
     drop(disk.open(&name, disk::OpenMode::Create)?);
     match disk.remove(&name) {
-        // Another name server with this directory has started at the same moment.
+        // Another name server that shares this directory removed the probe while starting.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

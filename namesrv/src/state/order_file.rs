@@ -1,6 +1,8 @@
-//! Keeps the record of ordered topics on disk, so that keys stay when a name server restarts while a broker name is down.
+//! Persists the record of ordered topics, so that keys keep their queues if a name server restarts while a broker name
+//! is down.
 //!
-//! Always true: no route waits for this file or fails with it. A name server whose ordered topics have one broker name each writes none.
+//! Invariant: no route waits for this file or fails with it. It is not written if every ordered topic has only one
+//! broker name.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,12 +16,12 @@ use parking_lot::Mutex;
 use crate::route_table::ordered_topics::OrderedTopics;
 use crate::state::{NamesrvState, persist_file};
 
-/// The shortest time between two updates of the record, each of which looks at every topic.
+/// The shortest time between two updates of the record, each of which scans every topic.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct OrderFile {
-    /// Learns of every request that may have changed the route table.
+    /// Marked dirty by every request that may have changed the route table.
     pub(crate) saver: FileSaver,
     /// Locked while the file is written. Without a path the record is kept in memory.
     path: Mutex<Option<PathBuf>>,
@@ -60,7 +62,7 @@ impl NamesrvState {
         Ok(())
     }
 
-    /// The same on a thread that may block.
+    /// Like [`Self::save_order`], but on a blocking thread.
     pub(crate) async fn flush_order(self: &Arc<Self>) -> Result<(), DiskError> {
         if !self.has_unsaved_order() {
             return Ok(());

@@ -184,7 +184,7 @@ async fn a_slave_adds_to_the_topics_of_its_name_and_removes_none() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_name_replaces_an_absent_one_at_its_address_or_in_an_idle_cluster() {
-    // The former name has the port 1 and the store 1. `None`: it is no longer absent.
+    // The former name has port 1 and store 1. `is_replaced` is `None` if it is no longer reported as absent.
     for (former, has_neighbour, port, store, is_replaced) in [
         ("a", false, 2, 2, Some(true)),
         ("a", true, 1, 2, Some(true)),

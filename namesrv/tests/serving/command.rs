@@ -100,7 +100,7 @@ fn it_announces_its_start_and_stops_on_sigterm() {
         directory.path().display()
     );
     let file = write(directory.path(), &content);
-    // A word that is no option is ignored, as many start scripts for RocketMQ expect.
+    // A positional argument is ignored, as many start scripts for RocketMQ expect.
     let mut server =
         command().args(["-c", &file, "autoCreateTopicEnable=true"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();

@@ -51,7 +51,7 @@ impl Fixture {
         fixture
     }
 
-    /// The same for an ordered topic, after `b` has stopped.
+    /// Like `with_two` for an ordered topic, after `b` has stopped.
     async fn in_outage(keys: &str) -> Self {
         let fixture = Self::with_two(keys, &ordered(4, 6)).await;
         fixture.stop_broker(2).await;

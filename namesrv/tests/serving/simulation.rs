@@ -46,7 +46,7 @@ fn registration() -> RemotingCommand {
 async fn a_broker_without_heartbeats_is_removed_after_two_minutes() {
     let network = MemoryNetwork::new(7);
     let mut config = open_to_all();
-    // Connections may stay silent for a day, so that only the scan can remove the broker.
+    // Connections may idle for a day, so that only the scan can remove the broker.
     config
         .update(&Properties::parse("serverChannelMaxIdleTimeSeconds=86400\nkvConfigPath=kv.json").unwrap())
         .unwrap();
@@ -80,7 +80,7 @@ async fn producers_of_a_raft_group_get_a_second_broker_name_where_the_configurat
         let route_query =
             || RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "TopicA");
         let tool = route_query().with_ext("acceptStandardJsonOnly", "true");
-        // The second answer to each comes from the cache.
+        // The second response to each comes from the cache.
         for (request, names) in [(route_query(), names_of_producers), (tool, 1)].into_iter().cycle().take(4) {
             let response = client.call("10.0.0.1:9876", request, Duration::from_secs(3)).await.unwrap();
             assert_eq!(TopicRouteData::decode(&response.body).unwrap().queue_datas.len(), names);

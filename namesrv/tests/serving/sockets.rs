@@ -563,7 +563,7 @@ async fn a_name_server_that_waits_for_brokers_says_so() {
     assert_eq!(namesrv.peer().route("TopicA", 479).await.code, ResponseCode::TopicNotExist);
 }
 
-/// A broker's own port, which receives the notices of name servers.
+/// A broker's own port, which receives the name server's notifications.
 struct NotificationSink(mpsc::UnboundedSender<RemotingCommand>);
 
 impl Handler for NotificationSink {
@@ -611,7 +611,7 @@ async fn metrics_are_served_when_enabled() {
     }
 }
 
-/// Whether a client gets an answer, and a reader of the metrics page.
+/// Whether a remoting client and a metrics scraper each get a response.
 async fn is_served(namesrv: &TestServer, tls: Option<ClientTls>) -> [bool; 2] {
     let network = Network::Tcp.with_tls(Tls { client: tls, server: None }, Tls::default());
     let client = RemotingClient::new(ClientConfig::default(), network.clone(), Arc::new(NoRequests));

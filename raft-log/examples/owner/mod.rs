@@ -1,8 +1,8 @@
-//! The owner of a log in a measurement: it answers proposals, and keeps nothing.
+//! A minimal log owner for benchmarks: it completes proposals and stores nothing.
 
 use raft_log::*;
 
-/// Answers each proposal when its entry is applied.
+/// Completes each proposal when its entry is applied.
 pub struct AckSink;
 
 impl ApplySink for AckSink {

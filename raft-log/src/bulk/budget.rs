@@ -1,6 +1,7 @@
-//! Gives bulk reads their turns at the current rate.
+//! Schedules bulk reads at the current rate limit.
 //!
-//! Always true: a read is never refused, and waits no longer than its caller allows. Readers that wait get equal shares of the bytes.
+//! Invariant: a read is never refused, and waits no longer than its caller allows. Waiting readers get equal shares of
+//! the bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,26 +12,26 @@ use tokio::sync::Notify;
 
 use super::rate::{BulkRateController, CommitSample};
 
-/// A replica copies the log in parts of at most this size. Each keeps the consensus thread busy for some tenths of a millisecond.
+/// The largest chunk in which a replica copies the log. Each takes the consensus thread some tenths of a millisecond.
 pub(crate) const COPY_BYTES_MAX: usize = 256 * 1024;
-/// A replica copies at least so many bytes a second: until it has caught up, its group tolerates one failure less.
+/// The minimum catch-up rate, in bytes per second: until a replica has caught up, its group tolerates one failure less.
 const COPY_RATE_MIN: f64 = 8e6;
-/// How much unused time may be made up for: timers are not exact, and their delays must not cost speed.
+/// How much unused time carries over, so that late timers cost no throughput.
 const SLACK: Duration = Duration::from_millis(3);
-/// While so many reads wait, further ones are served at once: each holds its response in memory.
+/// With this many reads waiting, further reads are served at once: each holds its response in memory.
 const WAITING_MAX: usize = 4_096;
-/// The first reader looks at the rate again after this time.
+/// How often the first waiter rechecks the rate.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What sets the rate of bulk reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum BulkLimit {
-    /// The commit latency.
+    /// The rate follows the commit latency.
     #[default]
     Adaptive,
-    /// The operator, in bytes a second.
+    /// A configured rate, in bytes per second.
     Fixed(u64),
-    /// Nothing.
+    /// No limit.
     Off,
 }
 
@@ -38,18 +39,18 @@ pub enum BulkLimit {
 #[derive(Debug, Default)]
 pub struct BulkBudget(Mutex<BudgetState>);
 
-/// A waiting read's place: the value of `BudgetState::share_bytes` at which it is due, and a number that makes the place unique.
+/// A waiter's queue position: the `BudgetState::share_bytes` at which it is due, and a unique number.
 type WaiterKey = (usize, u64);
 
 #[derive(Debug, Default)]
 struct BudgetState {
     limit: BulkLimit,
     rate: BulkRateController,
-    /// The bytes that were read ahead of the rate, and when that was computed. The next read waits until there are none.
+    /// The bytes read ahead of the rate. The next read waits until this is zero.
     debt_bytes: f64,
     debt_updated_at: Option<Instant>,
     waiters: BTreeMap<WaiterKey, Arc<Notify>>,
-    /// What a reader that always waits is entitled to so far.
+    /// The cumulative fair share of a reader that is always waiting.
     share_bytes: usize,
     arrivals: u64,
 }
@@ -70,7 +71,7 @@ impl BulkBudget {
         self.0.lock().limit == BulkLimit::Adaptive
     }
 
-    /// The rate in force; `None` if there is no limit now.
+    /// The current rate; `None` if unlimited.
     pub fn bytes_per_second(&self) -> Option<f64> {
         self.0.lock().bytes_per_second(now())
     }
@@ -96,12 +97,13 @@ impl BulkBudget {
         self.0.lock().charge(now(), bytes);
     }
 
-    /// The same for a part of the log that another replica copies.
+    /// Like `acquire`, for a chunk that another replica copies.
     pub(crate) async fn acquire_for_copy(&self, bytes: usize) {
         self.acquire(bytes, Duration::from_secs_f64(bytes as f64 / COPY_RATE_MIN)).await;
     }
 
-    /// Notes that the leader has acknowledged a send that this process forwarded. The round trip is a follower's commit latency.
+    /// Records that the leader acknowledged a send that this process forwarded. The round trip is a follower's commit
+    /// latency.
     pub fn record_forwarded_send(&self, round_trip: Duration, bytes: usize) {
         self.record_commit(CommitSample { latency: round_trip, sends: 1, bytes });
     }
@@ -131,7 +133,7 @@ impl BudgetState {
     }
 
     fn charge(&mut self, now: Instant, bytes: usize) {
-        // Reads that could wait no longer must not pile up more debt than that of one second.
+        // Cap the debt of timed-out reads at one second's worth.
         self.debt_bytes = self.debt_bytes.min(self.bytes_per_second(now).unwrap_or(0.0)) + bytes as f64;
         self.share_bytes += bytes.div_ceil(self.waiters.len().max(1));
         self.rate.record_read(now, bytes);

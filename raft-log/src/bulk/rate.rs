@@ -1,45 +1,46 @@
-//! How fast bulk reads may be: as fast as the commits of producers allow. Rules without I/O.
+//! Adapts the bulk read rate to the producers' commit latency. No I/O.
 //!
-//! Commits are judged in samples. A sample is slow if even its fastest commit took much longer than usual: a queue that does not drain
-//! delays every commit, while a large response or a disk's jitter delays only some.
+//! Commits are grouped into samples. A sample is slow if even its fastest commit took much longer than the baseline: a
+//! standing queue delays every commit, while a large response or disk jitter delays only some.
 //!
-//! The rate has three phases. In `Start` it doubles until a sample is slow. In `Drain` reads get the lowest rate until a commit is fast
-//! again. In `Probe` the rate begins a little below that at which commits became slow, and rises until the next slow sample.
+//! The rate has three phases. In `Start` it doubles until a sample is slow. In `Drain` it is at its minimum until a
+//! commit is fast again. In `Probe` it starts a little below the rate at which commits became slow, and rises until the
+//! next slow sample.
 //!
-//! Always true: there is no limit while no producer sends. The rate stays above what producers write. Commits that are as slow at the
-//! lowest rate become the usual ones, so the rate stays low only where that helps.
+//! Invariant: there is no limit while no producer sends, and the rate stays above the write rate. Latency that persists
+//! at the minimum rate becomes the baseline, so the rate stays low only if that helps.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The lowest rate, in bytes a second, is this and twice what producers write.
+/// The minimum rate, in bytes per second, is this plus twice the write rate.
 const RATE_MIN: f64 = 1e6;
-/// After a pause, reads begin so far above the lowest rate.
+/// After a pause, reads start this far above the minimum rate.
 const RATE_START: f64 = 8e6;
-/// A higher rate is no limit.
+/// A higher rate counts as unlimited.
 const RATE_MAX: f64 = 1e11;
-/// The rate returns in this time to that at which commits were slow. It stays near it for a while, and then rises ever faster.
+/// The time in which `Probe` regains the rate at which commits were slow. The rate plateaus there, then accelerates.
 const RECOVERY_TIME: Duration = Duration::from_millis(600);
-/// A sample has at least this duration and so many sends.
+/// The minimum duration and number of sends of a sample.
 const SAMPLE_DURATION_MIN: Duration = Duration::from_millis(100);
 const SAMPLE_SENDS: usize = 4;
 /// Readers are idle after this time without a read, and producers after this time without a sample.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The usual latency is the third highest of so many calm samples. It includes a disk's ordinary jitter, and no single stall.
+/// The baseline latency is the third highest of this many samples: it covers ordinary disk jitter, but no single stall.
 const BASELINE_SAMPLES: usize = 64;
 const BASELINE_RANK: usize = 3;
-/// When reads begin, a sample that is so many times as slow as all recent ones belongs to a slow period that has ended.
+/// When reads start, baseline samples this many times slower than all recent ones are dropped as stale.
 const STALE_BASELINE_FACTOR: u32 = 4;
 const RECENT_SAMPLES: usize = 8;
-/// The usual latency may stem from a slow period that has ended, so a replay measures it again after this time.
+/// How often a replay remeasures the baseline, which may stem from a past slow period.
 const REMEASURE_INTERVAL: Duration = Duration::from_secs(30);
-/// Commits are slow when they take half as long again as usual, and at least this much longer.
+/// A commit is slow if it exceeds the baseline by 50%, and by at least this much.
 const SLOWDOWN_MIN: Duration = Duration::from_millis(2);
-/// Each sample keeps this share of the peak of the reads.
+/// The factor by which the read peak decays per sample.
 const READ_PEAK_DECAY: f64 = 0.9;
-/// The rate of the writes is a moving average over about so many samples.
+/// The write rate is a moving average over about this many samples.
 const WRITE_RATE_SAMPLES: f64 = 4.0;
-/// A sample counts as calm while the rate is below this share of the capacity.
+/// A sample joins the baseline while the rate is below this share of the capacity.
 const BASELINE_SHARE: f64 = 0.9;
 /// Divides the exponent of the curve of `Probe`, which therefore begins at 0.8 of the capacity.
 const PROBE_DAMPING: f64 = 3.0;
@@ -52,7 +53,6 @@ pub(crate) struct CommitSample {
     pub(crate) bytes: usize,
 }
 
-/// The controller.
 #[derive(Debug, Default)]
 pub(super) struct BulkRateController {
     /// `None` before the first read.
@@ -63,7 +63,7 @@ pub(super) struct BulkRateController {
     last_fast_commit: Option<Instant>,
     /// The latencies of the last samples that reads cannot have slowed.
     baseline: VecDeque<Duration>,
-    /// Since the reads began, or since `calm` was emptied.
+    /// Since the reads started, or since `baseline` was cleared.
     time_with_reads: Duration,
     /// The recent peak of the reads and the average of the writes, in bytes a second.
     read_peak: f64,
@@ -119,7 +119,8 @@ impl BulkRateController {
 
     pub(super) fn record_commit(&mut self, now: Instant, commit: CommitSample) {
         self.sample.take_if(|sample| now > sample.started_at + IDLE_TIMEOUT);
-        // This commit belongs to the next sample. The commits that end together after a stall then share a sample with the fastest.
+        // This commit goes into the next sample, so that commits that end together after a stall share a sample with
+        // the fastest.
         if let Some(sample) = self.sample.take_if(|sample| sample.is_complete(now)) {
             self.record_sample(now, &sample);
         }
@@ -159,7 +160,7 @@ impl BulkRateController {
             _ if is_slow => {
                 self.phase = Some(RatePhase::Drain { capacity: rate.min(self.read_peak), since: now })
             }
-            // The usual latency may have risen too little to outlast a `Drain`.
+            // The baseline may have risen too little to outlast a `Drain`.
             RatePhase::Probe { capacity, .. } if rate < capacity * BASELINE_SHARE => {
                 self.record_baseline(latency)
             }
@@ -172,7 +173,7 @@ impl BulkRateController {
         self.baseline.truncate(BASELINE_SAMPLES);
     }
 
-    /// Without enough calm samples all but the fastest commits are slow, so reads get the lowest rate until there are enough.
+    /// Without enough baseline samples all but the fastest commits are slow, which holds reads at the minimum rate.
     fn is_slow(&self, latency: Duration) -> bool {
         let covers = |baseline: &&Duration| latency <= **baseline + (**baseline / 2).max(SLOWDOWN_MIN);
         latency > SLOWDOWN_MIN

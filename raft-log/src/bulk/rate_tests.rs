@@ -1,4 +1,4 @@
-//! The controller beside a model of a network card with one queue, in steps of a millisecond.
+//! Tests the controller against a model of a network card with one queue, in 1 ms steps.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ const REPLAY_START_SECOND: u32 = 7;
 /// Consumers that each have one pull in flight.
 #[derive(Debug, Clone, Copy)]
 struct Replay {
-    /// The bytes a second that the card carries at a time in milliseconds.
+    /// The card's bytes per second, by time in milliseconds.
     nic_rate: fn(u32) -> f64,
     consumers: usize,
     /// What a consumer needs between a response and its next pull.
@@ -39,7 +39,7 @@ impl ReplayStats {
 }
 
 impl Replay {
-    /// Returns what has happened during these seconds.
+    /// Returns the statistics of these seconds.
     fn run(self, seconds: &Range<u32>, sends: Sends<'_>) -> ReplayStats {
         let start = Instant::now();
         let mut rate = BulkRateController::default();

@@ -1,4 +1,4 @@
-//! Requests to append entries to a member's log, and the member's answers.
+//! The leader's side of a pipelined AppendEntries stream to one member.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,7 +23,7 @@ use crate::net::connection::{FrameReader, FrameWriter, PeerConnection};
 use crate::net::frame::{AppendRequest, AppendResponse, FrameType, decode_append_response, encode_append};
 use crate::storage::entry_header::EntryId;
 
-/// By how much the leader may delay the news that an entry is committed. A heartbeat brings it in any case.
+/// How long the leader may delay a commit index update. The next heartbeat carries it anyway.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The pause between two requests to a standby that keeps up. No commit waits for it, and each request costs the leader time.
@@ -34,7 +34,7 @@ pub(crate) type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, 
 /// Sends all requests, and returns the writer when there are no more.
 type SendFuture = BoxFuture<'static, io::Result<FrameWriter>>;
 
-/// Sends requests and receives answers at the same time.
+/// Sends requests and receives responses concurrently.
 pub(super) struct AppendStream<'s> {
     client: &'s mut PeerClient,
     reader: Option<FrameReader>,
@@ -48,12 +48,12 @@ pub(super) struct AppendStream<'s> {
     started_at: Instant,
 }
 
-/// The requests without an answer.
+/// The requests that await a response.
 #[derive(Default)]
 struct InFlightRequests {
     /// The bytes of their entries, oldest first.
     sizes: VecDeque<usize>,
-    /// How many timeouts have ended while the oldest one was open. The first may have begun before it was sent.
+    /// The timeouts elapsed while the oldest request was pending. The first may have started before it was sent.
     timeouts: usize,
 }
 
@@ -63,8 +63,8 @@ impl InFlightRequests {
         self.timeouts = 0;
     }
 
-    /// Notes a timeout without an answer, and returns whether the stream has failed. A large entry gets more time: a new stream
-    /// would send it from its first byte again, so it would never cross a slow link.
+    /// Records a timeout, and returns whether the stream has failed. A large entry gets more time: a new stream would
+    /// resend it from the start, so it would never cross a slow link.
     fn record_timeout(&mut self) -> bool {
         let Some(bytes) = self.sizes.front() else { return false };
         self.timeouts += 1;
@@ -79,12 +79,13 @@ async fn send_all(
     mut requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     in_flight: Arc<Mutex<InFlightRequests>>,
 ) -> io::Result<FrameWriter> {
-    // The first request is never held back: openraft waits for its answer.
+    // Never delay the first request: openraft waits for its response.
     let mut next = requests.next().await;
     let mut delay = pin!(tokio::time::sleep(COMMIT_DELAY_MAX));
     while let Some(request) = next {
         let mut request = to_wire_request(request, peer.replica.log.last().map_or(0, |last| last.index));
-        // A new leader may name no commit before its first own one. A full follower has to apply entries to make room for that one.
+        // A new leader may send no commit index until its first entry commits. A follower with a full disk must apply
+        // entries to free space for that entry.
         let applied = || Some(peer.replica.log.header(peer.replica.applied.index()?).ok()??.id);
         request.committed = request.committed.or_else(applied);
         let head = encode_append(&request);
@@ -120,11 +121,11 @@ fn to_wire_request(request: AppendEntriesRequest<TypeConfig>, leader_last: u64) 
     }
 }
 
-/// The next request that is worth a frame. A request without entries only says up to where the log is committed, and so does the
-/// next one with entries. So it is held back for a moment, and dropped when another one comes.
+/// The next request worth sending. A request without entries only carries the commit index, so it is delayed briefly,
+/// and dropped if another request follows.
 ///
-/// The timer `delay` stays set until the next commit replaces it. tokio interrupts its own thread, with two system calls, for a timer
-/// that is earlier than all that it had when it last slept.
+/// `delay` stays armed until the next commit replaces it: tokio spends two system calls waking its own thread for a
+/// timer that is earlier than all it had when it last slept.
 async fn next_worth_sending(
     requests: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
     mut delay: Pin<&mut Sleep>,
@@ -172,7 +173,7 @@ impl<'s> AppendStream<'s> {
         }
     }
 
-    /// The next answer; `None` when every request was answered, and then the connection is kept for the next stream.
+    /// The next response; `None` after the last, when the connection is cached for the next stream.
     pub(super) async fn next(&mut self) -> Option<AppendResult> {
         let outcome = self.next_response().await?;
         match outcome {
@@ -195,7 +196,7 @@ impl<'s> AppendStream<'s> {
                 self.reader = None;
                 Some(Err(network_error("an impossible term".to_owned())))
             }
-            // After any other answer the member ends its side of the stream, and with it the connection.
+            // After any other response the member closes the connection.
             other => {
                 self.reader = None;
                 Some(other)

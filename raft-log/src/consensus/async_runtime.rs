@@ -1,5 +1,5 @@
-//! The async runtime of openraft: tokio. In a simulation openraft draws its random numbers from the seed, and its tasks end
-//! with their log; in production they end with the runtime of their log.
+//! openraft's async runtime: tokio. In a simulation, random numbers come from the seed and tasks end with their log; in
+//! production they end with the log's runtime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,7 @@ where
     spawn_unsupervised(Box::pin(supervised("a task of the replicated log", task)))
 }
 
-/// The same for the task of one connection, whose panic costs only that connection.
+/// Like `spawn`, for a connection's task: its panic only closes that connection.
 pub(crate) fn spawn_unsupervised<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
     match SIMULATED_TASKS.try_with(Clone::clone) {
         Ok(simulated) => simulated.spawn(task),
@@ -72,7 +72,6 @@ pub(crate) fn spawn_unsupervised<T: Send + 'static>(task: BoxFuture<'static, T>)
     }
 }
 
-/// The runtime.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(TokioRuntime);
 

@@ -1,7 +1,7 @@
-//! Turns proposals into entries.
+//! Batches proposals into entries.
 //!
-//! Always true: nothing is submitted before this leader has applied the first entry of its term. A proposal enters the log only in
-//! the term in which it was made.
+//! Invariant: nothing is submitted before this leader has applied the first entry of its term. A proposal enters the
+//! log only in the term in which it was made.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,12 +27,12 @@ use crate::storage::entry_header::EntryKind;
 /// tokio rounds a timeout up to its next tick, and then the wait for that tick.
 const TIMER_LATENESS: Duration = Duration::from_millis(1);
 
-/// The queue of proposals.
+/// Queues proposals, and submits them to openraft in batches.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     limits: BatchLimits,
     queue: Mutex<ProposalQueue>,
-    /// How long a majority has lately needed to commit an entry.
+    /// The recent commit latency.
     commit_time: Mutex<Duration>,
     /// The term in which this node may propose; 0 when it may not.
     term: AtomicU64,
@@ -44,7 +44,7 @@ pub(crate) struct Batcher {
     replica: Arc<ReplicaState>,
 }
 
-/// The batches of one term that are in flight. Those of an old term may take long to end, and must not count in the next one.
+/// One term's in-flight batches. An old term's batches may take long to complete, and must not count in the next term.
 #[derive(Debug, Clone, Default)]
 struct TermPipeline {
     term: u64,
@@ -86,7 +86,7 @@ impl Batcher {
         self.queue.lock().len() == 0
     }
 
-    /// How long a majority has lately needed to commit an entry of this node.
+    /// This leader's recent commit latency.
     pub(crate) fn commit_time(&self) -> Duration {
         *self.commit_time.lock()
     }
@@ -106,7 +106,7 @@ impl Batcher {
         }
     }
 
-    /// The same for a proposal that is valid only in this term.
+    /// Like `propose`, for a proposal that is valid only in `term`.
     pub(crate) fn propose_in(&self, term: u64, kind: EntryKind, proposal: Proposal) {
         match self.admit(kind, proposal.records.len(), kind == EntryKind::System) {
             Ok(_) => self.enqueue(term, kind, proposal),
@@ -114,7 +114,7 @@ impl Batcher {
         }
     }
 
-    /// The same for records that may use the rest of the last segment on a full disk.
+    /// Like `propose`, for records that may use the rest of the last segment on a full disk.
     pub(crate) fn propose_for_retention(&self, proposal: Proposal) {
         let proposal = self.tail_reservations.reserve(proposal);
         match self.admit(EntryKind::Records, proposal.records.len(), true) {
@@ -123,7 +123,7 @@ impl Batcher {
         }
     }
 
-    /// Whether this node takes a proposal of this size now, and in which term.
+    /// Returns the current term if a proposal of this size is accepted.
     fn admit(&self, kind: EntryKind, bytes: usize, may_use_tail: bool) -> Result<u64, ProposeError> {
         let term = self.term.load(Ordering::Acquire);
         let bytes_max = match kind {
@@ -143,17 +143,17 @@ impl Batcher {
         }
     }
 
-    /// Whether the present segments have room for an entry, and for those in flight. A full disk still takes changes of tables there:
-    /// it may need one, such as the record of an upload, before it can delete anything.
+    /// Whether the existing segments have space for an entry and for those in flight. A full disk still accepts
+    /// metadata changes there: retention may need one, such as the record of an upload, before it can delete anything.
     fn fits(&self, bytes: usize) -> bool {
         let segments = self.replica.log.segments();
-        // The claims include the records themselves.
+        // The reservations include these records.
         let bytes = bytes.max(self.tail_reservations.bytes());
         self.replica.log.end() + bytes as u64 + segments.segment_bytes() / 16 <= segments.end()
     }
 
-    /// Queues a proposal. The calling thread may have lost its core for seconds since `admit`: meanwhile another node may have led,
-    /// and this one may lead again. A proposal of the old term was made without knowledge of that.
+    /// Queues a proposal unless the term has changed. The thread may have been descheduled for seconds since `admit`,
+    /// while another node led and this node was re-elected. The proposal would then be based on stale state.
     fn enqueue(&self, term: u64, kind: EntryKind, proposal: Proposal) {
         let now = self.replica.runtime.now();
         let mut queue = self.queue.lock();
@@ -256,7 +256,7 @@ impl Batcher {
             has_responded: false,
         };
         let respond = CallbackResponder::new(move |result| responder.respond(result));
-        // An error means that openraft stopped. It drops the answer, which then ends every ticket.
+        // An error means that openraft stopped. It drops the responder, which completes every ticket.
         let _ = raft.write(batch).with_leader(leader).responder(respond).await;
     }
 
@@ -273,7 +273,7 @@ impl Batcher {
     }
 }
 
-/// Gives the outcome of a batch to its tickets, also when openraft drops it.
+/// Completes a batch's tickets, even if openraft drops the responder.
 struct BatchResponder {
     batch: SharedBatch,
     pipeline: Arc<Mutex<Pipeline>>,

@@ -1,4 +1,4 @@
-//! Brings the log into memory ahead of a follower that catches up: no send commits while the consensus thread waits for the disk.
+//! Prefetches the log for a follower that catches up: nothing commits while the consensus thread waits for the disk.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,10 +8,11 @@ use runtime::Runtime;
 
 use crate::consensus::log_store::REQUEST_BYTES_MAX;
 
-/// Covers a full request, wherever the search for its first entry begins. So much of the log's end counts as cached.
+/// Covers a full request, wherever the search for its first entry starts. This much of the log's tail is assumed
+/// cached.
 const READ_AHEAD_BYTES: u64 = 2 * REQUEST_BYTES_MAX as u64;
 
-/// Has another thread read the beginning of what a follower lacks, unless it is cached. The read that follows reports errors.
+/// Reads the start of `missing` on another thread, unless it is cached. Errors are left to the real read.
 pub(super) async fn read_ahead(runtime: &Runtime, segments: &Arc<Segments>, missing: Range<u64>) {
     let end = missing.end.saturating_sub(READ_AHEAD_BYTES).min(missing.start + READ_AHEAD_BYTES);
     let mut from = missing.start;

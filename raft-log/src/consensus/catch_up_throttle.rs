@@ -1,32 +1,31 @@
-//! Limits how fast a follower that is far behind gets entries while clients write.
+//! Throttles a lagging follower's catch-up while clients write.
 //!
-//! Without a limit, reading the log, sending it, and a follower that writes it at full speed would keep the consensus thread,
-//! the cores and the disk busy, and clients would wait. Always true: the follower comes nearer however fast the log grows,
-//! and without writes there is no limit.
+//! At full speed, catch-up would occupy the consensus thread, the cores and the disk, and clients would wait.
+//! Invariant: the lag shrinks however fast the log grows, and without writes there is no limit.
 
 use std::time::{Duration, Instant};
 
 use crate::bulk::COPY_BYTES_MAX;
 use crate::config::ENTRY_BYTES_MAX;
 
-/// The limit applies to followers that are at least this far behind the end of the log.
+/// Followers that lag by at least this much are throttled.
 const THROTTLED_LAG_BYTES: u64 = 4 * 1024 * 1024;
-/// The most bytes a second by which a follower comes nearer, whatever the budget allows: the consensus thread reads them.
+/// The most bytes per second by which the lag shrinks, whatever the budget allows: the consensus thread reads them.
 const RATE_MAX: u64 = 375_000_000;
-/// How much unused time may be made up for: timers are not exact, and their delays must not cost speed.
+/// How much unused time carries over, so that late timers cost no throughput.
 const SLACK: Duration = Duration::from_millis(4);
-/// The most growth of the log that a follower gets without a pause, after it has fallen further behind. A follower that keeps
-/// up may lack all entries in flight: a large one, and three of 5 MiB before it.
+/// The most log growth that is sent unthrottled. A follower that keeps up may be missing all entries in flight: a large
+/// one, and three of 5 MiB before it.
 const CREDIT_BYTES_MAX: u64 = 2 * ENTRY_BYTES_MAX;
-/// When the log has not grown for this long, clients do not write.
+/// Clients count as idle when the log has not grown for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The limit of one follower.
+/// One follower's throttle.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CatchUpThrottle {
-    /// The end of the log at the last turn.
+    /// The end of the log at the last `schedule`.
     end: Option<u64>,
-    /// The last turn at which the log had grown.
+    /// When `schedule` last saw the log grow.
     grew_at: Option<Instant>,
     /// Present while the limit applies.
     active: Option<ThrottleState>,
@@ -34,11 +33,11 @@ pub(crate) struct CatchUpThrottle {
 
 #[derive(Debug, Clone)]
 struct ThrottleState {
-    /// How much nearer the last request has brought the follower.
+    /// By how much the last request reduced the lag.
     progress_bytes: u64,
-    /// Until when the requests so far have used up the time.
+    /// The time up to which the requests so far have used the rate.
     used_until: Instant,
-    /// What the log has grown by, and was not sent yet. It is sent in addition, and uses up no time.
+    /// Log growth that has not been sent yet. It does not count against the rate.
     credit_bytes: u64,
 }
 
@@ -47,12 +46,12 @@ struct ThrottleState {
 pub(crate) enum SendSchedule {
     /// At once.
     Now,
-    /// After the other tasks had their turn, not before the given time, and after the budget for bulk reads was charged.
+    /// After yielding, not before `from`, and after charging the bulk read budget.
     Throttled { from: Instant, charged_bytes: usize },
 }
 
 impl CatchUpThrottle {
-    /// The next turn of a follower that is `behind` the `end` of the log.
+    /// Schedules the next request to a follower that is `lag_bytes` behind `end`.
     pub(crate) fn schedule(&mut self, end: u64, lag_bytes: u64, now: Instant) -> SendSchedule {
         let growth = end.saturating_sub(self.end.replace(end).unwrap_or(end));
         if growth > 0 {
@@ -71,13 +70,12 @@ impl CatchUpThrottle {
         SendSchedule::Throttled { from, charged_bytes: std::mem::take(&mut bulk.progress_bytes) as usize }
     }
 
-    /// Notes that the last request has not arrived. What the log grows by while a follower is away is a part of its backlog.
+    /// Resets after a lost request. Log growth while a follower is unreachable counts as backlog.
     pub(crate) fn restart(&mut self, end: u64) {
         self.end = Some(end);
         self.active = None;
     }
 
-    /// Notes the size of a request.
     pub(crate) fn record_sent(&mut self, bytes: u64) {
         let Some(bulk) = &mut self.active else { return };
         bulk.progress_bytes = bytes.saturating_sub(bulk.credit_bytes);

@@ -1,5 +1,5 @@
-//! Refuses a leader's entries that do not continue this log, before openraft gets them: it takes a failed append for the end of the
-//! log, and one bad leader would end all of its followers.
+//! Refuses a leader's entries that do not continue this log, before openraft gets them. A failed append is fatal to
+//! openraft, so one bad leader would stop all its followers.
 
 use crate::consensus::space_reservation::header;
 use crate::consensus::types::LogEntry;
@@ -14,7 +14,8 @@ use crate::storage::recovery::ScanCursor;
 pub(super) struct EntryChain(Option<EntryHeader>);
 
 impl EntryChain {
-    /// Checks the places and the checksums that link the entries. If this log lacks the entry before them, openraft answers that.
+    /// Checks the positions and checksums that link the entries. A missing previous entry is left for openraft to
+    /// report.
     pub(super) fn check(
         &mut self,
         log: &LocalLog,

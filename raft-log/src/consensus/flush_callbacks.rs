@@ -1,7 +1,7 @@
-//! Reports to openraft which of its appends are done: at once in ASYNC_FLUSH, after the flush in SYNC_FLUSH.
+//! Reports completed appends to openraft: at once in ASYNC_FLUSH, after the flush in SYNC_FLUSH.
 //!
-//! Always true: appends are reported in their order. After a flush that failed, only errors are reported, and the owner's
-//! `fatal` ends the process.
+//! Invariant: appends are reported in order. After a failed flush only errors are reported, and the owner's `fatal`
+//! ends the process.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,4 @@
-//! Changes of the group: its members, its leader, and how far its log is purged.
+//! Administrative operations on the group: membership changes, leadership transfer and log purges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,12 +17,12 @@ use crate::membership::replica::ReplicaState;
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::{Member, MembersAt};
 
-/// How long openraft may take for a snapshot, or for the purge behind it.
+/// How long openraft may take for a snapshot, or for the purge after it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How soon a purge is requested again: openraft puts it off while it sends the entries to a follower.
+/// The retry interval of a purge: openraft defers a purge while it replicates those entries.
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a purge waits for a standby that still lacks the entries.
+/// How long a purge waits for a standby that is still missing the entries.
 const STANDBY_PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes changes through openraft. Cheap to clone.
@@ -36,7 +36,7 @@ impl fmt::Debug for GroupChanges {
 }
 
 impl GroupChanges {
-    /// Forms a group of these members.
+    /// Bootstraps a group of these members.
     pub(crate) async fn initialize(self, members: BTreeMap<u64, Member>) -> Result<(), GroupError> {
         self.0.initialize(members).await.map_err(refused)
     }
@@ -51,7 +51,7 @@ impl GroupChanges {
         is_purged.await.map(|_| ()).map_err(|_| GroupError::TimedOut)
     }
 
-    /// Adds members, which have no vote yet. Those that are members already stay as they are.
+    /// Adds learners. Existing members are unchanged.
     pub(crate) async fn add_members(self, members: BTreeMap<u64, Member>) -> Result<(), GroupError> {
         self.change(Change::AddNodes(members)).await
     }
@@ -63,7 +63,7 @@ impl GroupChanges {
         };
         let is_done = |metrics: &RaftMetrics<TypeConfig>| {
             let membership = metrics.membership_config.membership();
-            // With two sets of voters, or before a majority has it, the change is not complete.
+            // A joint or uncommitted configuration is not complete.
             let has_vote = matches!(&membership.get_joint_config()[..], [voters] if voters.contains(&node));
             let is_committed = metrics.membership_config.log_id() <= &metrics.local_committed;
             !metrics.state.is_leader() || is_abandoned(metrics) || (has_vote && is_committed)
@@ -80,7 +80,7 @@ impl GroupChanges {
         }
     }
 
-    /// The newest members, if this node leads.
+    /// The latest membership, if this node leads.
     pub(crate) fn members(&self) -> Result<MembersAt, GroupError> {
         let metrics = self.0.metrics();
         let metrics = metrics.borrow_watched();
@@ -91,7 +91,7 @@ impl GroupChanges {
         }
     }
 
-    /// Replaces the members that the entry `before` has set. Fails if another change has come first.
+    /// Replaces the membership that the entry `before` set. Fails if another change came first.
     pub(crate) async fn replace_members(
         self,
         before: Option<EntryId>,
@@ -104,8 +104,8 @@ impl GroupChanges {
         changed.map(|_| ()).map_err(|error| write_error(&error))
     }
 
-    /// Offers leadership to a voter. openraft accepts no proposal from then on, until there is an election, and a node without a vote
-    /// begins none.
+    /// Transfers leadership to a voter. openraft then accepts no proposal until an election, which a non-voter would
+    /// never start.
     pub(crate) async fn transfer_leader(self, to: u64) -> Result<(), GroupError> {
         let is_voter = {
             let metrics = self.0.metrics();
@@ -140,12 +140,12 @@ impl GroupChanges {
         }
     }
 
-    /// Hides the entries up to `upto`, which a snapshot covers.
+    /// Purges the entries up to `up_to`, which a snapshot covers.
     async fn purge(&self, replica: &ReplicaState, up_to: EntryId) -> Result<(), GroupError> {
         let started_at = replica.runtime.now();
         loop {
-            // openraft does not come back to a purge that it put off as a leader, and ignores the same index a second time. It
-            // takes a higher one for the end of its snapshot, and tries again.
+            // openraft never resumes a purge that it deferred as leader, and ignores a repeated index. A higher index
+            // is clamped to its snapshot, and triggers a retry.
             self.0.trigger().purge_log(u64::MAX).await.map_err(refused)?;
             let wait = self.0.wait(Some(PURGE_INTERVAL));
             let is_purged =
@@ -181,7 +181,8 @@ impl GroupChanges {
 
 impl ChangeMembers for GroupChanges {
     async fn replace_classic_store(&self, replica: &ReplicaState) {
-        // Members that took over the first snapshot have the entries behind it. They would refuse another copy of the store.
+        // Members that installed the first snapshot have the entries after it. They would refuse another copy of the
+        // store.
         let replaced =
             match (replica.snapshots.current().and_then(|snapshot| snapshot.last), replica.applied.index()) {
                 (Some(last), _) => self.purge(replica, last).await,

@@ -57,7 +57,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Runs openraft's election timer only while this node may vote for itself, and misses its leader's heartbeat.
+/// Enables openraft's election timer only while this node may campaign and has no recent heartbeat.
 pub(crate) fn update_election_timer(raft: &RaftHandle, replica: &ReplicaState) {
     let is_on = !replica.ticker.has_recent_heartbeat() && replica.may_campaign();
     let config = raft.runtime_config();

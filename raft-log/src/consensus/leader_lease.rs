@@ -11,12 +11,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::consensus::types::RaftHandle;
 
-/// The lease of this node, as far as it leads.
+/// This node's lease while it leads.
 #[derive(Debug)]
 pub(crate) struct LeaderLease {
     duration: Duration,
     started_at: Instant,
-    /// Until when the lease is known to last, in microseconds since `began`. openraft's metrics are read only after that time.
+    /// The known end of the lease, in microseconds since `started_at`. openraft's metrics are read only after that.
     valid_until_us: AtomicU64,
 }
 

@@ -1,13 +1,13 @@
-//! Replaces a leader that is gone sooner than openraft's election timeouts do.
+//! Detects a dead leader sooner than openraft's election timeouts do.
 //!
-//! A process that dies closes its connections and its port. A follower whose connection from the leader ends therefore greets the
-//! leader. When the connection is refused, or a proxy closes it before the greeting is answered, the follower gives up the leader's
-//! lease and asks for pre-votes at once. A machine without power or network closes nothing, and answers no probe either: there the
-//! follower asks when the lease is over, instead of another random time later. The system of a leader that is only busy or paused
-//! accepts the probes, and the leader keeps all of the time that openraft gives it.
+//! A dying process closes its connections and its port. So a follower that loses the leader's connection attempts a
+//! handshake. If that is refused, or a proxy closes it without a response, the follower revokes the leader's lease and
+//! requests pre-votes at once. A machine without power or network closes nothing and ignores probes: then the follower
+//! campaigns as soon as the lease ends, without a random delay. The kernel of a busy or paused leader accepts the
+//! probes, so that leader keeps its full timeout.
 //!
-//! No safety rests on this. The other voters grant a pre-vote only when they have lost the leader, too, and the election that
-//! follows is the usual one. A leader that is heard again gets its lease back: see `renewed_lease`.
+//! Safety does not depend on this: other voters grant a pre-vote only if they have lost the leader too, and a normal
+//! election follows. A leader that responds again regains its lease: see `renewed_lease`.
 
 use std::io;
 use std::sync::Arc;
@@ -26,15 +26,15 @@ use crate::net::handshake::{CallError, Channel, Dialer};
 use crate::storage::members::Member;
 use crate::storage::vote::Vote;
 
-/// How long a follower waits for the election that another one has begun, before it begins its own.
+/// The stagger between the followers' campaigns.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(25);
-/// How often each follower asks for pre-votes. After that openraft's timeouts decide.
+/// The pre-vote attempts of each follower. After that openraft's timeouts apply.
 const CAMPAIGN_ROUNDS: u32 = 6;
-/// How long before the end of its lease a silent leader is probed.
+/// How long before the end of its lease an unresponsive leader is probed.
 const PROBE_WINDOW: Duration = Duration::from_millis(100);
 /// The interval between two probes: a single packet may be lost.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Clocks and messages differ by less: the other followers' leases are over, too, when this time has passed.
+/// Covers clock and message skew: after this margin the other followers' leases have ended too.
 const LEASE_MARGIN: Duration = Duration::from_millis(10);
 
 /// What a follower learns about its leader's machine.
@@ -44,7 +44,7 @@ enum ProbeResult {
     Running,
     /// The machine runs, and the leader does not.
     Dead,
-    /// No answer.
+    /// No response.
     Unreachable,
 }
 
@@ -63,7 +63,7 @@ impl LeaderWatch {
     /// Runs as long as the log does.
     pub(crate) async fn run(self) {
         let mut role = RoleWatch::new(&self.raft);
-        // The leader that this node has tried to replace, and the silence that a probe has explained.
+        // The leader that this node has campaigned against, and the last contact after which it has probed.
         let (mut campaigned_against, mut probed_for) = (None, None);
         loop {
             let idle_time = self.idle_time();
@@ -137,17 +137,18 @@ impl LeaderWatch {
         self.replica.stall_guard.leader_idle_time(self.replica.runtime.now())
     }
 
-    /// Finds out why a connection from the leader ended. A proxy accepts connections for a dead process too, and some connect to it
-    /// only when bytes arrive, so this sends a greeting. A machine that does not answer is probed again before the lease ends.
+    /// Finds out why the leader's connection ended. Sends a handshake, because a proxy accepts connections for a dead
+    /// process too, and may dial it only when bytes arrive. An unresponsive machine is probed again before the lease
+    /// ends.
     async fn probe_after_disconnect(&self, leader: u64) -> ProbeResult {
         let member = self.replica.members.read().get(&leader).cloned();
         let Some(member) = member else { return ProbeResult::Running };
-        // A greeting that names no store changes nothing at the leader.
+        // A handshake without a store id has no effect on the leader.
         let member = Member { store: 0, ..member };
         let handshake_result =
             self.dialer.connect(leader, &member, Channel::Handshake, None, self.lease / 3).await;
         let Err(CallError::Io(error)) = handshake_result else { return ProbeResult::Running };
-        // A live leader closes a new connection too when its port is full, but keeps those that it has opened.
+        // A live leader at its connection limit also closes new connections, but keeps those that it opened.
         let has_exited = is_disconnect(&error) && !self.replica.leader_liveness.is_connected(leader);
         if has_exited || error.kind() == io::ErrorKind::ConnectionRefused {
             ProbeResult::Dead
@@ -156,7 +157,7 @@ impl LeaderWatch {
         }
     }
 
-    /// Probes a silent leader until its lease is over.
+    /// Probes an unresponsive leader until its lease ends.
     async fn probe_until_lease_ends(&self, leader: u64) -> ProbeResult {
         let mut probes = Vec::new();
         loop {
@@ -185,19 +186,19 @@ impl LeaderWatch {
         }
     }
 
-    /// Until the leader is heard again, this node grants its pre-vote in spite of the leader's lease.
+    /// Makes this node grant pre-votes despite the leader's lease, until the next contact from the leader.
     async fn revoke_lease(&self, vote: RaftVote, leader: u64) {
         let timeouts = LeaseTimeouts { lease: self.lease, election: self.lease + self.election_min };
         self.replica.renewed_lease.revoke(vote.into(), timeouts, self.replica.runtime.now());
-        // openraft does this for a leader that hands over; the request names a node that will not be elected by it.
+        // openraft drops the lease on a leadership transfer. Naming the dead leader as the target elects nobody.
         let revoked = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
         if let Err(error) = revoked {
             tracing::debug!(%error, "openraft has stopped");
         }
     }
 
-    /// Asks for pre-votes until there is another leader. The followers take turns, and one whose machine is unhealthy leaves the
-    /// first round to the others.
+    /// Requests pre-votes until there is a new leader. The followers take turns, and an unhealthy one skips the first
+    /// round.
     async fn campaign(&self, lost_vote: RaftVote, leader: u64) {
         let mut followers = self.replica.voters.read().clone().unwrap_or_default();
         followers.remove(&leader);

@@ -39,7 +39,7 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 /// How often a write to a full disk is repeated.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a repair may fail for a reason of this replica's own, before it ends so that another one leads.
+/// How long a repair may fail for local reasons before this replica stops, so that another can lead.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The writing side.
@@ -68,8 +68,8 @@ impl LogStore {
         Self { replica, log, callbacks, repair, stamper, prepared_segment: None, checkpointed_to }
     }
 
-    /// Syncs on this thread, once it has appended all entries that have arrived. A follower can answer nothing before the sync
-    /// anyway, and the flush thread would cost two wake-ups (docs/adr/0054).
+    /// Syncs on this thread once all received entries are appended. A follower cannot respond before the sync anyway,
+    /// and the flush thread would cost two wake-ups (docs/adr/0054).
     fn sync_when_idle(&self) {
         let log = self.log.clone();
         spawn(async move {
@@ -78,7 +78,7 @@ impl LogStore {
         });
     }
 
-    /// Has the next segment created in the background, once a segment is half full.
+    /// Creates the next segment in the background once the current one is half full.
     fn prepare_segment(&mut self) {
         let segments = self.log.segments();
         let end = self.log.end();
@@ -89,7 +89,7 @@ impl LogStore {
         }
     }
 
-    /// Has recovery checkpoints saved in the background, each time the log has grown enough.
+    /// Saves recovery checkpoints in the background whenever the log has grown enough.
     fn save_checkpoints(&mut self) {
         let end = self.log.end();
         let interval_bytes = CHECKPOINT_INTERVAL_BYTES.min(self.log.segments().segment_bytes());
@@ -100,8 +100,8 @@ impl LogStore {
         }
     }
 
-    /// Does disk work for openraft, which takes an error for the end of the log. A full disk is no error here: the work is
-    /// repeated until there is room. Meanwhile this replica neither votes nor leads, and the others go on without it.
+    /// Retries `work` until the disk has space, because any storage error is fatal to openraft. Meanwhile this replica
+    /// neither votes nor leads.
     async fn retry_while_disk_full(&self, work: impl Fn() -> Result<(), LogError>) -> io::Result<()> {
         let mut is_logged = false;
         loop {
@@ -117,7 +117,8 @@ impl LogStore {
         }
     }
 
-    /// A cut or a purge finds its entry by the headers before it. This makes one attempt to repair each of those that is committed.
+    /// Tries once to repair each corrupt, committed header before `index`: truncation and purge find their entry
+    /// through those headers.
     async fn repair_headers_up_to(&self, index: u64) {
         let mut repaired = None;
         while let Err(LogError::Corrupt { position, .. }) = self.log.header(index)
@@ -168,7 +169,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let replica = &self.replica;
         let _wait = replica.disk_waits.start();
         *replica.vote_sync_started_at.lock() = Some(replica.runtime.now());
-        // On another thread, so that this one still refuses pre-votes and answers greetings.
+        // On another thread, so that this one can still refuse pre-votes and serve handshakes.
         let log = self.log.clone();
         let saved = replica.runtime.run_blocking_sync(move || log.save_vote(vote)).await;
         *replica.vote_sync_started_at.lock() = None;
@@ -233,17 +234,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 pub(crate) struct LogReader {
     replica: Arc<ReplicaState>,
     repair: Arc<OnlineRepair>,
-    /// Limits how fast a follower gets what it lacks, when this reader serves one.
+    /// Limits the catch-up rate when this reader serves a follower.
     throttle: CatchUpThrottle,
-    /// The index behind the entries that this reader has read for a follower.
+    /// The index after the last entry read for a follower.
     sent_end: u64,
-    /// The position of the last damaged entry that this reader needed, and since when its repair fails.
+    /// The position of the last corrupt entry read, and since when its repair has been failing.
     corruption: Option<(u64, Instant)>,
 }
 
 impl LogReader {
-    /// Makes everything durable, and returns the index behind it. A member without a vote must not hold what a power cut takes
-    /// from the only voter, which would give the same indexes to other entries.
+    /// Flushes the log, and returns the index after its last entry. A learner must not hold entries that the only voter
+    /// can lose in a power cut, because the voter would reuse their indexes.
     async fn durable_end(&self) -> io::Result<u64> {
         let log = self.replica.log.clone();
         let end = log.last().map_or(0, |last| last.index + 1);
@@ -254,8 +255,8 @@ impl LogReader {
         Ok(end)
     }
 
-    /// Reads entries. If one is damaged, this tries to repair it and returns none. It waits for the other members as long as it takes,
-    /// and stops the log if the repair fails for another reason.
+    /// Reads entries, or tries to repair a corrupt one and returns `None`. Waiting for other members never times out; a
+    /// repair that keeps failing for another reason stops the log.
     async fn read_or_repair(
         &mut self,
         range: Range<u64>,
@@ -276,7 +277,7 @@ impl LogReader {
         if failing_since.is_some() {
             tokio::time::sleep(REPAIR_RETRY_INTERVAL).await;
         }
-        // Other members may have another entry in the place of one that is not committed.
+        // Other members may have a different entry at an uncommitted position.
         let repaired = if position < committed_end(replica) {
             self.repair.repair(replica, position).await
         } else {
@@ -293,7 +294,7 @@ impl LogReader {
         Ok(None)
     }
 
-    /// The error that stops the log. The next start finds the damage, and repairs it before openraft reads.
+    /// The error that stops the log. The next start finds the corruption, and repairs it before openraft reads.
     fn fatal_error(&self, corruption: LogError, failed: &GroupError) -> io::Error {
         let text = format!(
             "{corruption}, and its repair failed: {failed}. Check this disk, and start the replica again"
@@ -341,7 +342,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         };
         read_ahead(&self.replica.runtime, self.replica.log.segments(), log_end - lag_bytes..log_end).await;
         let end = if self.replica.is_only_voter() { end.min(self.durable_end().await?) } else { end };
-        // The follower may have rejected these entries because they are damaged. It would do so again.
+        // A resend: the follower may have rejected these entries as corrupt, and would do so again.
         if start < self.sent_end {
             self.replica.log.require_verification();
         }
@@ -349,13 +350,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
             if let Some(entries) = self.read_or_repair(start..end, bytes_max).await? {
                 break entries;
             }
-            // No purge passes a read, so damage would stop retention. openraft sends a heartbeat in place of no entries.
+            // A pending read blocks purges, so corruption would stop retention. For an empty result openraft sends a
+            // heartbeat.
             if start < self.replica.purge_blocked_below.load(Ordering::Relaxed) {
                 self.replica.stalled_at.store(start, Ordering::Relaxed);
                 return Ok(Vec::new());
             }
         };
-        // A power cut that takes a change of members may make this node the only voter again.
+        // A membership change lost in a power cut could make this node the only voter again.
         if entries.iter().any(|entry| entry.get_membership().is_some()) {
             self.durable_end().await?;
         }

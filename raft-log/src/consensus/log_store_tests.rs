@@ -1,4 +1,4 @@
-//! The promises of `log_store`.
+//! Tests of `log_store`.
 
 use disk::Segments;
 use doubles::MemDisk;

@@ -1,5 +1,5 @@
-//! Which members a leader hears from. They acknowledge its heartbeats twenty times a second, so a member that has been silent
-//! for two seconds is down, cut off or stuck.
+//! Tracks on the leader which members are alive. They acknowledge twenty heartbeats a second, so a member that is
+//! unresponsive for two seconds is down, partitioned or stuck.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -7,21 +7,20 @@ use std::time::{Duration, Instant};
 
 use crate::status::{Role, Status};
 
-/// A shorter silence is not reported: a slow disk or a busy machine causes it too.
+/// Shorter gaps are not reported: a slow disk or a busy machine causes them too.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a leader keeps about the members' silence.
 #[derive(Debug, Default)]
 pub(crate) struct MemberLiveness {
-    /// The term in which this node leads, and since when. A member that has not answered in it counts as silent since then.
+    /// The term in which this node leads, and since when. A member without an ack in this term is idle since then.
     leader_since: Option<(u64, Instant)>,
-    /// The members that were reported as silent, and since when.
+    /// The members reported as unresponsive, and since when.
     unresponsive: BTreeMap<u64, Instant>,
 }
 
 impl MemberLiveness {
-    /// Sets in the status which members are alive: a leader knows it of every member, the others only of the leader. `heard` has
-    /// the time since each member's last acknowledgement. Returns a sentence for each change.
+    /// Sets `is_alive` in the status: a leader knows it for every member, others only for the leader. `ack_ages` has
+    /// the time since each member's last ack. Returns a log message for each change.
     pub(crate) fn update(
         &mut self,
         status: &mut Status,

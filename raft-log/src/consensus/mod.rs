@@ -1,4 +1,4 @@
-//! Raft itself: openraft, and the types and traits that it needs. No other folder names openraft's types.
+//! The integration with openraft. No other module uses openraft's types.
 
 pub(crate) mod append_stream;
 pub(crate) mod async_runtime;

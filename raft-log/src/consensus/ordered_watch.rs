@@ -4,13 +4,11 @@ use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender
 use openraft_rt::{OptionalSend, OptionalSync};
 use runtime::watch;
 
-/// Makes channels whose receivers are woken in their order.
+/// Creates watch channels that wake their receivers in order.
 pub(crate) struct OrderedWatch;
 
-/// Changes the value.
 pub(crate) struct Sender<T>(watch::Sender<T>);
 
-/// Follows the value.
 pub(crate) struct Receiver<T>(watch::Receiver<T>);
 
 impl<T> Clone for Sender<T> {

@@ -35,13 +35,13 @@ use crate::storage::snapshots::Snapshot;
 
 /// How long each round trip of a new connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a follower may take for a request to append; its disk may stall.
+/// The AppendEntries timeout; a follower's disk may stall.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a heartbeat. The next one waits for its answer.
+/// The heartbeat timeout. The next heartbeat waits for the previous response.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a call keeps the shared connection from other calls.
+/// How long one call may hold the shared connection.
 const CONNECTION_HOLD_MAX: Duration = Duration::from_millis(1500);
-/// How long a voter may take: it syncs its vote. A candidate loses nothing by this wait, because it keeps asking for pre-votes.
+/// Long, because a voter syncs its vote. The wait costs a candidate nothing: it keeps requesting pre-votes.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -114,12 +114,12 @@ impl PeerEndpoint {
         Ok(connection)
     }
 
-    /// A member is called many times a minute, and may refuse each time: the log has one line when that begins.
+    /// Logs a refusal only when it changes: a member is dialed many times a minute.
     fn log_refusal(&self, error: Option<&CallError>) {
         let refusal = match error {
             None => None,
             Some(CallError::Refused(refusal)) => Some(refusal.clone()),
-            // An unreachable member has not changed its answer.
+            // A connection error does not end a refusal.
             Some(_) => return,
         };
         let mut last = self.refusal.lock();
@@ -133,8 +133,8 @@ impl PeerEndpoint {
         *last = refusal;
     }
 
-    /// The member, once the group knows its store: an acknowledgement of an unknown store is worth nothing. The store of a
-    /// member that was absent when the group was formed may have become known after this client was created.
+    /// The member, once its store id is known: an ack from an unknown store must not count. For a member that was
+    /// absent at bootstrap, the id may have been recorded after this client was created.
     pub(super) fn known_member(&self) -> Result<Member, CallError> {
         if self.member.store != 0 {
             return Ok(self.member.clone());
@@ -154,7 +154,7 @@ impl PeerEndpoint {
 }
 
 impl PeerClient {
-    /// Notes how long a response took, if this client sends heartbeats. Each heartbeat has a stream of its own.
+    /// Records the response time if this client sends heartbeats. Each heartbeat has its own stream.
     pub(super) fn record_round_trip(&self, elapsed: Duration) {
         let replica = &self.peer.replica;
         if self.is_for_heartbeats
@@ -164,7 +164,7 @@ impl PeerClient {
         }
     }
 
-    /// A connection for requests to append.
+    /// A connection for AppendEntries.
     async fn append_connection(&mut self) -> Result<PeerConnection, RPCError<TypeConfig>> {
         match self.idle.take() {
             Some(idle) => Ok(idle),
@@ -203,7 +203,8 @@ impl PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.control(&request, option).await? {
             ControlResponse::Vote { vote, last, is_granted } => {
-                // The voter reports a loss, unless the group is new. A vote that comes after the election has decided nothing.
+                // A granted vote without a last entry reports data loss, unless the group is new. A vote that arrives
+                // after the election decided nothing.
                 let has_entries =
                     |vote_request: &RequestVote| vote_request.last.is_some_and(|last| last.index > 0);
                 if is_granted
@@ -225,8 +226,8 @@ impl PeerClient {
     }
 }
 
-/// Calls over a shared connection. That is kept for the next call, but not while an answer is still to come, which the next caller
-/// would take for its own. A request that has waited `wait_max` for its turn is not sent: it would hold up those of later elections.
+/// Calls over a shared connection. It is not reused while a response is pending, which the next caller would mistake
+/// for its own. A request that has waited `wait_max` for the connection is dropped: it would delay later elections.
 async fn call_shared(
     shared: &Mutex<Option<PeerConnection>>,
     connect: impl Future<Output = Result<PeerConnection, CallError>>,
@@ -249,7 +250,7 @@ async fn call_shared(
     Ok(response)
 }
 
-/// Calls over the kept connection. One that broke since its last use is replaced once.
+/// Calls over the cached connection, and reconnects once if that is broken.
 async fn call_or_connect(
     cached: Option<PeerConnection>,
     connect: impl Future<Output = Result<PeerConnection, CallError>>,
@@ -310,8 +311,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // openraft stops applying and appending while a purge waits for the read of a stream that it has closed, and a read
-        // may wait long for a repair. So the requests end with each change that may close the stream; an open one begins again.
+        // openraft stops applying and appending while a purge waits for a closed stream's read, which may wait long for
+        // a repair. So end the input on every change that may close the stream; an open stream restarts.
         let mut changes = self.peer.replica.ticker.role_changes();
         let mut input = input.take_until(Box::pin(async move { changes.changed().await }));
         Box::pin(async move {
@@ -463,7 +464,7 @@ mod tests {
         Ok(PeerConnection::connect(&Network::Tcp, address, FRAME_BYTES_MAX, TIMEOUT).await?)
     }
 
-    /// A peer that answers with the request itself, and answers each request only when the next one has come.
+    /// A peer that echoes each request only when the next one arrives.
     async fn late_peer(listener: Listener) {
         let mut connections = Vec::new();
         loop {

@@ -1,4 +1,4 @@
-//! Serves the other members: greets them, and hands their requests to openraft.
+//! Serves the other members: performs the handshake, and passes their requests to openraft.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ use crate::storage::entry_header::EntryId;
 use crate::storage::snapshots::Snapshot;
 use crate::storage::vote::Vote;
 
-/// Connections at the same time: a few for each member, and room for members that reconnect.
+/// The connection limit: a few per member, plus headroom for reconnects.
 const CONNECTIONS_MAX: usize = 256;
 const _: () =
     assert!(CONNECTIONS_MAX >= 2 * HANDSHAKES_MAX, "strangers leave half of the places to the members");
@@ -53,13 +53,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests of one connection that are decoded and not yet taken by openraft.
 const QUEUED_REQUESTS_MAX: usize = 4;
 
-/// Bytes of requests that one connection may have waiting for their answers.
+/// The most bytes of pending requests per connection.
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The room that a snapshot needs beside its tables: for small files, and for the queues that are built again.
+/// The free space that a snapshot needs besides its tables: for small files and rebuilt queues.
 const SNAPSHOT_SPACE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The size of a small request beyond raw bytes: above all the members' addresses.
+/// The largest control frame: a raw chunk plus overhead, mainly the members' addresses.
 const CONTROL_BYTES_MAX: usize = RAW_BYTES_MAX + 64 * 1024;
 
 /// Serves the other members for as long as the log runs.
@@ -141,8 +141,7 @@ async fn handshake(
     }
 }
 
-/// Serves one stream of requests to append: reads ahead while earlier requests are written to disk, and answers in
-/// order.
+/// Serves one AppendEntries stream: reads ahead while earlier requests are written to disk, and responds in order.
 async fn serve_append(
     connection: PeerConnection,
     replica: &ReplicaState,
@@ -174,11 +173,12 @@ async fn serve_append(
     ended
 }
 
-/// The requests without an answer yet. Answers come in the order of the requests.
+/// The requests that await a response. Responses come in request order.
 struct PendingAppends<'a> {
     replica: &'a ReplicaState,
     byte_permits: Semaphore,
-    /// The bytes of each. The leader sends no further heartbeat before it has the response to the last one.
+    /// Each request's size, and for a heartbeat a `DiskWait`: the leader sends no further heartbeat until it has the
+    /// response.
     requests: Mutex<VecDeque<(usize, Option<DiskWait<'a>>)>>,
 }
 
@@ -187,7 +187,7 @@ impl<'a> PendingAppends<'a> {
         Self { replica, byte_permits: Semaphore::new(PENDING_BYTES_MAX), requests: Mutex::default() }
     }
 
-    /// Waits until there is room for a request.
+    /// Waits until the request fits the byte limit.
     async fn add(&self, bytes: usize, has_entries: bool) {
         let bytes = bytes.min(PENDING_BYTES_MAX);
         if let Ok(permits) = self.byte_permits.acquire_many(bytes as u32).await {
@@ -241,11 +241,13 @@ async fn read_requests(
         if request.entries.is_empty() {
             record_heartbeat(replica, &request);
         }
+        // A failed append is fatal to openraft, so check the position, the checksum chain and the free space first.
         if starts_at_other_position(&request, replica) {
             return Err(CallError::Failed("an empty log must begin with this group's snapshot".to_owned()));
         }
         chain.check(&replica.log, &request)?;
         reservation.reserve(replica, &request.entries).await?;
+        // Backpressure: stop reading while too many bytes await their response.
         pending.add(bytes, !request.entries.is_empty()).await;
         let request = AppendEntriesRequest {
             vote: request.vote.into(),
@@ -286,7 +288,7 @@ async fn serve_control(
     loop {
         let payload = match connection.reader.read().await? {
             (FrameType::Control, payload) => payload,
-            // Left over from a snapshot that was answered before all of it had arrived.
+            // Left over from a snapshot that got its response before all of it had arrived.
             (FrameType::Raw, _) => continue,
             _ => return Err(CallError::Unexpected),
         };
@@ -334,7 +336,7 @@ async fn serve_control(
                 .await
                 .map(|()| None),
             ControlRequest::Install => Ok(None),
-            // The greeting may be old. The caller connects again, and the new greeting decides.
+            // The handshake may be stale. Close, so that the caller's next handshake decides.
             ControlRequest::Query(_) if has_queried && !are_members(replica, from_store) => return Ok(()),
             ControlRequest::Query(query) => {
                 has_queried = true;
@@ -358,7 +360,7 @@ fn are_members(replica: &ReplicaState, from_store: u128) -> bool {
     replica.exclusion().is_none() && replica.members.read().values().any(|member| member.store == from_store)
 }
 
-/// Has the log's owner answer a question. The first frame shows the caller at once that the connection still works.
+/// Passes a query to the log's owner. An immediate ack shows the caller that the connection works.
 async fn query_owner(
     replica: &ReplicaState,
     writer: &mut FrameWriter,
@@ -380,7 +382,7 @@ fn impossible_term() -> CallError {
     CallError::Failed("the term is implausibly high".to_owned())
 }
 
-/// Answers a request for a vote, or a pre-vote.
+/// Handles a vote or pre-vote request.
 async fn vote(
     replica: &ReplicaState,
     raft: &RaftHandle,
@@ -398,7 +400,8 @@ async fn vote(
     let has_leader = !is_transfer && replica.defers_votes();
     let response = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
         let no_vote = Vote { term: 0, node: replica.node, is_committed: false };
-        // The asker takes over the vote that a refusal names. It should not wait for this disk if the others can elect without it.
+        // The candidate adopts the vote in a refusal. It should not wait for this disk if the others can elect without
+        // this node.
         let is_reported = |own: &Vote| own.is_committed || !missed_leader || replica.is_needed_for_quorum();
         let own = replica.log.vote().filter(is_reported).unwrap_or(no_vote);
         Ok(VoteResponse::new(RaftVote::from(own), replica.log.last().map(LogId::from), false))
@@ -412,7 +415,7 @@ async fn vote(
     let has_loss = voted.map_err(|error| CallError::Failed(error.to_string()))? == Some(true);
     Ok(ControlResponse::Vote {
         vote: response.vote.into(),
-        // A granted vote without a last entry reports a loss. Raft reads the entry only in a refusal.
+        // A granted vote without a last entry reports data loss. Raft reads the entry only in a refusal.
         last: response.last_log_id.map(EntryId::from).filter(|_| !has_loss),
         is_granted: response.vote_granted,
     })
@@ -440,8 +443,7 @@ async fn transfer(
     ))
 }
 
-/// Takes over a snapshot. A leader that missed the answer sends the snapshot again; then this node answers that it has
-/// it.
+/// Installs a snapshot. Idempotent: a leader that missed the response sends the snapshot again.
 async fn install(
     replica: &ReplicaState,
     raft: &RaftHandle,
@@ -456,7 +458,7 @@ async fn install(
     {
         return Ok(ControlResponse::Installed(own));
     }
-    // A snapshot that cannot be installed ends the log. Its tables are written more than once.
+    // A failed install is fatal, so check the space first. The tables are written more than once.
     let room = SNAPSHOT_SPACE_BYTES + 4 * snapshot.state.len() as u64;
     if !replica.log.has_space_for(room) {
         tracing::warn!(

@@ -113,7 +113,7 @@ async fn an_unknown_peer_cannot_change_the_term_by_requesting_votes() {
             let refused = dialer(node, 5).connect(2, &member(store), channel, None, TIMEOUT).await;
             assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         }
-        // A caller that does not wait for the greeting.
+        // A caller that skips the handshake.
         let connect = PeerConnection::connect(&::net::Network::Tcp, &address, 1024, TIMEOUT);
         let response = connect.await.unwrap().call(FrameType::Control, &vote_request(u64::MAX, node)).await;
         assert!(response.is_err());

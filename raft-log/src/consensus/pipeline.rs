@@ -1,7 +1,9 @@
-//! The entries that a leader has in flight, and which of them hold the next one back (docs/design/replication.md#batching). Rules without I/O.
+//! Tracks a leader's in-flight entries, and which of them delay the next batch (docs/design/replication.md#batching).
+//! No I/O.
 //!
-//! A commit takes a round trip, and the time in which the replicas work on the entry: its cost. A batch that waits during this work
-//! saves some of it. A batch that waits during the round trip saves nothing. So an entry counts only for as long as it costs.
+//! Commit latency is a round trip plus the replicas' work on the entry: its cost. Delaying a batch during that work
+//! saves some of the work; delaying it during the round trip saves nothing. So an entry counts as load only for the
+//! duration of its cost.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,18 +14,18 @@ use crate::config::PROPOSAL_BYTES_DEFAULT;
 const ENTRIES_MAX: usize = 48;
 /// A shorter round trip is not worth a timer, so each entry counts until it is committed.
 const ROUND_TRIP_MIN: Duration = Duration::from_micros(500);
-/// An entry costs at least this part of the round trip, which spreads `ENTRIES_MAX` over it.
+/// An entry costs at least the round trip divided by this, which spreads `ENTRIES_MAX` entries over it.
 const ROUND_TRIP_PARTS: u32 = 40;
 
 /// The entries of one term that are in flight, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     entries: VecDeque<InFlightEntry>,
-    /// A moving average of the time from an entry's submission to its end.
+    /// A moving average of the time from submission to completion.
     latency: Duration,
-    /// That time of two recent entries, of which the second was submitted after the end of the first.
+    /// The latencies of two recent entries that did not overlap.
     samples: [Duration; 2],
-    /// When the second of them ended.
+    /// When the second sample completed.
     sampled_at: Option<Instant>,
 }
 
@@ -35,16 +37,16 @@ pub(super) struct InFlightEntry {
     pub(super) is_command: bool,
 }
 
-/// The entries that count.
+/// The in-flight entries that delay the next batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PipelineLoad {
     pub(super) records: LaneLoad,
     pub(super) commands: LaneLoad,
-    /// When the oldest of them stops counting, if that needs no commit.
+    /// When the oldest entry stops counting as load, if that needs no commit.
     pub(super) drops_at: Option<Instant>,
 }
 
-/// The entries of one kind that count.
+/// The load from one kind of entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct LaneLoad {
     pub(super) entries: usize,
@@ -56,7 +58,7 @@ impl Pipeline {
         self.entries.push_back(entry);
     }
 
-    /// Notes that the oldest entry was committed or refused.
+    /// Records that the oldest entry was committed or refused.
     pub(super) fn complete_oldest(&mut self, now: Instant) {
         let Some(entry) = self.entries.pop_front() else { return };
         let elapsed = now - entry.submitted_at;
@@ -67,7 +69,7 @@ impl Pipeline {
         }
     }
 
-    /// How long commits take. One stall of the disks does not count, however many entries it has delayed.
+    /// The commit latency. Ignores a single disk stall, however many entries it delayed.
     pub(super) fn commit_time(&self) -> Duration {
         self.samples[0].min(self.samples[1])
     }
@@ -78,7 +80,8 @@ impl Pipeline {
         self.entries.back().is_some_and(|entry| entry.bytes > PROPOSAL_BYTES_DEFAULT)
     }
 
-    /// All entries count when they have `bytes_max`, or when commits stall: more entries would only have an unknown outcome.
+    /// The current load. All entries count once they total `bytes_max` or commits stall: more entries would only end
+    /// with an unknown outcome.
     pub(super) fn load(&self, now: Instant, round_trip: Duration, bytes_max: usize) -> PipelineLoad {
         // An entry passes the network and the disk of the leader, and then those of a follower. Each is busy for a part of the time.
         let cost = (self.latency.saturating_sub(round_trip) / 4).max(round_trip / ROUND_TRIP_PARTS);

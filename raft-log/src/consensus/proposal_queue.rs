@@ -1,7 +1,7 @@
-//! The proposals that wait for an entry: which of them share the next one, and which have waited too long. Rules without I/O.
+//! The queue of proposals: decides which share the next entry, and which have expired. No I/O.
 //!
-//! Always true: records keep their order, and so do system commands. No command overtakes a record. Each kind has its own places in
-//! the pipeline, and records overtake a command that waits for one, so that commands take nothing from the capacity for records.
+//! Invariant: records keep their order, and so do system commands. No command overtakes a record. Each kind has its own
+//! pipeline slots, and records overtake a command that waits for a slot, so that commands cost records no capacity.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -63,9 +63,9 @@ pub(super) struct ProposalQueue {
     records: ProposalLane,
     commands: ProposalLane,
     last_sequence: u64,
-    /// The load when the task began to wait for a batch that is worth submitting; `None` while it does not wait for proposals.
+    /// The load when the batcher started waiting for a worthwhile batch; `None` while it is not waiting for proposals.
     pub(super) awaited_load: Option<PipelineLoad>,
-    /// Whether a proposal has found the queue empty since the last `is_awaited`.
+    /// Whether a proposal has found the queue empty since the last `should_wake`.
     was_empty: bool,
 }
 
@@ -85,8 +85,9 @@ impl ProposalQueue {
         self.records.queued.len() + self.commands.queued.len()
     }
 
-    /// The kind of the batch to submit beside this load, if any. Each entry costs all replicas the same system calls and wake-ups,
-    /// whatever its size. So a batch that is smaller than the load of its kind waits for more proposals, or until that load falls.
+    /// The kind of batch to submit under this load, if any. Each entry costs all replicas the same system calls and
+    /// wake-ups, whatever its size. So a batch smaller than the load of its kind waits for more proposals, or for that
+    /// load to drop.
     fn next_kind(&self, load: PipelineLoad) -> Option<EntryKind> {
         let BatchLimits { in_flight_max, records_max, bytes_max, .. } = self.limits;
         let has_slot =
@@ -116,8 +117,8 @@ impl ProposalQueue {
         lane.queued.push_back(QueuedProposal { proposal, sequence: self.last_sequence, arrived_at: now });
     }
 
-    /// Whether the queue has no room for this many bytes. Commands take half of the bytes at most, so that large tables never crowd out
-    /// records.
+    /// Whether `bytes` more would overflow the queue. Commands get at most half of the bytes, so that large tables
+    /// never starve records.
     pub(super) fn is_full(&self, kind: EntryKind, bytes: usize) -> bool {
         let bytes_max = self.limits.waiting_bytes_max;
         self.len() >= self.limits.waiting_max
@@ -125,10 +126,11 @@ impl ProposalQueue {
             || (kind == EntryKind::System && self.commands.bytes + bytes > bytes_max / 2)
     }
 
-    /// Whether the task waits for the batch that is there now. True only once for each time that it waits.
+    /// Whether to wake the batcher for the queued proposals. True at most once per wait.
     pub(super) fn should_wake(&mut self, now: Instant) -> bool {
         let was_empty = std::mem::take(&mut self.was_empty);
-        // The first proposal has the task set its timer. A later one may come before that timer, which counts milliseconds.
+        // The first proposal makes the batcher set its timer. A later one may beat that timer, which has millisecond
+        // resolution.
         let is_due = |drops_at: Instant| was_empty || now >= drops_at;
         let should_wake = self
             .awaited_load
@@ -139,7 +141,7 @@ impl ProposalQueue {
         should_wake
     }
 
-    /// Takes the proposals of the entry to submit beside this load, with the time at which the first of them arrived.
+    /// Takes the next batch under this load, with its first proposal's arrival time.
     pub(super) fn take_batch(&mut self, load: PipelineLoad) -> Option<(EntryKind, ProposalBatch, Instant)> {
         if self.next_kind(load)? == EntryKind::System {
             let first = self.commands.pop_if(|_| true)?;
@@ -185,7 +187,7 @@ impl ProposalQueue {
         ProposalBatch { proposals }
     }
 
-    /// Takes the oldest records as long as they [are late](Self::is_expired). A commit takes `commit_time`.
+    /// Takes the oldest records that [have expired](Self::is_expired) and have a deadline.
     pub(super) fn take_expired(&mut self, now: Instant, commit_time: Duration) -> Vec<Proposal> {
         let mut expired = Vec::new();
         let mut retained = Vec::new();

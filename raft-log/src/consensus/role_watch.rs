@@ -1,6 +1,6 @@
-//! Follows this node's role, its vote and the members.
+//! Watches this node's role, its vote and the membership.
 //!
-//! openraft's own channel also changes with each message of a leader, which would wake its readers for every entry.
+//! openraft's own channel also changes with each message from the leader, which would wake its readers for every entry.
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::{RecvError, WatchReceiver};
@@ -20,7 +20,7 @@ struct RoleSnapshot {
     state: ServerState,
     vote: RaftVote,
     leader: Option<u64>,
-    /// The entries with the newest members, and with the newest committed ones.
+    /// The ids of the latest and the latest committed membership entries.
     members: [Option<LogId>; 2],
 }
 

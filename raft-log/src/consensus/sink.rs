@@ -16,15 +16,15 @@ pub type SinkError = Box<dyn Error + Send + Sync>;
 pub struct AppliedEntry {
     /// The kind of the entry.
     pub kind: EntryKind,
-    /// Its term, leader and index; indexes rise by one.
+    /// The entry's term, leader and index; indexes are consecutive.
     pub id: EntryId,
-    /// Where its header begins.
+    /// The position of the entry's header.
     pub position: u64,
-    /// Where its body begins: the first record, for `EntryKind::Records`.
+    /// The position of the body: the first record, for `EntryKind::Records`.
     pub body_position: u64,
     /// Where the entry ends.
     pub end: u64,
-    /// Its body, a slice of the log.
+    /// The body, a slice of the log.
     pub body: Bytes,
     /// How many records the body holds.
     pub count: u32,
@@ -55,8 +55,8 @@ pub struct SnapshotRestore<'a> {
     pub state: &'a [u8],
     /// The id of the last entry in the snapshot.
     pub last: EntryId,
-    /// The first byte that the segments hold. What lies between here and `next_position` is committed, but is not applied
-    /// entry by entry: the sink reads it from the segments, as it reads a classic log.
+    /// The first byte in the segments. The range from here to `next_position` is committed, but not applied entry by
+    /// entry: the sink reads it from the segments, like a classic log.
     pub first_position: u64,
     /// Where the next entry begins, which is applied as usual.
     pub next_position: u64,
@@ -67,10 +67,10 @@ pub trait ApplySink: Send + 'static {
     /// Applies the next entry. On the leader, `completions` holds the proposals that wait for it; the sink completes them
     /// once consumers can see the records. This must be quick, since elections run on the same thread.
     fn apply(&mut self, entry: AppliedEntry, completions: Completions) -> Result<(), SinkError>;
-    /// The index of the last entry whose effects the sink has made durable; after a restart later entries come again.
+    /// The index of the last entry whose effects are durable; later entries are replayed after a restart.
     fn checkpoint(&self) -> Option<u64>;
-    /// The system state after the last applied entry: everything that snapshots keep besides records. The call must be quick,
-    /// like `applied`. Another thread encodes the state later, while the sink goes on.
+    /// Captures the system state after the last applied entry: everything in a snapshot besides records. Must be quick,
+    /// like `apply`. Another thread encodes the state later, while the sink continues.
     fn system_state(&mut self) -> Result<SystemState, SinkError>;
     /// Replaces everything by a snapshot.
     fn restore(&mut self, restore: SnapshotRestore<'_>) -> Result<(), SinkError>;

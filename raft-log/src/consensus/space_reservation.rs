@@ -1,8 +1,8 @@
-//! A follower takes entries only when its disk has room for them.
+//! Reserves disk space on a follower before it accepts entries.
 //!
-//! openraft takes an append that failed for the end of the log. So the task that reads a leader's requests first creates the
-//! segments that they need. Without room it hands nothing on: the follower keeps what it has, still receives heartbeats and
-//! votes, and the leader retries.
+//! A failed append is fatal to openraft. So the task that reads the leader's requests first creates the segments that
+//! they need. Without space it refuses them: the follower keeps its log, still receives heartbeats and votes, and the
+//! leader retries.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::membership::replica::ReplicaState;
 use crate::net::handshake::CallError;
 use crate::storage::entry_header::EntryHeader;
 
-/// The least time before a leader sends again what found no room.
+/// Delays a refusal for lack of space, to slow the leader's retries.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// How far the requests of one connection have been let through.
+/// How far space is reserved for one connection's requests.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReservation {
-    /// The end of the last entry that was let through; it may not be in the log yet.
+    /// The end of the last accepted entry; it may not be in the log yet.
     end: u64,
 }
 
 impl SpaceReservation {
-    /// Makes room for these entries.
+    /// Creates the segments for these entries.
     pub(crate) async fn reserve(
         &mut self,
         replica: &ReplicaState,
@@ -37,15 +37,16 @@ impl SpaceReservation {
         };
         let segments = replica.log.segments();
         let (known_end, end) = (self.end.max(replica.log.end()), last.position + u64::from(last.total_bytes));
-        // Entries that do not continue this log are refused by openraft, and need no room. A segment ends early only behind an
-        // entry: room for the second segment of an empty log would let that log begin there.
+        // openraft refuses entries that do not continue this log, so they need no space. A segment ends early only
+        // after an entry: creating the second segment of an empty log would make that log start there.
         let start = segments.segment_start(known_end);
         if first.position <= known_end
             || ((known_end > start || planted(Bug::EmptyLogBeginsLate))
                 && first.position == start + segments.segment_bytes())
         {
             if end > segments.end() {
-                // Entries from before a snapshot may still arrive. Room for them would let an emptied log begin there.
+                // Entries from before a snapshot may still arrive. Segments for them would make a reset log start
+                // there.
                 let (segments, from) = (segments.clone(), first.position.max(replica.log.end()));
                 let reserve = move || segments.reserve(from, end).map_err(LogError::from);
                 match replica.runtime.run_blocking(reserve).await {
@@ -54,7 +55,7 @@ impl SpaceReservation {
                         tokio::time::sleep(REFUSAL_DELAY).await;
                         return Err(CallError::Failed("not enough disk space for these entries".to_owned()));
                     }
-                    // Any other fault of the disk fails the append too.
+                    // Any other disk error fails the append too.
                     _ => {}
                 }
             }
@@ -94,7 +95,7 @@ mod tests {
         LogEntry::try_from(StoredEntry::new(header, bytes).unwrap()).unwrap()
     }
 
-    /// A leader that takes an emptied replica to be further along sends such an entry.
+    /// A leader sends such an entry when it overestimates a wiped replica's progress.
     #[tokio::test]
     async fn an_empty_log_reserves_no_space_for_an_entry_of_its_second_segment() {
         let empty = TestReplica::new(2).replica(PreviousRun::New);

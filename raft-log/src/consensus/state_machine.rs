@@ -1,8 +1,7 @@
-//! The state machine behind openraft's trait: it hands committed entries to the sink in their order, and takes and installs
-//! snapshots.
+//! openraft's state machine: passes committed entries to the sink in order, and takes and installs snapshots.
 //!
-//! Always true: only committed entries are applied; at each new segment the state before it is saved for retention; a leader is
-//! ready only once it has applied the first, blank entry of its term.
+//! Invariant: only committed entries are applied; the state at each segment boundary is saved for retention; a leader
+//! is ready only once it has applied the blank first entry of its term.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +27,6 @@ use crate::storage::log::ResetPoint;
 use crate::storage::members::MembersAt;
 use crate::storage::snapshots::{Snapshot, UnencodedSnapshot};
 
-/// The state machine.
 pub(crate) struct StateMachine {
     replica: Arc<ReplicaState>,
     /// openraft wants this type to be `Sync`, and a sink is not. The lock is never taken.
@@ -41,8 +39,8 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Begins at the sink's checkpoint, but not behind the end of the log: openraft would take entries that the sink has applied
-    /// and the log has lost for purged ones.
+    /// Starts at the sink's checkpoint, but not after the end of the log: openraft would treat applied entries that the
+    /// log has lost as purged.
     pub(crate) fn open(replica: Arc<ReplicaState>, sink: Box<dyn ApplySink>) -> Result<Self, LogError> {
         let log = &replica.log;
         let snapshot = replica.snapshots.current();
@@ -75,7 +73,7 @@ impl StateMachine {
                 }
                 None => snapshot.map(|snapshot| snapshot.members.clone()).unwrap_or_default(),
             };
-            // openraft reads the log before it publishes the members, and a damaged entry is repaired from one of them.
+            // openraft reads the log before it publishes the members, and a repair during that read needs them.
             if !planted(Bug::RepairUnguided) {
                 replica.members.write().clone_from(&members.members.nodes);
             }
@@ -91,7 +89,7 @@ impl StateMachine {
         }
     }
 
-    /// The owner cannot take an entry back.
+    /// Asserts that `id` is the next committed entry: the owner cannot undo an apply.
     fn assert_next(&self, id: EntryId) {
         let applied = self.applied;
         let follows = applied.is_none_or(|last| last.index + 1 == id.index && last.term <= id.term);
@@ -134,7 +132,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// If the entry at `position` is the first of a segment, has a snapshot of everything before it saved.
+    /// If the entry at `position` starts a segment, saves a snapshot of everything before it in the background.
     fn save_boundary_before(&mut self, position: u64) -> Result<(), LogError> {
         let segments = self.replica.log.segments();
         let start = segments.segment_start(position);
@@ -153,7 +151,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// A snapshot of the present state, behind which the log goes on at `next_position`.
+    /// A snapshot of the current state, after which the log continues at `next_position`.
     fn snapshot(
         &mut self,
         next_position: u64,
@@ -194,8 +192,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Whether the start reaches this snapshot's state through the log. openraft would install a snapshot that is ahead of the
-    /// sink's checkpoint, and the sink would build anew what it has. So openraft gets it only after it has applied those entries.
+    /// Whether startup reaches this snapshot's state by replaying the log. If so, the snapshot is hidden until then:
+    /// openraft would install a snapshot that is ahead of the sink's checkpoint, and the sink would rebuild needlessly.
     fn will_replay_to(&self, snapshot: Option<&Snapshot>) -> Result<bool, LogError> {
         let Some(last) = snapshot.and_then(|snapshot| snapshot.last) else { return Ok(false) };
         let (log, next) = (&self.replica.log, self.applied.map_or(0, |id| id.index + 1));

@@ -18,7 +18,6 @@ use crate::storage::entry_header::EntryKind;
 use crate::storage::members::Member;
 use crate::storage::snapshots::Snapshot;
 
-/// The type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -73,7 +72,7 @@ impl<T: Send + 'static> Responder<TypeConfig, T> for CallbackResponder<T> {
     }
 }
 
-/// The content of an entry, on its way to the log or back from it.
+/// The content of an entry, before it is appended or as read back.
 #[derive(Debug, Clone)]
 pub(crate) enum Payload {
     /// A new leader's first entry.
@@ -132,7 +131,6 @@ impl RaftPayload for Payload {
     }
 }
 
-/// An entry.
 #[derive(Debug, Clone)]
 pub(crate) struct LogEntry {
     pub(crate) id: LogId,

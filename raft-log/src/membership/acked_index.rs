@@ -1,8 +1,8 @@
-//! The last index that the store of each other member has acknowledged to this node.
+//! Tracks the last index that each other member's store has acknowledged to this node.
 //!
-//! A disk can be set back in time, for instance when an old copy of a machine is restored. Its store then lacks entries that it
-//! acknowledged, and cannot know it by itself. The node that was its leader does, and sends the index with the first frame of
-//! every connection. The index is kept in memory only.
+//! A disk can be rolled back, for instance by restoring an old machine image. Its store is then missing acknowledged
+//! entries, and cannot tell. Its former leader can, and sends the index in every handshake. The index is kept only in
+//! memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 pub(crate) struct AckedIndex {
     /// By store: the index plus one; 0 for none.
     next_index: Mutex<BTreeMap<u128, Arc<AtomicU64>>>,
-    /// Whether this node leads. Then no other leader can have cut what was acknowledged to it.
+    /// Whether this node leads. If so, no other leader can have truncated what was acknowledged to it.
     is_leader: AtomicU64,
     /// The committed index plus one, as far as this node knows.
     next_committed: AtomicU64,
@@ -32,7 +32,7 @@ impl AckRecorder {
 }
 
 impl AckedIndex {
-    /// Notes whether this node leads, and how far the log is committed.
+    /// Records whether this node leads, and the commit index.
     pub(crate) fn record_progress(&self, is_leader: bool, committed: Option<u64>) {
         self.is_leader.store(is_leader.into(), Ordering::Relaxed);
         self.next_committed.fetch_max(committed.map_or(0, |index| index + 1), Ordering::Relaxed);
@@ -43,8 +43,8 @@ impl AckedIndex {
         AckRecorder(self.next_index.lock().entry(store).or_default().clone())
     }
 
-    /// The last index that a store must hold, because it acknowledged it to this node. When this node does not lead any more,
-    /// another leader may have cut some of that, but never what is committed.
+    /// The last index that a store must hold, because it acknowledged it to this node. Capped at the commit index once
+    /// this node has lost leadership: another leader may have truncated the rest.
     pub(crate) fn get(&self, store: u128) -> Option<u64> {
         let next = self.next_index.lock().get(&store)?.load(Ordering::Relaxed);
         let is_leader = self.is_leader.load(Ordering::Relaxed) != 0;

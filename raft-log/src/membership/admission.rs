@@ -1,13 +1,16 @@
-//! The leader completes the group. What is missing follows from the log and from the members that it names, so any new leader
-//! goes on where the last one ended:
+//! The leader's task that brings members into the group. The remaining steps follow from the log and its membership, so
+//! any new leader can resume them:
 //!
 //! 1. A snapshot replaces a classic store's records, which cannot be replicated entry by entry.
-//! 2. The leader greets members whose store is unknown. A voter that does not answer loses its vote, and stays a member.
-//! 3. Members that hold all but a few megabytes of the leader's log get their votes if they keep up, unless they are standbys.
-//! 4. A change of voters that an earlier leader began and did not finish is finished.
 //!
-//! Always true: nothing is served while a voter's store is unknown, and such a member is only greeted. So every vote and every
-//! acknowledgement comes from a known store, and a majority never waits for a member that copies the log.
+//! 2. The leader probes members whose store id is unknown. An unresponsive voter becomes a learner.
+//!
+//! 3. Learners that keep up, within a few megabytes of the leader, are promoted, unless they are standbys.
+//!
+//! 4. A joint configuration left by an earlier leader is completed.
+//!
+//! Invariant: nothing is served while a voter's store id is unknown, and such a member gets only handshakes. So every
+//! vote and ack comes from a known store, and a quorum never waits for a member that copies the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,25 +26,21 @@ use crate::net::handshake::{Channel, Dialer};
 use crate::status::{PeerStatus, Role, Status};
 use crate::storage::members::Member;
 
-/// How long a member may take to answer a greeting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the leader checks what is missing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A member that lacks no more than this gets it within moments.
+/// A learner within this lag catches up in moments.
 const PROMOTION_LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// How long a member that holds everything waits for another one that still copies. With both, the group survives the loss of
-/// one.
+/// How long a caught-up learner waits for another that is still copying. Only with both does the group tolerate a
+/// failure.
 const JOINT_PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Changes the group through the log. A change that fails is tried again.
+/// Membership changes through the log. The caller retries a failed change.
 pub(crate) trait ChangeMembers: Send + Sync {
     /// Replaces the classic store with which the log begins by a snapshot.
     fn replace_classic_store(&self, replica: &ReplicaState) -> impl Future<Output = ()> + Send;
-    /// Notes the stores of these members.
+    /// Records the store ids of these members.
     fn record_stores(&self, members: BTreeMap<u64, Member>) -> impl Future<Output = ()> + Send;
-    /// Gives these members a vote.
     fn add_voters(&self, members: BTreeSet<u64>) -> impl Future<Output = ()> + Send;
-    /// Takes the vote from these members.
     fn remove_voters(&self, members: BTreeSet<u64>) -> impl Future<Output = ()> + Send;
 }
 
@@ -71,7 +70,7 @@ pub(crate) async fn run(
                 replica.log.distance_to_end(index + 1).0
             });
             let votes = filter_keeping_up(due, &replica, &dialer, &status).await;
-            // The leader that begins a change of voters also ends it, and at once.
+            // A leader completes its own joint configuration at once, so one that is seen twice is stuck.
             let is_joint_config_stuck =
                 replica.is_changing_voters() && std::mem::replace(&mut was_changing, true);
             if !votes.is_empty() {
@@ -98,10 +97,10 @@ fn awaits_vote(peer: &PeerStatus) -> bool {
     !peer.is_voter && !peer.is_standby
 }
 
-/// The members that get a vote now. `behind` says how many bytes follow an entry.
+/// The learners to promote now. `lag_bytes` gives the bytes after an index.
 ///
-/// An even number of voters survives no more losses than one voter less. So members get their votes together, unless one of them
-/// takes too long.
+/// An even number of voters tolerates no more failures than one voter fewer. So learners are promoted together, unless
+/// one takes too long.
 fn due_promotions(
     peers: &[PeerStatus],
     first_ready: &mut Option<Instant>,
@@ -126,7 +125,7 @@ fn due_promotions(
     ready.into_iter().map(|peer| peer.node).collect()
 }
 
-/// Those of the members that keep up. A majority could need any new voter at once.
+/// Keeps the members that keep up: a quorum could need any new voter at once.
 async fn filter_keeping_up(
     due: BTreeSet<u64>,
     replica: &ReplicaState,
@@ -176,7 +175,7 @@ async fn probe_absent_members(
                     "this member holds messages of its own and cannot join: keep its store, and run mqadmin doctor"
                 );
             }
-            // Entry 0 is left behind by an attempt to form a group; later entries were committed by another group.
+            // Entry 0 is left by a bootstrap attempt; later entries were committed by another group.
             Ok((_, welcome)) if welcome.store == 0 || welcome.last.is_some_and(|last| last.index > 0) => {
                 tracing::error!(
                     node = id,
@@ -207,7 +206,7 @@ async fn probe_absent_members(
 mod tests {
     use super::*;
 
-    /// A voter, or a live member without a vote that lacks this many bytes.
+    /// Voters, then live learners with these lags in bytes.
     fn peers(voters: u64, lags: &[Option<u64>]) -> Vec<PeerStatus> {
         let peer = |node, is_voter, matched| PeerStatus {
             node,

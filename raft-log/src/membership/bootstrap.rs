@@ -1,7 +1,7 @@
-//! Decides from the members' answers which of them the group begins with.
+//! Decides a new group's initial membership from the handshake responses.
 //!
-//! Every member becomes a voter of the first configuration. So two nodes that form the group at the same time need majorities
-//! that overlap, and Raft's first election decides between them. A member that did not answer has no known store yet: see
+//! Every member is a voter of the first configuration. So two nodes that bootstrap concurrently need overlapping
+//! majorities, and the first election decides between them. An unresponsive member has no known store id yet: see
 //! `admission`.
 
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use crate::error::GroupError;
 use crate::net::handshake::{CallError, HandshakeRefusal, Welcome};
 use crate::storage::members::Member;
 
-/// A member that was greeted: its number, its address and its answer; `None` for this node, unless it refuses itself as a founder.
+/// A probed member's id, address and response. The response is `None` for this node, unless it refuses to bootstrap.
 pub(crate) type ProbedMember = (u64, String, Option<Result<Welcome, CallError>>);
 
-/// The members that the group begins with, or why it cannot be formed. `had_data` says whether a member had data when it was last seen.
+/// The initial members, or why the bootstrap is refused. `had_data` says whether a member had data when last seen.
 pub(crate) fn initial_members(
     probed: &[ProbedMember],
     own_member: &Member,

@@ -1,23 +1,24 @@
-//! When a member last had everything that its leader had committed. A leader's figure for that is gone when it is needed most.
+//! Tracks on a follower when it last had everything that its leader had committed. The leader's own lag metric is gone
+//! when it is needed most.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::status::Freshness;
 
-/// With more marks, every second one is dropped. That can only make the member look older.
+/// Beyond this, every second sample is dropped, which can only overestimate the lag.
 const SAMPLES_MAX: usize = 4096;
 /// The longest lag, and the longest pause between heartbeats, of a member that counts as current.
 const CURRENT_LAG_MAX: Duration = Duration::from_secs(1);
 
-/// The indexes that leaders have named as committed, in rising order, each with the last time at which it was the highest.
+/// The commit indexes received from leaders, ascending, each with the last time at which it was the highest.
 #[derive(Debug, Default)]
 pub(crate) struct CommitHistory {
     samples: VecDeque<(u64, Instant)>,
     contact: Option<ContactPeriod>,
 }
 
-/// The first and the last of the newest messages that had no long pause between them.
+/// The latest run of leader messages without a long gap.
 #[derive(Debug, Clone, Copy)]
 struct ContactPeriod {
     first: Instant,
@@ -25,7 +26,7 @@ struct ContactPeriod {
 }
 
 impl CommitHistory {
-    /// Notes a leader's message. One that has waited behind entries names an older index than the heartbeats beside it.
+    /// Records a leader's commit index. A message queued behind entries may carry an older index than the heartbeats.
     pub(crate) fn record(&mut self, committed: u64, applied: Option<u64>, now: Instant) {
         let unbroken = self.contact.filter(|contact| now <= contact.last + CURRENT_LAG_MAX);
         self.contact =
@@ -44,7 +45,7 @@ impl CommitHistory {
         }
     }
 
-    /// The last time at which nothing behind `applied` was committed; `None` if that was before the first message.
+    /// The last time at which nothing after `applied` was committed; `None` if that was before the first message.
     pub(crate) fn caught_up_at(&self, applied: u64) -> Option<Instant> {
         self.samples.iter().take_while(|(index, _)| *index <= applied).last().map(|(_, at)| *at)
     }

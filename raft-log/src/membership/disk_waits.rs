@@ -1,15 +1,15 @@
-//! Keeps a node from taking the time of a sync for a leader's silence (docs/design/replication.md#the-election).
+//! Keeps a node from mistaking a slow sync for a dead leader (docs/design/replication.md#the-election).
 //!
-//! An election waits for the syncs of a candidate and then of a voter, and the next heartbeat waits for the response to the last one.
-//! On slow disks each of these outlasts an election timeout. So a node neither asks for pre-votes nor grants any while others wait for
-//! its disk, and for a moment afterwards, in which their next message arrives.
+//! An election waits for the syncs of a candidate and then of a voter, and each heartbeat waits for the previous
+//! response. On slow disks each of these outlasts an election timeout. So a node neither requests nor grants pre-votes
+//! while others wait for its disk, nor in a grace period afterwards, in which their next message arrives.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use runtime::Runtime;
 
-/// That moment is as long as the wait, so that a quick disk delays no election, and no longer than this.
+/// Caps the grace period, which is otherwise as long as the wait, so that a fast disk delays no election.
 const GRACE_MAX: Duration = Duration::from_millis(300);
 
 /// The waits of other members for this node's disk.
@@ -45,8 +45,8 @@ impl DiskWaits {
         DiskWait { waits: self, started_at: self.runtime.now() }
     }
 
-    /// Defers pre-votes for this time from now, unless that was done in this term. A leader repeats a transfer that fails, and
-    /// only an election ends that.
+    /// Defers pre-votes for `time`, at most once per term: a leader retries a failed transfer until an election ends
+    /// that.
     pub(crate) fn defer_once_per_term(&self, term: u64, time: Duration) {
         let deferred_term = std::mem::replace(&mut self.state.lock().deferred_term, term);
         if deferred_term != term {

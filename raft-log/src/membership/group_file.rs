@@ -1,5 +1,5 @@
-//! The file `group`: the identity of this store's group, and what a take-over has left to do. Earlier releases ignore the file, so it
-//! outlasts a rollback.
+//! The file `group`: the identity of this store's group, and the remaining work of a take-over. Earlier releases ignore
+//! the file, so it survives a rollback.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,10 @@ use crate::error::LogError;
 use crate::storage::codec;
 use crate::storage::members::Member;
 
-/// The content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupState {
     pub(crate) identity: GroupIdentity,
-    /// The identities that this store had before its take-overs. A rival take-over calls it by one of them.
+    /// This store's ids before its take-overs. A competing take-over addresses it by one of them.
     pub(crate) former_stores: Vec<u128>,
     /// The members that this store has superseded: node and address by store.
     pub(crate) superseded: BTreeMap<u128, (u64, String)>,
@@ -26,7 +25,6 @@ pub(crate) struct GroupState {
     pub(crate) superseded_by: Option<u64>,
 }
 
-/// The file, and its content.
 #[derive(Debug, Default)]
 pub(crate) struct GroupFile {
     /// Locked while the file is written.
@@ -35,7 +33,8 @@ pub(crate) struct GroupFile {
 }
 
 impl GroupFile {
-    /// Reads the file in the log's directory. A damaged one stops nothing: the log and the other members repeat what it said.
+    /// Reads the file in the log's directory. A corrupt file is ignored: the log and the other members have the same
+    /// information.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: &Path) -> Self {
         let path = directory.join("group");
         let state = read_or_bak(&*disk, &path, |bytes| codec::decode_file::<GroupState>("group", bytes));
@@ -65,12 +64,12 @@ impl GroupFile {
         state.superseded_by.unwrap_or(state.identity.generation)
     }
 
-    /// Whether this store had that identity before a take-over.
+    /// Whether this store had the id `store` before a take-over.
     pub(crate) fn has_former_store(&self, store: u128) -> bool {
         self.state.read().former_stores.contains(&store)
     }
 
-    /// Whether this store has superseded that one.
+    /// Whether this store has superseded `store`.
     pub(crate) fn has_superseded(&self, store: u128) -> bool {
         self.state.read().superseded.contains_key(&store)
     }
@@ -87,7 +86,7 @@ impl GroupFile {
         change(&mut self.state.write());
         let Some((disk, path)) = &*file else { return Ok(()) };
         let bytes = codec::encode_file("group", &self.get())?;
-        // Twice, because the version before counts when the file is damaged.
+        // Write twice, because the previous version is the fallback for a corrupt file.
         replace_file(&**disk, path, &bytes)?;
         Ok(replace_file(&**disk, path, &bytes)?)
     }

@@ -1,5 +1,5 @@
-//! Limits the connections that have not sent their first frame yet, for each address and in all, so that strangers which connect
-//! and send nothing leave room for the members.
+//! Limits the connections that are still in their handshake, per address and in total, so that idle unknown peers
+//! cannot lock out the members.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The limit of one address.
 const PER_ADDRESS_MAX: usize = 32;
-/// The limit of all addresses together; half of what the port accepts.
+/// Half of the port's connection limit.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 
-/// The connections that have not sent their first frame yet.
+/// Counts the connections in their handshake, by address.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HandshakeLimit(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
-/// One such connection; dropped once it was greeted.
+/// Held by a connection until its handshake is complete.
 #[derive(Debug)]
 pub(crate) struct HandshakePermit {
     limit: HandshakeLimit,

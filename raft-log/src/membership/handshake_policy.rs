@@ -1,9 +1,9 @@
-//! Decides which callers this node talks to.
+//! Decides which handshakes this node accepts.
 //!
-//! Always true: once this node belongs to a group, only a caller that proves that it belongs to the same group can change
-//! anything here. A stranger learns neither the group's name nor the identity of a store. The proof is an identity that only
-//! members get: the caller's own, if this node knows it as a member's; or this node's, for a member that joined while this
-//! node was away. A founder whose attempt has failed belongs to no group yet: a leader learns its identity, as that of an empty store.
+//! Invariant: once this node belongs to a group, only a caller that proves membership of that group can change anything
+//! here. An unknown peer learns neither the group's name nor a store id. The proof is a store id, which only members
+//! get: the caller's own, if this node knows it as a member's; or this node's, for a member that joined while this node
+//! was away. A node whose bootstrap failed belongs to no group yet: it reveals its id to a leader, like an empty store.
 
 use raft_rules::{LeaderRank, LogContent, accepts_bootstrapper};
 
@@ -13,7 +13,7 @@ use crate::net::handshake::{Channel, HandshakeRefusal, Hello, Welcome};
 use crate::status::Exclusion;
 use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
 
-/// Judges a caller's first frame.
+/// Accepts or refuses a caller's hello.
 pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welcome, HandshakeRefusal> {
     let manifest = replica.log.manifest();
     if hello.group != manifest.group {
@@ -46,28 +46,31 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
     if !is_itself && let Some(response) = check_take_over(hello, replica, is_known, knows_own_store) {
         return response;
     }
+    // A node without a group trusts every caller; otherwise a store id must prove membership.
     let is_trusted = !is_formed || is_known || knows_own_store || is_itself;
-    // A caller that names an earlier store of this node belongs to a group. One that names this store may only try to form one.
+    // A caller that names an earlier store of this node belongs to a group. One that names this store may merely be
+    // bootstrapping.
     if hello.acked.is_some() || (hello.to_store != 0 && !knows_own_store) {
         replica.record_member_data(hello.from, true);
     }
+    // The caller expects another store at this address: this disk was wiped or replaced.
     if is_trusted && hello.to_store != 0 && !knows_own_store {
         replica.exclude(Exclusion::StoreReplaced);
         return Err(HandshakeRefusal::StoreReplaced);
     }
     if hello.channel != Channel::Handshake {
         match known_store {
-            // A new member that copies the log meets old members first. The leader may have begun a new group since.
+            // A joining member replays old memberships first. The leader may have started a new group since.
             Some(_) if knows_own_store && (!replica.is_member() || replica.is_standby(manifest.node)) => {}
-            // This node may have missed that the caller's store was replaced. If instead the caller is the replaced store, it lacks
-            // the committed entry that took its vote, and Raft does not elect it.
+            // This node may have missed that the caller's store was replaced. If the caller is the old store instead,
+            // it is missing the committed entry that removed its vote, so Raft does not elect it.
             Some(store) if knows_own_store && store != 0 => {}
-            // The caller may have won a race to found the group, or may have joined just after it.
+            // The caller may have won a bootstrap race, or joined just after it.
             Some(0)
                 if knows_own_store
                     && log_content(&replica.log).is_some_and(LogContent::accepts_contender) => {}
-            // A member whose store the group does not know yet may have been in another group. But while this node holds no
-            // more than its own first entry, its attempt to form a group may have failed, and it talks to every caller.
+            // A member with an unknown store id may come from another group. But while this node holds only its own
+            // first entry, its bootstrap may have failed, so it accepts every caller.
             Some(0) if replica.log.last().is_some_and(|last| last.index > 0) => {
                 return Err(HandshakeRefusal::CallerUnknown);
             }
@@ -87,7 +90,7 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
         return Ok(Welcome { store: manifest.store, is_formed, last: Some(first), ..Welcome::default() });
     }
     if !is_trusted {
-        // A caller that wants to form a group of this name must learn that there is one.
+        // A caller that wants to bootstrap a group of this name must learn that one exists.
         return Ok(Welcome { is_formed, ..Welcome::default() });
     }
     let acked = replica.acked.get(hello.from_store);
@@ -95,7 +98,7 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
     if knows_own_store && !is_itself {
         replica.compare_acked(hello.from, hello.acked);
     }
-    // Two replicas that copy a store must not form a group without it while its leader is down.
+    // Two replicas that copy a leader's store must not bootstrap without it while it is down.
     let is_copying = replica.copy_source().is_some_and(|leader| leader != hello.from);
     Ok(Welcome {
         store: manifest.store,
@@ -107,7 +110,7 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
     })
 }
 
-/// Whether another member with data asks for this store's identity, and this node has only tried to found the group.
+/// Whether another member with data requests this store's id, and this node has only attempted a bootstrap.
 fn should_yield(hello: &Hello, replica: &ReplicaState) -> bool {
     let seeks_store = hello.channel == Channel::Handshake && hello.to_store == 0 && hello.acked.is_some();
     let is_other_member = hello.from != replica.node && replica.members.read().contains_key(&hello.from);
@@ -116,7 +119,7 @@ fn should_yield(hello: &Hello, replica: &ReplicaState) -> bool {
     seeks_store && is_other_member && uncommitted_content(&replica.log).is_some_and(may_yield)
 }
 
-/// The answer to a call that crosses a take-over; `None` for any other.
+/// The response to a handshake between generations; `None` for any other.
 fn check_take_over(
     hello: &Hello,
     replica: &ReplicaState,
@@ -134,7 +137,7 @@ fn check_take_over(
                 && group.identity().is_retired_by(generation)
                 && generation >= group.latest_generation();
             replica.observe_generation(generation);
-            // The other retired members pass the news on too. Only the store that has taken over knows what it needs.
+            // Other retired members relay the generation too. Only the successor knows whether it needs repairs.
             if !is_known {
                 replica.repair_duty.record_call(supplies_repairs);
             }
@@ -145,7 +148,7 @@ fn check_take_over(
         _ if group.has_superseded(hello.from_store) => superseded(),
         (_, None) => None,
         _ if is_known => superseded(),
-        // Empty replicas must not found a group beside the new generation.
+        // Empty replicas must not bootstrap a group beside the new generation.
         (Channel::Handshake, Some(_)) => Some(Ok(Welcome { is_formed: true, ..Welcome::default() })),
         (_, Some(_)) => Some(Err(HandshakeRefusal::UnknownPeer)),
     }

@@ -1,4 +1,4 @@
-//! What a store knows of a group that has not made it a member yet.
+//! Tracks a store that its group has not admitted yet.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -7,19 +7,18 @@ use parking_lot::Mutex;
 
 use crate::status::Exclusion;
 
-/// A group with a majority takes a replaced store in within this time.
+/// A group with a quorum admits a replacement store within this time.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The way of this store into its group.
 #[derive(Debug, Default)]
 pub(crate) struct JoinState {
-    /// Why the store is outside, and since when.
+    /// Why the store is excluded, and since when.
     excluded: Mutex<Option<(Exclusion, Instant)>>,
     is_in_progress: AtomicBool,
 }
 
 impl JoinState {
-    /// Notes why the group does not treat this store as a member. Returns whether that is new.
+    /// Records why the group does not treat this store as a member. Returns whether the reason is new.
     pub(crate) fn exclude(&self, reason: Exclusion, now: Instant) -> bool {
         let mut excluded = self.excluded.lock();
         let is_new = match (excluded.map(|(known, _)| known), reason) {
@@ -33,7 +32,7 @@ impl JoinState {
         is_new
     }
 
-    /// The reason, if an operator has to act. It ends when the store is taken in.
+    /// The exclusion, if an operator has to act. Cleared once the store is admitted.
     pub(crate) fn exclusion(&self, is_admitted: impl FnOnce() -> bool, now: Instant) -> Option<Exclusion> {
         let mut excluded = self.excluded.lock();
         excluded.take_if(|_| is_admitted());
@@ -41,12 +40,12 @@ impl JoinState {
         (reason != Exclusion::StoreReplaced || now >= since + ADMISSION_TIMEOUT).then_some(reason)
     }
 
-    /// Notes that the members in this store's log, if there are any, do not name it.
+    /// Records that the membership in this log, if any, does not list this store.
     pub(crate) fn record_not_listed(&self, is_formed: bool) {
         self.is_in_progress.store(is_formed || self.excluded.lock().is_some(), Relaxed);
     }
 
-    /// Notes that this store has applied members that name it.
+    /// Records that this store has applied a membership that lists it.
     pub(crate) fn record_joined(&self) {
         self.is_in_progress.store(false, Relaxed);
     }

@@ -1,5 +1,5 @@
-//! What a follower knows about how its leader's term ends: whether the leader is still connected, and whether it went silent or
-//! handed over.
+//! Tracks on a follower how its leader's term ends: whether the leader is still connected, became unresponsive, or
+//! transferred leadership.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,14 +9,13 @@ use parking_lot::Mutex;
 /// No leader has this term.
 const NO_TERM: u64 = u64::MAX;
 
-/// The signs of the leaders that this node has followed.
 #[derive(Debug)]
 pub(crate) struct LeaderLiveness {
     /// The number of open connections through which each node sends entries or heartbeats.
     connections: Mutex<BTreeMap<u64, usize>>,
-    /// The last term whose leader stopped sending, unless it was heard again.
+    /// The last term whose leader stopped sending and has not resumed.
     unresponsive_term: AtomicU64,
-    /// The last term whose leader began a transfer. It sends nothing from then on either.
+    /// The last term whose leader started a transfer, after which it also stops sending.
     transfer_term: AtomicU64,
 }
 

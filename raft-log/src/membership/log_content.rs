@@ -1,4 +1,4 @@
-//! Finds out whether a log holds more than an attempt to found a group.
+//! Determines whether a log holds more than a bootstrap attempt.
 
 use raft_rules::LogContent;
 
@@ -22,7 +22,7 @@ pub(crate) fn log_content(log: &LocalLog) -> Option<LogContent> {
     Some(if is_own { LogContent::OwnBootstrap } else { LogContent::SharedBootstrap })
 }
 
-/// The same for a log that knows of no committed entry. Any other log is not read, so frequent callers use this.
+/// Like `log_content`, but `None` without any read if an entry is known to be committed. For frequent callers.
 pub(crate) fn uncommitted_content(log: &LocalLog) -> Option<LogContent> {
     log.committed().is_none().then(|| log_content(log))?
 }

@@ -1,5 +1,5 @@
-//! While this node may not vote, or lacks what the name servers saw, asks the other voters up to which index its store acknowledged the log to them, and which
-//! entry is their last.
+//! Polls the other voters for their last entry, and for the index that this store acknowledged to them. Polls only
+//! while this node may not vote, or is missing a commit that the name servers know.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,7 @@ use crate::net::handshake::{Channel, Dialer};
 use crate::storage::entry_header::EntryId;
 use crate::storage::members::Member;
 
-/// How long a member may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon they are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How soon this task notices that the node lost its right to vote.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +44,7 @@ async fn poll_voters(replica: &ReplicaState, dialer: &Dialer) {
     }
 }
 
-/// Asks one member. Returns its last entry, if it can be reached.
+/// Returns a member's last entry; `None` if it is unreachable.
 async fn fetch_last_entry(
     replica: &ReplicaState,
     dialer: &Dialer,

@@ -1,4 +1,5 @@
-//! Files whose existence says something, such as that a take-over has left work to do (docs/design/membership.md#who-owns-a-broker-name). Earlier releases ignore them.
+//! Marker files, such as for the remaining work of a take-over (docs/design/membership.md#who-owns-a-broker-name).
+//! Earlier releases ignore them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,13 +10,13 @@ use disk::{Disk, DiskError};
 use crate::error::LogError;
 use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
-/// This store has taken over, and has not found all of its log sound yet. Meanwhile no reader skips damage, and the members that it
-/// has superseded are asked to repair it. The record is the position up to which the log is sound.
+/// Set after a take-over until the whole log is verified. Meanwhile no reader skips corruption, and the superseded
+/// members supply repairs. The record is the position verified so far.
 pub(crate) const LOG_CHECK: &str = "log_check";
-/// The store that has superseded this one still checks its log.
+/// Set while the store that superseded this one still checks its log.
 pub(crate) const REPAIR_DUTY: &str = "repair_duty";
 
-/// One such file. The default has no disk, and is not set.
+/// A marker file. The default has no disk, and is not set.
 #[derive(Debug, Default)]
 pub(crate) struct MarkerFile {
     file: Option<(Arc<dyn Disk>, PathBuf)>,
@@ -33,20 +34,20 @@ impl MarkerFile {
         self.is_set.load(Ordering::Relaxed)
     }
 
-    /// `None` if the mark is not set.
+    /// `None` if the marker is not set.
     pub(crate) fn read(&self) -> Option<Result<OpenedSlotFile, LogError>> {
         let (disk, path) = self.file.as_ref().filter(|_| self.is_set())?;
         Some(SlotFile::open(&**disk, path))
     }
 
-    /// Sets the mark durably, with position 0 as its record. After an error it holds until the process ends.
+    /// Sets the marker durably, with position 0 as its record. After an error it stays set in memory.
     pub(crate) fn set(&self) -> Result<(), LogError> {
         self.is_set.store(true, Ordering::Relaxed);
         let Some(OpenedSlotFile { mut file, .. }) = self.read().transpose()? else { return Ok(()) };
         Ok(file.write(&0_u64.to_be_bytes(), true)?)
     }
 
-    /// The removal is not synced: after a power cut, the work is found done again.
+    /// The removal is not synced: if a power cut undoes it, the next start finds the work done.
     pub(crate) fn clear(&self) -> Result<(), LogError> {
         let was_set = self.is_set.swap(false, Ordering::Relaxed);
         let Some((disk, path)) = self.file.as_ref().filter(|_| was_set) else { return Ok(()) };

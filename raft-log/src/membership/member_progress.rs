@@ -1,7 +1,7 @@
-//! Whether a leader can count on a member for a majority.
+//! Checks whether a leader can count on a member for a quorum.
 //!
-//! Neither sign is enough alone. The leader's account of a member that has died is up to two seconds old, and a member with a full disk
-//! answers greetings and heartbeats although it appends nothing.
+//! This takes both a handshake and replication progress. The leader's status of a dead member is up to two seconds old,
+//! and a member with a full disk responds to handshakes and heartbeats but appends nothing.
 
 use std::time::Duration;
 
@@ -11,10 +11,9 @@ use crate::membership::replica::ReplicaState;
 use crate::net::handshake::{Channel, Dialer};
 use crate::status::Status;
 
-/// How long a member may take for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the member answers a greeting, and acknowledges everything that this leader holds now.
+/// Whether the member completes a handshake, and acknowledges everything that this leader holds now.
 pub(crate) async fn is_keeping_up(
     replica: &ReplicaState,
     dialer: &Dialer,
@@ -29,7 +28,7 @@ pub(crate) async fn is_keeping_up(
     let last = replica.log.last().map(|last| last.index);
     let is_caught_up =
         |status: &Status| status.peers.iter().any(|peer| peer.node == node && peer.matched >= last);
-    // The member takes a greeting without this index for the word that its disk has lost nothing.
+    // The member would take a handshake without this index as confirmation that its disk lost nothing.
     let acked = replica.acked.get(member.store);
     dialer.connect(node, &member, Channel::Handshake, acked, STEP_TIMEOUT).await.is_ok()
         && tokio::time::timeout(STEP_TIMEOUT, status.wait_for(is_caught_up))

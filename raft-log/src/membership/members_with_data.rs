@@ -1,7 +1,7 @@
-//! The members that had records or committed entries when this node, which belongs to no group yet, last met them.
+//! Remembers, on a node without a group, which members had records or committed entries when last seen.
 //!
-//! Always true: this node forms no group while one of them does not answer, also after a restart. It would be a second group beside
-//! theirs. A member is forgotten when it answers with an empty store.
+//! Invariant: this node does not bootstrap while such a member is unresponsive, even after a restart, because that
+//! would create a second group. A member is removed when it responds with an empty store.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use std::sync::Arc;
 use disk::{Bug, Disk, DiskError, planted, read_or_bak, replace_file};
 use parking_lot::Mutex;
 
-/// The `acked` of a greeting to an unknown store, by which the caller says that it has data. Earlier releases do not read the field
-/// in such a greeting.
+/// The `acked` value that means "the caller has data" in a handshake to an unknown store. Earlier releases ignore the
+/// field there.
 pub(crate) const HAS_DATA: u64 = 0;
 
-/// A caller chooses its own number. No group has this many members.
+/// Bounds the set, since callers choose their own ids. No group is this large.
 const MEMBERS_MAX: usize = 64;
 
-/// The members, and their file, which has a line with the number of each.
+/// The members' ids, and their file with one id per line.
 #[derive(Debug, Default)]
 pub(crate) struct MembersWithData {
     file: Option<(Arc<dyn Disk>, PathBuf)>,
@@ -44,7 +44,7 @@ impl MembersWithData {
         self.inner.lock().members.contains(&node) && !planted(Bug::FounderForgotten)
     }
 
-    /// Notes durably whether a member has data. After a failed write, the next call writes again.
+    /// Persists whether a member has data. A failed write is retried by the next call.
     pub(crate) fn record(&self, node: u64, has_data: bool) {
         let mut inner = self.inner.lock();
         if !has_data {

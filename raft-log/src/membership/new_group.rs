@@ -1,10 +1,9 @@
-//! Makes the store of one replica the beginning of a new group, when a majority of the old group is gone for good, or when a
-//! copy of the store is restored.
+//! Starts a new group from one replica's store, after the permanent loss of a majority or a restore from a backup.
 //!
-//! Raft cannot do this: without a majority no replica may lead, since the others may hold entries that this store lacks. An
-//! operator decides that these are lost. The store keeps its entries and gets another identity, and one more entry makes this
-//! node the only member. So the new group refuses whatever is left of the old one, and retires it with its later
-//! generation. Called while the log does not run.
+//! Raft cannot do this: without a majority no replica may lead, since the others may hold entries that this store is
+//! missing. An operator decides that those are lost. The store keeps its entries and gets a new id, and one more entry
+//! makes this node the only member. So the new group refuses the rest of the old one, and retires it with its later
+//! generation. The log must be stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,19 +36,20 @@ impl Stamper for NoopStamper {
     fn reset(&mut self) {}
 }
 
-/// The most entries that are read at a time in the search for the last records. It begins with one, because each may be large.
+/// The most entries read at a time in the search for the last records. The search starts with one, because each may be
+/// large.
 const SEARCH_BATCH_MAX: u64 = 64;
 
-/// The terms that a take-over skips. Old members of an earlier release know no generations, nor do RocketMQ's name servers, but every
-/// name server prefers the higher term. A copy skips none: it may be a drill.
+/// The terms that a take-over skips. Members of earlier releases and RocketMQ's name servers know no generations, but
+/// every name server prefers the higher term. A copy skips none: it may be a drill.
 const TERMS_SKIPPED: u64 = 10_000;
 
-/// What the owner knows about a store that begins a new group.
+/// Options for starting a new group.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NewGroupOptions<'a> {
     /// Whether the store is a backup.
     pub is_backup: bool,
-    /// Whether the operator wants the name also from a group that runs.
+    /// Whether to take the broker name even from a running group.
     pub is_forced: bool,
     /// Whether the store is superseded, and becomes a separate group, which retires no member.
     pub is_rescue: bool,
@@ -57,18 +57,18 @@ pub struct NewGroupOptions<'a> {
     pub is_unchecked: bool,
     /// The latest generation that the name servers know.
     pub known_generation: u64,
-    /// The entries of a survivor that continue the log.
+    /// Entries from a surviving member that continue the log.
     pub missing: &'a [Bytes],
 }
 
-/// A group that has begun.
+/// Describes a newly started group.
 #[derive(Debug, Clone)]
 pub struct NewGroupInfo {
-    /// The number of its entries.
+    /// The number of entries.
     pub entries: u64,
-    /// Its identity.
+    /// The group's identity.
     pub identity: GroupIdentity,
-    /// The body of its last entry with records.
+    /// The body of the last entry with records.
     pub last_records: Option<Bytes>,
 }
 
@@ -99,7 +99,7 @@ pub fn start_new_group(
             NewEntry { id: EntryHeader::check(bytes)?.id, content: EntryContent::Stored(bytes.clone()) };
         log.append([entry], &mut NoopStamper, |_| {})?;
     }
-    // Once the store has another identity, the survivor supplies nothing again.
+    // Flush first: once the store has a new id, the survivor no longer supplies these entries.
     log.flush()?;
     let last = log.last().ok_or(LogError::NoGroup)?;
     let last_records = log.drop_checkpoints_if_corrupt(last_records(&log, last.index))?;
@@ -137,7 +137,7 @@ pub fn start_new_group(
     let members = Members { voters: vec![BTreeSet::from([node])], nodes };
     let id = EntryId { term, node, index: last.index + 1 };
     log.append([NewEntry { id, content: EntryContent::Members(members) }], &mut NoopStamper, |_| {})?;
-    // No member is left that knows of an entry which this store lacks.
+    // No remaining member has an entry that this store is missing.
     let eligibility = SlotFile::open(&**disk, &config.directory.join("vote_eligibility"))?;
     let eligibility = VoteEligibility::open(eligibility, PreviousRun::LostEntries)?;
     eligibility.record_loss(DataLoss::Restore)?;
@@ -146,7 +146,7 @@ pub fn start_new_group(
     Ok(NewGroupInfo { entries: last.index + 1, identity: file.identity(), last_records })
 }
 
-/// Begins the next generation, and notes the members that it supersedes.
+/// Starts the next generation, and records the members that it supersedes.
 fn take_over(
     state: &mut GroupState,
     members: Members,
@@ -156,7 +156,7 @@ fn take_over(
 ) {
     let seconds = config.runtime.unix_ms().unsigned_abs() / 1000;
     state.identity = state.identity.taken_over(options.known_generation, seconds, config.runtime.random());
-    // A store that retires the old members must also get their name at once, or no group would serve.
+    // A store that retires the old members must also get their broker name at once, or no group would serve.
     let retires = |(node, member): (&u64, &Member)| {
         *node != config.node && config.peer_addresses.get(node) == Some(&member.address)
     };

@@ -1,8 +1,8 @@
-//! The lease that a follower grants again to a leader that it had taken for dead.
+//! Restores the lease of a leader that a follower wrongly presumed dead.
 //!
-//! A follower that finds its leader's port closed makes openraft give up the leader's lease, and openraft does not renew it in that
-//! term. If a firewall refused the probe and the leader lives, this follower would from then on support every election. So it keeps
-//! the lease itself, by openraft's rules, as soon as it hears from that leader again.
+//! A follower that finds its leader's port closed makes openraft drop the lease, and openraft does not renew it in that
+//! term. If only a firewall refused the probe, this follower would then support every election. So once it hears from
+//! that leader again, it enforces the lease itself, by openraft's rules.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::storage::vote::Vote;
 
-/// The lease that openraft no longer keeps, if there is one.
+/// The lease that openraft no longer tracks, if any.
 #[derive(Debug, Default)]
 pub(crate) struct RenewedLease(Mutex<Option<RevokedLease>>);
 
@@ -23,29 +23,30 @@ struct RevokedLease {
     renewed_from: Instant,
 }
 
-/// For how long after its leader's last message a follower holds back.
+/// Timeouts that count from the leader's last message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaseTimeouts {
-    /// It grants no vote: the length of the lease.
+    /// The follower grants no vote for this long.
     pub(crate) lease: Duration,
-    /// It asks for no vote.
+    /// The follower requests no vote for this long.
     pub(crate) election: Duration,
 }
 
 impl RenewedLease {
-    /// Notes that this leader's process seems to have ended. Its last messages may still wait to be read, and renew nothing.
+    /// Records that this leader's process seems dead. Its last messages may still be unread, and must not renew the
+    /// lease.
     pub(crate) fn revoke(&self, leader: Vote, timeouts: LeaseTimeouts, now: Instant) {
         *self.0.lock() = Some(RevokedLease { leader, timeouts, renewed_from: now + timeouts.lease });
     }
 
-    /// Notes that the leader's machine does not answer: the election need not wait for its timeout.
+    /// Records that the leader's machine is unreachable: the election need not wait for its timeout.
     pub(crate) fn expire(&self, now: Instant) {
         if let Some(revoked) = &mut *self.0.lock() {
             revoked.renewed_from = now;
         }
     }
 
-    /// The timeouts that count from `heard`, the time of the last message, if that has renewed the lease of the leader with this vote.
+    /// The timeouts, if the message at `last_contact` has renewed the lease of `leader`.
     pub(crate) fn timeouts(&self, leader: Option<Vote>, last_contact: Instant) -> Option<LeaseTimeouts> {
         let revoked = (*self.0.lock()).filter(|_| !planted(Bug::LeaseUnrenewed))?;
         (leader == Some(revoked.leader) && last_contact > revoked.renewed_from).then_some(revoked.timeouts)

@@ -1,4 +1,5 @@
-//! Whether the store that has superseded this one may still need its entries. An operator moves a store away once it does not.
+//! Tracks whether this retired store's successor may still need its entries for repairs. Once it does not, an operator
+//! can remove the store.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +7,10 @@ use parking_lot::Mutex;
 
 use crate::membership::marker_file::MarkerFile;
 
-/// A successor that checks its log calls within this time. The news of its take-over may come first.
+/// A successor that checks its log calls within this time. Another member may report the take-over first.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the successor has said last. It outlasts a restart, because the successor may be down too.
+/// Whether the successor last asked for repairs. Persisted, because the successor may be down too.
 #[derive(Debug, Default)]
 pub(crate) struct RepairDuty {
     marker: MarkerFile,
@@ -22,7 +23,7 @@ impl RepairDuty {
         Self { marker, expected_until: Mutex::default() }
     }
 
-    /// Notes that this store has learnt of a later generation. What an earlier successor needed no longer counts.
+    /// Records that this store has learned of a later generation. An earlier successor's needs no longer count.
     pub(crate) fn expect_call(&self, now: Instant) {
         self.record_call(false);
         *self.expected_until.lock() = Some(now + FIRST_CALL_TIMEOUT);

@@ -41,16 +41,15 @@ use crate::storage::vote::Vote;
 /// How many entries may be in flight to a replica that keeps up with a busy leader.
 const IN_FLIGHT_ENTRIES_MAX: u64 = 10_000;
 
-/// A longer sync makes a node no more patient: it may never end.
+/// Caps the sync time by which a node extends its timeouts: a sync may never end.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// How the log's owner answers the questions of other members.
+/// The log owner's handler for other members' queries.
 pub trait QueryHandler: Send + Sync + std::fmt::Debug {
     /// Runs on the log's own thread, so it must not block.
     fn handle(self: Arc<Self>, query: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 }
 
-/// The replica.
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) runtime: Runtime,
@@ -66,11 +65,11 @@ pub(crate) struct ReplicaState {
     pub(crate) status_changed: Notify,
     /// The members in the last metrics; none before the group is formed.
     pub(crate) members: RwLock<BTreeMap<u64, Member>>,
-    /// The voters in the last metrics; `None` before openraft has named them.
+    /// The voters in the last metrics; `None` before openraft has reported them.
     pub(crate) voters: RwLock<Option<BTreeSet<u64>>>,
-    /// Whether the group is between two sets of voters, and needs a majority of both.
+    /// Whether the group is in a joint configuration.
     is_changing_voters: AtomicBool,
-    /// Held while this node takes over a snapshot: a leader that missed the answer sends it again.
+    /// Held while this node installs a snapshot: a leader that missed the response sends it again.
     pub(crate) installing: tokio::sync::Mutex<()>,
     /// The last term whose first, blank entry this node appended and applied.
     blank_term: AtomicU64,
@@ -80,7 +79,7 @@ pub(crate) struct ReplicaState {
     pub(crate) acked: AckedIndex,
     pub(crate) stall_guard: StallGuard,
     pub(crate) disk_waits: DiskWaits,
-    /// Since when openraft waits for the sync of a vote, and does nothing else.
+    /// Since when openraft is blocked on the sync of a vote.
     pub(crate) vote_sync_started_at: Mutex<Option<Instant>>,
     pub(crate) ticker: Ticker,
     pub(crate) renewed_lease: RenewedLease,
@@ -95,20 +94,21 @@ pub(crate) struct ReplicaState {
     pub(crate) has_retired: Notify,
     /// See [`LOG_CHECK`](crate::membership::marker_file::LOG_CHECK).
     pub(crate) log_check: MarkerFile,
-    /// What that check has not read yet. It is unknown, and so the maximum, before the check begins.
+    /// The bytes that `log_check` has yet to read; `u64::MAX` before it starts.
     pub(crate) unread_bytes: AtomicU64,
     pub(crate) repair_duty: RepairDuty,
     pub(crate) authenticator: Arc<PeerAuthenticator>,
     pub(crate) bulk_budget: Arc<BulkBudget>,
     pub(crate) round_trips: Mutex<RoundTrips>,
     pub(crate) commit_history: Mutex<CommitHistory>,
-    /// A standby that lacks an entry below this index holds up a purge, and gets a snapshot instead.
+    /// A standby that is missing an entry below this index blocks a purge, and gets a snapshot instead.
     pub(crate) purge_blocked_below: AtomicU64,
-    /// So does any member that waits at damage for the entry with this index.
+    /// The index at which corruption stalls a member's replication and blocks a purge. That member gets a snapshot
+    /// instead.
     pub(crate) stalled_at: AtomicU64,
     /// Notified when a connection ends through which a leader sent entries or heartbeats.
     pub(crate) leader_disconnected: Notify,
-    /// The worst that the owner knows against this node as the next leader.
+    /// The owner's most severe obstacle to this node leading.
     pub(crate) obstacle: Mutex<Option<LeaderObstacle>>,
     /// The term of a leader whose requests this node refuses, because that leader serves no clients.
     pub(crate) rejected_term: Mutex<Option<u64>>,
@@ -121,14 +121,14 @@ pub(crate) struct ReplicaState {
     pub(crate) expired_before: AtomicU64,
     /// See [`RaftLogConfig::needed_from`](crate::RaftLogConfig::needed_from).
     pub(crate) needed_from: Arc<AtomicU64>,
-    /// Whether openraft has taken over the recovered log.
+    /// Whether openraft has finished starting on the recovered log.
     pub(crate) is_running: AtomicBool,
     pub(crate) join_state: JoinState,
     /// The leader's last index in its last request, plus one; 0 before there was any.
     leader_next: AtomicU64,
 }
 
-/// An index and the position behind its entry. One thread writes it, any thread reads it.
+/// The last applied index and the end of its entry. One thread writes, any thread reads.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedProgress {
     /// The index plus one; 0 for none.
@@ -228,7 +228,7 @@ impl ReplicaState {
         !self.members.read().is_empty() || self.copy_source().is_some()
     }
 
-    /// Whether this store has joined an import, and no group has taken it in yet.
+    /// Whether this store has joined an import, and no group has admitted it yet.
     pub(crate) fn awaits_import(&self) -> bool {
         self.is_import && !self.is_formed() && !self.has_data()
     }
@@ -239,7 +239,7 @@ impl ReplicaState {
         self.log.last().is_none().then_some(vote.node)
     }
 
-    /// Notes the voters, and whether they are about to change.
+    /// Records the voters, and whether the configuration is joint.
     pub(crate) fn set_voters(&self, voters: &BTreeSet<u64>, are_changing: bool) {
         if self.voters.read().as_ref() != Some(voters) {
             *self.voters.write() = Some(voters.clone());
@@ -251,22 +251,23 @@ impl ReplicaState {
         self.is_changing_voters.load(Ordering::Relaxed)
     }
 
-    /// Whether this node alone has a vote. What its disk loses is lost then.
+    /// Whether this node is the only voter, so that its disk has the only copy that counts.
     pub(crate) fn is_only_voter(&self) -> bool {
         self.voters.read().as_ref().is_some_and(|voters| voters.iter().eq([&self.node]))
     }
 
-    /// Whether the members name this node with this store. A store that copies the log passes members that name its predecessor.
+    /// Whether the membership lists this node with this store id. While catching up, a store replays memberships that
+    /// list its predecessor.
     pub(crate) fn is_member(&self) -> bool {
         self.members.read().get(&self.node).is_some_and(|own_member| own_member.store == self.store)
     }
 
-    /// Whether this node may ask for votes, which counts its own.
+    /// Whether this node may campaign, which includes voting for itself.
     pub(crate) fn may_campaign(&self) -> bool {
         self.is_member() && self.eligibility.may_vote_for(self.log.last())
     }
 
-    /// Notes that the group does not treat this node as a member. Returns whether the reason is new.
+    /// Records that the group does not treat this node as a member. Returns whether the reason is new.
     pub(crate) fn exclude(&self, reason: Exclusion) -> bool {
         let is_new = self.join_state.exclude(reason, self.runtime.now());
         if is_new {
@@ -337,7 +338,7 @@ impl ReplicaState {
         self.chosen_snapshot.lock().take()
     }
 
-    /// The worst that speaks against this node as the next leader.
+    /// The most severe obstacle to this node leading.
     pub(crate) fn obstacle(&self) -> Option<LeaderObstacle> {
         let obstacles = [
             *self.obstacle.lock(),
@@ -376,8 +377,8 @@ impl ReplicaState {
         }
     }
 
-    /// Notes a leader's request, whose sender holds entries up to `last`. It does not count if this node has voted for
-    /// another candidate since: the old leader need not have the entries that were acknowledged to the new one.
+    /// Records a request from a leader whose last index is `last`. That index is ignored if this node has since voted
+    /// for another candidate: the old leader may be missing entries acknowledged to the new one.
     pub(crate) fn record_leader(&self, vote: Vote, last: u64) {
         self.stall_guard.record_leader(self.runtime.now());
         self.leader_liveness.record_contact(vote.term);
@@ -387,17 +388,17 @@ impl ReplicaState {
         }
     }
 
-    /// Whether this node refuses votes because of a lease that openraft does not know.
+    /// Whether this node refuses votes because of a `RenewedLease`.
     pub(crate) fn defers_votes(&self) -> bool {
         self.is_in_renewed_lease(|timeouts| timeouts.lease)
     }
 
-    /// Whether it is too early for an election because of such a lease.
+    /// Whether a `RenewedLease` defers this node's election.
     pub(crate) fn defers_election(&self) -> bool {
         self.is_in_renewed_lease(|timeouts| timeouts.election)
     }
 
-    /// Whether a leader or a candidate may be on its way, which this node has not heard because of its own pause or its own disk.
+    /// Whether this node's own stall or slow disk may have delayed a message from a leader or candidate.
     pub(crate) fn may_have_missed_leader(&self) -> bool {
         self.stall_guard.may_have_missed_leader(self.runtime.now()) || self.disk_waits.defers_pre_votes()
     }
@@ -427,8 +428,8 @@ impl ReplicaState {
         timeouts.is_some_and(|timeouts| idle_time < timeout(timeouts))
     }
 
-    /// Whether a group that is formed without this node would lose records or committed entries. Entry 0 is left behind by every
-    /// attempt to form a group.
+    /// Whether a bootstrap without this node would lose records or committed entries. Entry 0 does not count: every
+    /// bootstrap attempt leaves it.
     pub(crate) fn has_data(&self) -> bool {
         self.log.starts_with_classic_store() || self.has_entries()
     }
@@ -438,7 +439,7 @@ impl ReplicaState {
         self.log.last().is_some_and(|last| last.index > 0)
     }
 
-    /// Notes whether another member has data, as long as this node could form a group.
+    /// Records whether another member has data, as long as this node could bootstrap a group.
     pub(crate) fn record_member_data(&self, node: u64, has_data: bool) {
         if node != self.node && self.members.read().is_empty() {
             self.members_with_data.record(node, has_data);
@@ -450,15 +451,15 @@ impl ReplicaState {
         self.leader_next.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    /// Whether a leader has called, and this node lacks few of its entries.
+    /// Whether a leader has called, and this node lags by few entries.
     pub(crate) fn is_near_leader(&self) -> bool {
         let next = self.log.last().map_or(0, |last| last.index + 1);
         let leader_next = self.leader_next.load(Ordering::Relaxed);
         leader_next > 0 && next + IN_FLIGHT_ENTRIES_MAX >= leader_next
     }
 
-    /// Notes a member's answer that nothing is missing here. Without a member, checks whether the group has no other voter to
-    /// ask.
+    /// Records a member's confirmation that no entry is missing here. With `None`, checks whether any confirmation is
+    /// needed.
     pub(crate) fn confirm_complete(&self, member: Option<u64>) {
         if self.eligibility.awaits_confirmation() {
             // With this many other voters, this node is part of a majority.

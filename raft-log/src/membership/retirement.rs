@@ -1,8 +1,8 @@
-//! Spreads the news of a take-over. The store that took over calls the members that it has superseded, a retired store calls its own,
-//! and each side of such a call retires if the other knows a later generation than its own. The calls also tell the superseded members
-//! whether their stores are still needed for repairs.
+//! Notifies the old members of a take-over. The successor calls the members that it superseded, and a retired store
+//! calls its own members. Either side retires if the other knows a later generation. The calls also tell superseded
+//! members whether they are still needed for repairs.
 //!
-//! Always true: only a node that knows this store's identity can retire it. A name server cannot.
+//! Invariant: only a node that knows this store's id can retire it. A name server cannot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,7 @@ use crate::membership::replica::ReplicaState;
 use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
 use crate::storage::members::Member;
 
-/// How long a member may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon a member that did not answer is called again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The calls end so many seconds after the take-over. A member that returns later calls by itself.
 const NOTIFY_WINDOW_SECONDS: u64 = 30 * 24 * 3600;
@@ -72,7 +70,7 @@ async fn notify(
     call(replica, dialer, node, member, Channel::Retire { generation }).await.is_ok()
 }
 
-/// Succeeds if the member has heard it, or another store has its address by now.
+/// Succeeds if the member got the handshake, or another store has its address.
 async fn call(
     replica: &ReplicaState,
     dialer: &Dialer,

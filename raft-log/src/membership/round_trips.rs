@@ -1,11 +1,12 @@
-//! The distance from a leader to its followers, measured with heartbeats.
+//! Measures a leader's round-trip times to its followers with heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use raft_rules::Quorum;
 
-/// A member's round trip is the shortest of so many. The others may have waited for a core, a disk or a queue.
+/// A member's round trip is the minimum of this many samples: the others may include waits for a core, a disk or a
+/// queue.
 const SAMPLES: usize = 12;
 
 /// The latest round trips to each member.
@@ -16,14 +17,14 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Notes how long a heartbeat to `node` took. One that failed takes `Duration::MAX`.
+    /// Records a heartbeat's round trip; `Duration::MAX` for a failure.
     pub(crate) fn record(&mut self, node: u64, elapsed: Duration, voters: &BTreeSet<u64>) {
         let latest = self.by_node.entry(node).or_default();
         latest.push_front(elapsed);
         latest.truncate(SAMPLES);
         self.by_node.retain(|node, _| voters.contains(node));
         let shortest = self.by_node.values().filter_map(|latest| latest.iter().copied().min());
-        // The leader has no distance to itself.
+        // The leader itself counts with zero.
         let mut shortest =
             Vec::from_iter(shortest.filter(|elapsed| *elapsed < Duration::MAX).chain([Duration::ZERO]));
         shortest.sort_unstable();

@@ -1,19 +1,19 @@
-//! Keeps a node that was stalled from taking its own pause for the leader's silence.
+//! Keeps a stalled node from mistaking its own pause for a dead leader.
 //!
-//! On an overloaded machine a process may get no core for some hundred milliseconds. The leader's messages have arrived meanwhile,
-//! but are not read yet, while the election timeout has passed. So after a pause of its own a node first waits for the leader's
-//! messages. If none comes for `LEADER_IDLE_MAX`, elections go on whatever stalls this node.
+//! On an overloaded machine a process may be descheduled for hundreds of milliseconds. The election timeout then passes
+//! while the leader's messages wait unread. So after a stall a node first waits for those messages. If none comes for
+//! `LEADER_IDLE_MAX`, elections proceed despite stalls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often a node without a leader's heartbeats checks whether it gets a core.
+/// How often a node without heartbeats checks for a stall.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A check that is this much late shows that the node was stalled.
 const STALL_MIN: Duration = Duration::from_millis(60);
-/// How long the node then waits for the leader: a few heartbeats.
+/// How long a node waits for the leader after a stall: a few heartbeats.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
-/// No other node is elected during a shorter pause, so that what arrived meanwhile is still the newest.
+/// No election completes during a shorter pause, so the messages that arrived meanwhile are not stale.
 const STALE_PAUSE_MIN: Duration = Duration::from_millis(400);
 /// After this time without a leader's message there is no leader.
 const LEADER_IDLE_MAX: Duration = Duration::from_secs(3);
@@ -41,13 +41,13 @@ impl StallGuard {
         now.saturating_duration_since(self.started_at).as_millis() as u64
     }
 
-    /// Notes that the log's own task runs, and when it will run again at the latest.
+    /// Records that the log's own task runs, and when it is due next.
     pub(crate) fn record_run(&self, now: Instant, due: Instant) {
         self.check(now);
         self.due.store(self.since_start(due), Ordering::Relaxed);
     }
 
-    /// How long the log's own tasks have not run: a disk that hangs stalls them.
+    /// How long the log's own tasks are overdue, for instance because a disk hangs.
     pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
         Duration::from_millis(self.since_start(now).saturating_sub(self.due.load(Ordering::Relaxed)))
     }
@@ -65,13 +65,12 @@ impl StallGuard {
         }
     }
 
-    /// Notes that the leader's process is gone, so no stall so far has hidden its messages.
+    /// Records that the leader's process is dead, so no past stall has hidden its messages.
     pub(crate) fn record_leader_dead(&self, now: Instant) {
         self.check(now);
         self.grace_until.store(0, Ordering::Relaxed);
     }
 
-    /// Notes a leader's message.
     pub(crate) fn record_leader(&self, now: Instant) {
         self.last_leader_contact.store(self.since_start(now), Ordering::Relaxed);
     }

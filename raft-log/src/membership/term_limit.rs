@@ -1,9 +1,9 @@
-//! How far a term may jump.
+//! Limits how far a term may jump.
 //!
-//! Raft adopts any higher term that it receives, and each election needs a higher one. So one message with the highest possible
-//! number would end all elections for ever. Real terms rise by one with each election: a replica that was away while its group
-//! elected leaders once a second for half a year is still within the limit, and to use up all numbers in steps of the limit takes
-//! 2^40 messages. Refusing a message is always safe, since Raft allows for lost messages.
+//! Raft adopts any higher term, and each election needs a higher one, so a single message with the maximum term would
+//! end elections forever. Real terms rise by one per election: a replica that missed one election per second for half a
+//! year is within the limit, and exhausting the terms takes 2^40 messages. Refusing a message is always safe, since
+//! Raft tolerates lost messages.
 
 use crate::membership::replica::ReplicaState;
 use crate::storage::vote::Vote;

@@ -1,5 +1,5 @@
-//! The moments at which the log's thread is awake anyway: for each heartbeat, and at least eight times a second. Periodic tasks run
-//! then, and need no timers of their own.
+//! Ticks whenever the log's thread is awake anyway: for each heartbeat, and at least eight times a second. Periodic
+//! tasks run on ticks, and need no timers of their own.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,7 +10,6 @@ use tokio::sync::Notify;
 
 use crate::storage::vote::Vote;
 
-/// The pulse of one replica.
 #[derive(Debug)]
 pub(crate) struct Ticker {
     ticks: watch::Sender<Instant>,
@@ -33,7 +32,6 @@ impl Ticker {
         }
     }
 
-    /// Notes a leader's heartbeat.
     pub(crate) fn record_heartbeat(&self, leader: Vote, now: Instant) {
         *self.last_heartbeat.lock() = Some((leader, now));
         self.heartbeat_received.notify_one();
@@ -43,7 +41,7 @@ impl Ticker {
         *self.last_heartbeat.lock()
     }
 
-    /// Waits for a heartbeat; for the one task that calls `beat`.
+    /// Waits for a heartbeat; only for the task that calls `tick`.
     pub(crate) async fn wait_for_heartbeat(&self) {
         self.heartbeat_received.notified().await;
     }
@@ -56,22 +54,22 @@ impl Ticker {
         self.has_recent_heartbeat.load(Ordering::Relaxed)
     }
 
-    /// Notes that this node's role, its vote or the members have changed.
+    /// Signals a change of this node's role, its vote or the membership.
     pub(crate) fn notify_role_change(&self) {
         let _ = self.role_changes.send(());
     }
 
-    /// Follows such changes from now on.
+    /// Subscribes to `notify_role_change`.
     pub(crate) fn role_changes(&self) -> watch::Receiver<()> {
         self.role_changes.subscribe()
     }
 
-    /// Lets the tasks run whose time has come.
+    /// Wakes the tasks that are due.
     pub(crate) fn tick(&self, now: Instant) {
         let _ = self.ticks.send(now);
     }
 
-    /// Waits for the first beat that is at least `pause` later than `now`.
+    /// Waits for the first tick at or after `now + pause`.
     pub(crate) async fn tick_after(&self, now: Instant, pause: Duration) {
         // The sender lives as long as `self`.
         drop(self.ticks.subscribe().wait_for(|tick| *tick >= now + pause).await);

@@ -1,7 +1,8 @@
-//! Keeps this node's [`VotingRight`] across restarts.
+//! Persists this node's [`VotingRight`] across restarts.
 //!
-//! After an election with the vote of a node that lacks entries, the group may have lost committed entries. Voter and candidate both
-//! record that, and pass it on with their votes, until the log's owner has dealt with it. So every later leader knows of it too.
+//! An election with the vote of a node that is missing entries may lose committed entries. Voter and candidate both
+//! record that loss, and pass it on with their votes until the log's owner has handled it. So every later leader knows
+//! of it too.
 
 use disk::DiskError;
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ impl From<EntryId> for LogEnd {
 }
 
 impl VoteEligibility {
-    /// Begins with the state in the file.
+    /// Loads the state from the file.
     pub(crate) fn open(opened: OpenedSlotFile, past: PreviousRun) -> Result<Self, DiskError> {
         let OpenedSlotFile { mut file, record } = opened;
         let is_recorded = |loss: &DataLoss| record.as_deref() == Some(&[*loss as u8]);
@@ -90,7 +91,7 @@ impl VoteEligibility {
         self.right.lock().may_vote_for(last.map(LogEnd::from))
     }
 
-    /// What the name servers say.
+    /// The name servers' latest report.
     pub(crate) fn witness(&self) -> NameServerReport {
         self.right.lock().report()
     }
@@ -99,12 +100,12 @@ impl VoteEligibility {
         self.right.lock().set_report(witness);
     }
 
-    /// Whether a log with entries, which ends with `last`, lacks one that the name servers saw.
+    /// Whether a non-empty log that ends with `last` is missing a commit that the name servers know.
     pub(crate) fn is_behind(&self, last: Option<EntryId>) -> bool {
         last.is_some() && self.right.lock().is_behind(last.map(LogEnd::from))
     }
 
-    /// Notes that every voter has reported its last entry, and that this is the latest.
+    /// Records that every voter has reported its last entry, and that `latest` is the most recent.
     pub(crate) fn record_all_reported(&self, latest: EntryId) -> Result<(), DiskError> {
         let has_lost = {
             let mut right = self.right.lock();
@@ -125,7 +126,7 @@ impl VoteEligibility {
         self.right.lock().is_confirming()
     }
 
-    /// Whether this node is known to lack entries that it acknowledged.
+    /// Whether this node is known to be missing entries that it acknowledged.
     pub(crate) fn is_missing_entries(&self) -> bool {
         self.right.lock().is_missing_entries()
     }
@@ -135,7 +136,7 @@ impl VoteEligibility {
         self.right.lock().confirm(member, needed);
     }
 
-    /// Notes, durably, that entries are missing here. Returns whether that is new.
+    /// Persists that entries are missing here. Returns whether that is new.
     pub(crate) fn record_missing_entries(&self) -> Result<bool, DiskError> {
         let is_new = self.right.lock().record_lost_entries();
         if is_new {
@@ -144,7 +145,7 @@ impl VoteEligibility {
         Ok(is_new)
     }
 
-    /// Notes a leader that holds entries up to `last`.
+    /// Records a leader's last index.
     pub(crate) fn record_leader(&self, vote: Vote, last: u64) {
         let Vote { term, node, is_committed } = vote;
         if is_committed && self.right.lock().record_leader(LogEnd { term, node, index: last }) {
@@ -152,7 +153,7 @@ impl VoteEligibility {
         }
     }
 
-    /// Votes again if everything that the leader held is committed here. Returns whether that has just happened.
+    /// Restores the right to vote once everything that the leader held is committed here. Returns whether it did.
     pub(crate) fn catch_up(&self, committed: Option<u64>) -> Result<bool, DiskError> {
         let is_done = self.right.lock().has_caught_up(committed);
         if is_done {

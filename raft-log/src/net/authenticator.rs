@@ -1,5 +1,5 @@
-//! What a node needs to prove the group's secret, and to check its peers (docs/adr/0110-peers-prove-the-password.md). The crate
-//! `auth` has the signatures, and `handshake` their frames.
+//! Authenticates peers with the group's secret (docs/adr/0110-peers-prove-the-password.md). The crate `auth` has the
+//! signatures, and `handshake` their frames.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ impl PeerAuthenticator {
         self.secret.passwords.accepts(ProofPayload::Replica(side, transcript), signature)
     }
 
-    /// Tells the owner of a peer that did not prove the secret.
+    /// Reports a failed authentication to the owner.
     pub(crate) fn report_failure(&self, peer: SocketAddr, reason: &dyn Display) {
         if let Some(on_auth_failure) = &self.secret.on_auth_failure {
             on_auth_failure(peer, reason);

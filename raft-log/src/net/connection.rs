@@ -1,6 +1,6 @@
 //! A connection that carries frames: a length, a type, and the payload.
 //!
-//! Always true: a frame that is longer than the reader's limit ends the connection before any memory is taken for it.
+//! Invariant: a frame above the reader's limit closes the connection before memory is allocated for it.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -27,7 +27,6 @@ const BUFFER_BYTES: usize = 16 * 1024;
 /// Length 4, type 1.
 const HEAD_BYTES: usize = 5;
 
-/// The reading half.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
     half: ReadHalf,
@@ -35,13 +34,11 @@ pub(crate) struct FrameReader {
     frame_bytes_max: usize,
 }
 
-/// The writing half.
 #[derive(Debug)]
 pub(crate) struct FrameWriter {
     half: WriteHalf,
 }
 
-/// Both halves.
 #[derive(Debug)]
 pub(crate) struct PeerConnection {
     pub(crate) reader: FrameReader,
@@ -84,7 +81,7 @@ impl FrameReader {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Reads the next frame. Dropping the future loses nothing: what was read stays in the buffer.
+    /// Reads the next frame. Cancel safe.
     pub(crate) async fn read(&mut self) -> io::Result<(FrameType, Bytes)> {
         loop {
             if let Some(frame) = self.take_frame()? {

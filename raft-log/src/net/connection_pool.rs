@@ -1,8 +1,8 @@
-//! Keeps the connection of a question for the next one. Members ask each other every few seconds, and each TLS handshake would occupy
-//! the consensus threads of both.
+//! Pools the connections for queries. Members query each other every few seconds, and each TLS handshake would occupy
+//! both consensus threads.
 //!
-//! Always true: a connection is kept only after a whole answer, so an answer belongs to its own question. A kept connection that has
-//! failed says nothing about its member, which is then asked over a new one.
+//! Invariant: a connection is pooled only after a complete response, so responses always match their queries. If a
+//! pooled connection fails, the query is retried on a new one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::net::handshake::{CallError, with_timeout};
 use crate::net::query::{exchange, read_response, send_query};
 use crate::storage::members::Member;
 
-/// How long a member may take to confirm a question on a kept connection, beyond the time that opening it took. A firewall may have
-/// forgotten the connection. A distant member must keep it: the comparison of clocks needs an answer within a second.
+/// The timeout for a query's ack on a pooled connection, which a firewall may have dropped. The connect time is added,
+/// so that a distant member keeps its connection: the clock comparison needs a response within a second.
 const QUERY_ACK_TIMEOUT: Duration = Duration::from_millis(250);
-/// The periodic questions fall on the same instants, and each needs a connection.
+/// The periodic queries coincide, and each needs a connection.
 const IDLE_PER_MEMBER_MAX: usize = 3;
 
 /// The idle connections.
@@ -38,7 +38,7 @@ impl ConnectionPool {
         self.0.lock().retain(|pooled| members.values().any(|known| *known == pooled.member));
     }
 
-    /// The member may get the question twice.
+    /// The member may receive the query twice.
     pub(crate) async fn query(
         &self,
         member: &Member,
@@ -92,7 +92,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 40_911);
 
-    /// Answers with the question, and misbehaves as the question says.
+    /// Echoes the query, and misbehaves as it says.
     async fn echo(mut connection: PeerConnection) -> Result<(), CallError> {
         while let Ok(ControlRequest::Query(query)) =
             codec::decode("request", &connection.reader.read().await?.1)

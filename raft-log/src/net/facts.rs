@@ -1,4 +1,4 @@
-//! Asks the peers for their facts. Those of a peer that tells none are inferred from its greeting.
+//! Queries the peers for their `ReplicaFacts`, or infers them from the handshake.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal, Welcom
 use crate::net::query::exchange;
 use crate::storage::members::Member;
 
-/// The question whose answer is [`ReplicaFacts`] as JSON. The owner of a running log answers it.
+/// The query whose response is [`ReplicaFacts`] as JSON. The owner of a running log handles it.
 pub const FACTS_QUERY: &[u8] = b"\"Facts\"";
 
 /// How long a peer may take for each step. One that is only slow must not count as gone.
@@ -49,7 +49,7 @@ pub(crate) async fn fetch_group_view(
     GroupView { own, others }
 }
 
-/// Asks one peer for its facts. If it reports none, completes `inferred` from its greeting.
+/// Queries one peer for its facts. If it reports none, completes `inferred` from its handshake.
 async fn fetch_facts(
     dialer: &Dialer,
     acked: Option<u64>,
@@ -69,7 +69,7 @@ async fn fetch_facts(
             MembershipStatus::Undisclosed
         }
         Err(CallError::Refused(HandshakeRefusal::UnknownPeer)) => {
-            // Only a peer with another name refuses a greeting too.
+            // Only a peer with another group name also refuses a plain handshake.
             dialer
                 .connect(node, &Member::new(member.address, 0), Channel::Handshake, None, RESPONSE_TIMEOUT)
                 .await?;

@@ -1,5 +1,5 @@
-//! The frames between members. Requests to append are laid out by hand, because they carry the log's own bytes; the small
-//! requests go through `codec`.
+//! The frames between members. AppendEntries is laid out by hand, because it carries the log's own bytes; control
+//! requests use `codec`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,6 @@ use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId};
 use crate::storage::snapshots::Snapshot;
 use crate::storage::vote::Vote;
 
-/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameType {
     Hello,
@@ -23,11 +22,11 @@ pub(crate) enum FrameType {
     ControlResponse,
     Raw,
     Failed,
-    /// Follows the welcome of a greeting: the latest group version that the member reads.
+    /// Follows the welcome on `Channel::Handshake`: the latest group version that the member reads.
     Version,
     /// A hello whose caller demands a proof of the group's secret.
     AuthHello,
-    /// Responds to a hello, if either side demands that proof.
+    /// The response to a hello if either side requires authentication.
     Challenge,
     /// The proof: first the caller's, then that of the called node.
     Proof,
@@ -83,7 +82,7 @@ pub(crate) enum FrameError {
     Entry(#[from] LogError),
 }
 
-/// A small request.
+/// A request on a control connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ControlRequest {
     Vote(RequestVote),
@@ -107,36 +106,35 @@ pub(crate) enum ControlRequest {
         position: u64,
         len: u32,
     },
-    /// A question to the log's owner. `QueryAck` answers it at once, and `QueryResponse` later.
+    /// A query to the log's owner. `QueryAck` follows at once, and `QueryResponse` later.
     Query(Vec<u8>),
-    /// Asks for the sound entries that begin at `position` and follow the entry `after`, committed or not.
+    /// Requests the intact entries that start at `position` and follow the entry `after`, committed or not.
     Entries {
         after: Option<EntryId>,
         position: u64,
     },
-    /// A request for a vote that names the leader that hands over.
+    /// A vote request that names the leader that transfers leadership.
     TransferVote {
         request: RequestVote,
         from_leader: Vote,
     },
 }
 
-/// The answer to a request for entries.
+/// The response to `ControlRequest::Entries`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum EntriesResponse {
     /// Raw frames follow, with this many bytes in all.
     Intact { bytes: u64 },
     /// The member had an entry there, and has no intact copy.
     NoCopy,
-    /// It has no such entry. It is sure that it never had one unless it may have lost entries.
+    /// The member has no such entry. `is_certain` is false if it may have lost entries.
     NeverStored { is_certain: bool },
-    /// It has committed another entry in the place of `after`.
+    /// The member has committed another entry at the index of `after`.
     Superseded,
-    /// A snapshot has replaced `after`, so it cannot tell whether the logs are the same.
+    /// A snapshot has replaced `after`, so the member cannot compare the logs.
     Purged,
 }
 
-/// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RequestVote {
     pub(crate) vote: Vote,
@@ -146,7 +144,6 @@ pub(crate) struct RequestVote {
     pub(crate) is_transfer: bool,
 }
 
-/// The answer to a small request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ControlResponse {
     Vote {
@@ -172,7 +169,7 @@ pub(crate) enum TransferResult {
     NotFlushed { expected: Option<EntryId>, actual: Option<EntryId> },
 }
 
-/// A request to append. `E` is the reader's type of an entry.
+/// An AppendEntries request. `E` is the reader's entry type.
 #[derive(Debug)]
 pub(crate) struct AppendRequest<E> {
     pub(crate) vote: Vote,
@@ -184,7 +181,6 @@ pub(crate) struct AppendRequest<E> {
     pub(crate) entries: Vec<E>,
 }
 
-/// The answer to a request to append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppendResponse {
     /// Both logs are the same up to this entry.
@@ -243,7 +239,6 @@ pub(crate) fn decode_append<E>(
     Ok(AppendRequest { vote, previous, committed, leader_last, entries })
 }
 
-/// Encodes the answer to a request to append.
 pub(crate) fn encode_append_response(response: &AppendResponse) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(32);
     match response {
@@ -263,7 +258,6 @@ pub(crate) fn encode_append_response(response: &AppendResponse) -> BytesMut {
     bytes
 }
 
-/// Decodes the answer to a request to append.
 pub(crate) fn decode_append_response(mut payload: Bytes) -> Result<AppendResponse, FrameError> {
     match payload.try_get_u8().map_err(|_| FrameError::Truncated)? {
         0 => Ok(AppendResponse::Matched(get_id(&mut payload)?)),

@@ -1,4 +1,4 @@
-//! The promises of `frame`.
+//! Tests of `frame`.
 
 use proptest::prelude::*;
 

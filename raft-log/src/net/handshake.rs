@@ -1,8 +1,8 @@
-//! The first frames on every connection: which node calls which one, in which group and in which version.
+//! The handshake on every connection: which node calls which, in which group and version.
 //!
-//! Members know each other by the identities of their stores, random numbers that only members get. A caller proves that it
-//! belongs to the group by its own identity or by that of the store it calls; `membership::handshake_policy` judges that. Before that,
-//! either side can demand that both prove the group's secret. Nothing here is encrypted.
+//! Members identify each other by store ids, random numbers that only members get. A caller proves membership with its
+//! own id or that of the store it calls; `membership::handshake_policy` checks that. Before that, either side can
+//! require that both prove the group's secret. Nothing here is encrypted.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,17 +22,17 @@ use crate::storage::codec;
 use crate::storage::entry_header::{EntryId, FORMAT_VERSION};
 use crate::storage::members::Member;
 
-/// The version of the frames. It is the first thing in the first frame of each side, and its place never changes.
+/// The version of the frames. It always starts each side's first frame.
 pub(crate) const PROTOCOL_VERSION: u16 = 3;
 
 /// The longest first frame.
 pub(crate) const HELLO_BYTES_MAX: usize = 4 * 1024;
 
-/// The longest answer that a caller accepts: raw bytes of the log.
+/// The largest response that a caller accepts: raw bytes of the log.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// How long a follower may take for each step of the handshake once its machine has accepted the connection. A heartbeat may take as
-/// long. To give up earlier would only make an overloaded machine repeat the work.
+/// The timeout per handshake step once a follower's machine has accepted the connection. A heartbeat may take as long,
+/// and an earlier timeout would only make an overloaded machine repeat the work.
 const BUSY_FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The purpose of a connection.
@@ -42,11 +42,11 @@ pub(crate) enum Channel {
     Append,
     /// Votes, transfers, snapshots, raw bytes.
     Control,
-    /// Only the first frames, and the version that the called member reads.
+    /// Only the handshake, and the version that the called member reads.
     Handshake,
-    /// Only the first frames: this generation has taken the group over.
+    /// Only the handshake: announces that this generation has taken over.
     Retire { generation: u64 },
-    /// The same, from a store that still checks its log. Then raw bytes and entries, for its repair.
+    /// Like `Retire`, from a store that still checks its log; then carries repair requests.
     Repair { generation: u64 },
 }
 
@@ -68,16 +68,16 @@ pub(crate) struct Hello {
     pub(crate) acked: Option<u64>,
 }
 
-/// The answer of a member that accepts the connection.
+/// The response of a member that accepts the connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
-    /// The identity of its store; 0 when the caller has not proven that it belongs to the group.
+    /// The responder's store id; 0 if the caller has not proved membership.
     pub(crate) store: u128,
     /// Whether it belongs to a group already.
     pub(crate) is_formed: bool,
     /// Whether it holds a classic store's records that no group has taken over yet.
     pub(crate) has_records: bool,
-    /// Its last entry.
+    /// The responder's last entry.
     pub(crate) last: Option<EntryId>,
     /// The last index that the caller's store acknowledged to it.
     pub(crate) acked: Option<u64>,
@@ -85,7 +85,7 @@ pub(crate) struct Welcome {
     pub(crate) can_lead: bool,
 }
 
-/// The answer of a member that refuses the connection.
+/// The response of a member that refuses the connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
 pub(crate) enum HandshakeRefusal {
     #[error("its log has format version {peer}, the caller's {caller}")]
@@ -108,7 +108,7 @@ pub(crate) enum HandshakeRefusal {
     Superseded { generation: u64 },
     #[error("it waits for the imported store")]
     AwaitsImport,
-    /// `has_data` keeps replicas with a wrong password from founding a second group.
+    /// `has_data` keeps replicas with a wrong password from bootstrapping a second group.
     #[error(
         "it does not prove the same password: give all replicas the same innerClientAuthenticationCredentials"
     )]
@@ -150,10 +150,11 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Connects and greets. `acked` is the last index that the member's store acknowledged to this node.
+    /// Connects and performs the handshake. `acked` is the last index that the member's store acknowledged to this
+    /// node.
     ///
-    /// The timeout holds for each round trip: TCP, TLS, the greeting and the proof. So a distant member is reached, and a silent one costs
-    /// only one timeout.
+    /// The timeout applies to each round trip: TCP, TLS, hello and proof. So a distant member is reached, and an
+    /// unresponsive one costs only one timeout.
     pub(crate) async fn connect(
         &self,
         to: u64,
@@ -198,7 +199,8 @@ impl Dialer {
         Ok((PeerConnection::from_stream(stream, RESPONSE_BYTES_MAX)?, peer, timeout))
     }
 
-    /// A caller that demands a proof believes nothing of a peer that has given none: some refusals would retire this node.
+    /// If authentication is required, ignores even the refusals of an unauthenticated peer: some would retire this
+    /// node.
     async fn handshake(
         &self,
         connection: &mut PeerConnection,
@@ -262,8 +264,8 @@ fn read_welcome(frame: FrameType, payload: &[u8]) -> Result<Welcome, CallError> 
     }
 }
 
-/// Reads a caller's hello, and exchanges proofs if either side demands them. `has_data` is all that a caller without one learns.
-/// This node signs only for a caller that has proved itself.
+/// Reads a caller's hello, and authenticates if either side requires it. An unauthenticated caller learns only
+/// `has_data`, and gets no signature.
 pub(crate) async fn receive_hello(
     connection: &mut PeerConnection,
     peer: SocketAddr,
@@ -316,7 +318,7 @@ pub(crate) async fn with_timeout<T, E: Into<CallError>>(
     tokio::time::timeout(timeout, step).await.map_err(|_| CallError::TimedOut)?.map_err(Into::into)
 }
 
-/// Ends a greeting with the latest group version that this member reads.
+/// Ends a handshake with the latest group version that this member reads.
 pub(crate) async fn announce_version(
     connection: &mut PeerConnection,
     version_max: u32,
@@ -324,7 +326,7 @@ pub(crate) async fn announce_version(
     Ok(connection.writer.write(FrameType::Version, &version_max.to_be_bytes()).await?)
 }
 
-/// Reads the end of a greeting.
+/// Reads what `announce_version` sends.
 pub(crate) async fn read_version(connection: &mut PeerConnection) -> Result<u32, CallError> {
     let (FrameType::Version, payload) = connection.reader.read().await? else {
         return Err(CallError::Unexpected);

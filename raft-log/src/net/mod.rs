@@ -1,6 +1,5 @@
-//! Connections between members: frames over one connection for each purpose, so that many entries never hold up a
-//! heartbeat or a vote. This folder knows the frames, but neither openraft nor which callers are trusted: see
-//! `consensus` and `membership::handshake_policy`.
+//! The transport between members: one connection per purpose, so that entries never delay a heartbeat or a vote. For
+//! openraft see `consensus`; for which callers are trusted, `membership::handshake_policy`.
 
 pub(crate) mod authenticator;
 pub(crate) mod connection;

@@ -1,4 +1,4 @@
-//! The frames of a question and its answer.
+//! The frames of a query and its response.
 
 use crate::net::connection::{FrameWriter, PeerConnection};
 use crate::net::frame::{ControlRequest, ControlResponse, FrameType};
@@ -11,7 +11,7 @@ pub(crate) async fn exchange(connection: &mut PeerConnection, query: Vec<u8>) ->
     read_response(connection).await
 }
 
-/// Waits until the member confirms the question.
+/// Sends a query, and waits for its ack.
 pub(crate) async fn send_query(connection: &mut PeerConnection, query: Vec<u8>) -> Result<(), CallError> {
     let request =
         codec::encode("request", &ControlRequest::Query(query)).map_err(|_| CallError::Unexpected)?;

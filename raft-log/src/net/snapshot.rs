@@ -1,5 +1,5 @@
-//! Snapshots between members, and the raw bytes that a new replica copies: the part of the log before the snapshot's end that is
-//! not replicated entry by entry, above all a classic store's records.
+//! Transfers snapshots between members. A new replica also copies the raw bytes before the snapshot's end, which are
+//! not replicated entry by entry: mainly a classic store's records.
 
 use std::io;
 use std::time::Duration;
@@ -40,7 +40,8 @@ const UNSYNCED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// How long the peer has to send the reason why it stopped reading.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends a snapshot and the raw bytes before its end, and returns the peer's vote. A peer that has everything answers at once.
+/// Sends a snapshot and the raw bytes before its end, and returns the peer's vote. A peer that has everything responds
+/// at once.
 pub(crate) async fn send_snapshot(
     scanner: &SegmentScanner,
     budget: &BulkBudget,
@@ -113,8 +114,8 @@ async fn send_all(
     write_control(writer, &ControlRequest::Install).await
 }
 
-/// Checks the pieces that begin before `to`. Damage is repaired before the next attempt. A classic store's records of which no member
-/// has a better copy are sent as they are.
+/// Verifies the items that start before `to`. Corruption is repaired before the next attempt. Classic records of which
+/// no member has a better copy are sent as they are.
 fn check_items(scanner: &SegmentScanner, mut cursor: ScanCursor, to: u64) -> Result<ScanCursor, LogError> {
     loop {
         cursor = scanner.skip_intact(cursor, to)?;
@@ -144,7 +145,7 @@ async fn write_control(writer: &mut FrameWriter, control: &ControlRequest) -> Re
     with_timeout(FRAME_TIMEOUT, writer.write(FrameType::Control, &bytes)).await
 }
 
-/// Writes raw bytes behind their position and checksum.
+/// Writes a raw frame: position, checksum, bytes.
 pub(crate) async fn write_raw_frame(
     writer: &mut FrameWriter,
     position: u64,
@@ -165,7 +166,7 @@ pub(crate) fn decode_raw(mut payload: Bytes) -> io::Result<(u64, Bytes)> {
     if crc32c(&payload) == crc { Ok((position, payload)) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// Receives a snapshot's system state. Memory is taken as it arrives, not as it is claimed.
+/// Receives a snapshot's system state. Allocates as bytes arrive, not by the announced size.
 pub(crate) async fn receive_state(
     connection: &mut PeerConnection,
     state_bytes: u64,
@@ -206,8 +207,8 @@ pub(crate) async fn receive_log(
         let bytes = receive_raw(connection, position, next_position).await?;
         let (segments, at) = (log.segments().clone(), position);
         position += bytes.len() as u64;
-        // Many unsynced bytes hold up all other writes to the disk. Another thread writes and syncs, because this one answers the
-        // leader.
+        // Many unsynced bytes delay all other writes to the disk. Write and sync on another thread, because this one
+        // responds to the leader.
         let sync_from =
             (position == next_position || position >= synced + UNSYNCED_BYTES_MAX).then_some(synced);
         synced = if sync_from.is_some() { position } else { synced };

@@ -1,7 +1,6 @@
-//! Copies whole segments that lie before this log's first one from other members.
+//! Backfills whole segments before this log's first one from other members.
 //!
-//! The bytes are copied as they are. An entry that the member's disk has damaged keeps its checksum, so a reader finds the damage
-//! and has it repaired.
+//! The bytes are not verified. A corrupt entry keeps its checksum, so a reader detects it and requests a repair.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Finds out which node answers at each configured address: whether this node is where its configuration says, and which members
-//! a leader can add.
+//! Probes the configured addresses, to find out whether this node is where its configuration says, and which members a
+//! leader can add.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::net::handshake::{CallError, HandshakeRefusal};
 use crate::raft_log::RaftLog;
 use crate::status::Exclusion;
 
-/// What answers at a member's address.
+/// What responds at a member's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeAtAddress {
     /// No node, or one that is another member.
@@ -24,7 +24,7 @@ pub enum NodeAtAddress {
 }
 
 impl RaftLog {
-    /// Greets all of these addresses at once.
+    /// Probes these addresses concurrently.
     pub fn probe_members(
         &self,
         members: BTreeMap<u64, String>,
@@ -56,8 +56,8 @@ impl RaftLog {
         !self.replica.log.starts_with_classic_store()
     }
 
-    /// Notes that there is a group without this node. This is forgotten as soon as the node is a member. Returns false if the
-    /// group is known to have this node, with another store.
+    /// Records that a group exists without this node, until the node is a member. Returns false if the group is known
+    /// to list this node with another store.
     pub fn mark_not_a_member(&self) -> bool {
         self.replica.exclude(Exclusion::NotAMember)
     }

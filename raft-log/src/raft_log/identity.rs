@@ -1,4 +1,4 @@
-//! The group's identity as this node keeps it, and what the owner has heard from the name servers.
+//! The group's persisted identity, and the name servers' reports that the owner passes in.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl RaftLog {
         self.replica.group_file.identity()
     }
 
-    /// Replaces it, durably; blocks.
+    /// Persists a new group identity; blocks.
     pub fn persist_identity(&self, identity: GroupIdentity) -> Result<(), LogError> {
         self.replica.group_file.update(|state| state.identity = identity)
     }
@@ -32,18 +32,18 @@ impl RaftLog {
         self.replica.group_file.superseded_by().is_some()
     }
 
-    /// Notes what the name servers say.
+    /// Records the name servers' latest report.
     pub fn set_witness(&self, witness: NameServerReport) {
         self.replica.eligibility.set_witness(witness);
         self.replica.status_changed.notify_one();
     }
 
-    /// Notes the standbys that the name servers know. A replica without a group asks them for their facts.
+    /// Records the standbys that the name servers know. A replica without a group queries their facts.
     pub fn set_known_standbys(&self, standbys: raft_rules::Standbys) {
         *self.replica.known_standbys.lock() = standbys;
     }
 
-    /// Whether this log has entries, and lacks one that the name servers saw.
+    /// Whether this log has entries, but is missing a commit that the name servers know.
     pub fn is_behind_witness(&self) -> bool {
         self.replica.eligibility.is_behind(self.replica.log.last())
     }
@@ -53,7 +53,7 @@ impl RaftLog {
         self.replica.log.last().map(LogEnd::from)
     }
 
-    /// Notes that the group continues without entries that consumers may have read; blocks.
+    /// Records that the group continues without entries that consumers may have read; blocks.
     pub fn accept_loss(&self) -> Result<(), LogError> {
         Ok(self.replica.eligibility.record_loss(DataLoss::Restore)?)
     }

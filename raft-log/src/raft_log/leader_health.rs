@@ -1,4 +1,4 @@
-//! What the log and its owner tell each other about who should lead.
+//! The health signals that decide which member should lead.
 
 use std::sync::atomic::Ordering;
 
@@ -8,27 +8,27 @@ use raft_rules::LeaderObstacle;
 use crate::raft_log::RaftLog;
 
 impl RaftLog {
-    /// Notes the worst that the owner knows against this node as the next leader.
+    /// Sets the owner's most severe obstacle to this node leading.
     pub fn set_obstacle(&self, obstacle: Option<LeaderObstacle>) {
         *self.replica.obstacle.lock() = obstacle;
     }
 
-    /// Notes that the owner is about to stop: from now on no leader hands over to this node.
+    /// Records that the owner is about to stop, so that no leader transfers leadership here.
     pub fn set_stopping(&self) {
         self.replica.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// The worst that the owner or the log knows against this node as the next leader.
+    /// The most severe obstacle to this node leading, from the owner or the log.
     pub fn obstacle(&self) -> Option<LeaderObstacle> {
         self.replica.obstacle()
     }
 
-    /// Whether there was room for the next segment.
+    /// Whether the disk had space for the next segment.
     pub fn has_space(&self) -> bool {
         self.replica.background.has_space()
     }
 
-    /// Asks another member whether it has no obstacle; false if it does not answer.
+    /// Asks another member whether it is fit to lead; false if it does not respond.
     pub fn is_healthy(&self, node: u64) -> BoxFuture<'_, bool> {
         let member = self.replica.members.read().get(&node).cloned();
         Box::pin(async move {

@@ -1,7 +1,7 @@
-//! Changes of the members that an operator asks for, and what a standby says about itself.
+//! Membership changes that an operator requests, and a standby's lag.
 //!
-//! Always true: no change is made unless a majority of the voters that it leaves keeps up with the leader. Without that majority the
-//! group could commit nothing, not even the change back.
+//! Invariant: a change is made only if a majority of the resulting voters keeps up with the leader. Otherwise the group
+//! could commit nothing, not even the reverse change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::raft_log::RaftLog;
 use crate::status::{Freshness, ReplicaLag, Role, Status};
 use crate::storage::members::{Member, MembersAt};
 
-/// The voters and all members, as a change leaves them.
+/// The voters and all members after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct DesiredMembers {
     voters: BTreeSet<u64>,
@@ -25,13 +25,13 @@ struct DesiredMembers {
 }
 
 impl RaftLog {
-    /// Adds a member, or replaces its old store by its new one. The member copies the log, and the leader gives it a vote as soon as
-    /// it has everything; then this returns. If the caller stops waiting, it happens all the same.
+    /// Adds a member, or replaces its old store. Returns once the member has caught up and is promoted to voter. The
+    /// promotion happens even if the caller stops waiting.
     pub fn add_learner<'a>(&'a self, node: u64, address: &'a str) -> BoxFuture<'a, Result<(), GroupError>> {
         Box::pin(self.add_member(node, address, false))
     }
 
-    /// The same for a member that gets no vote. Returns when it has what the log holds now.
+    /// Adds a standby: a member that gets no vote. Returns once it has caught up to the current end of the log.
     pub fn add_standby<'a>(&'a self, node: u64, address: &'a str) -> BoxFuture<'a, Result<(), GroupError>> {
         Box::pin(self.add_member(node, address, true))
     }
@@ -80,7 +80,8 @@ impl RaftLog {
     async fn add_member(&self, node: u64, address: &str, is_standby: bool) -> Result<(), GroupError> {
         let member = Member { is_standby, ..self.resolve_member(node, address).await? };
         let store = member.store;
-        // The files of the voters name no standby, so only the members have its address. openraft keeps that of an open client.
+        // The voters' configuration lists no standby, so only the membership has its address. openraft keeps an open
+        // client's old address.
         let has_moved = |known: &Member| known.is_standby && known.address != member.address;
         let known = self.replica.members.read().get(&node).cloned();
         if self.store_of(node).is_some_and(|known| known != store) || known.as_ref().is_some_and(has_moved) {
@@ -92,7 +93,7 @@ impl RaftLog {
         if is_standby { self.wait_until_caught_up(node).await } else { self.wait_until_voter(node).await }
     }
 
-    /// Sets or clears the mark of a standby. A standby loses its vote with the same change.
+    /// Sets or clears the standby flag. A new standby loses its vote in the same change.
     async fn update_standby_flag(&self, node: u64, is_standby: bool) -> Result<(), GroupError> {
         self.change_members(|desired| {
             let Some(member) = desired.nodes.get_mut(&node) else {

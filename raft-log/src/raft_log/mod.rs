@@ -48,7 +48,6 @@ use crate::status::{Exclusion, Status};
 use crate::storage::members::Member;
 use crate::storage::stamper::Stamper;
 
-/// How long a member may take to answer a greeting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first member of a new group may take until it leads.
 const FIRST_TERM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -124,12 +123,12 @@ impl RaftLog {
         self.lease.is_valid(&self.changes.0, self.replica.runtime.now())
     }
 
-    /// The last applied index and where its entry ends: consumers may see everything below.
+    /// The last applied index and the end of its entry: consumers may read everything before that.
     pub fn applied(&self) -> (Option<u64>, u64) {
         (self.replica.applied.index(), self.replica.applied.position())
     }
 
-    /// Whether a leader has called since the start, and this node lacks no more of its entries than may be in flight at any time.
+    /// Whether a leader has called since the start, and this node lags by no more entries than may be in flight.
     pub fn is_near_leader(&self) -> bool {
         self.replica.is_near_leader()
     }
@@ -139,18 +138,19 @@ impl RaftLog {
         self.replica.leader_last()
     }
 
-    /// About how many bytes the log holds behind the entry `index`.
+    /// About how many bytes the log holds after the entry `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let is_last = self.replica.log.last().is_none_or(|last| last.index <= index);
         if is_last { 0 } else { self.replica.log.distance_to_end(index + 1).0 }
     }
 
-    /// The first byte that is kept.
+    /// The position of the first retained byte.
     pub fn first_position(&self) -> u64 {
         self.replica.log.segments().start()
     }
 
-    /// Notes the start of the group's log. This node tells other members that a part is deleted only if it lies before that.
+    /// Records the start of the group's log. This node reports a range to other members as deleted only if it lies
+    /// before that.
     pub fn set_expired_before(&self, position: u64) {
         self.replica.expired_before.fetch_max(position, Ordering::Relaxed);
     }
@@ -165,7 +165,7 @@ impl RaftLog {
         self.replica.eligibility.loss()
     }
 
-    /// Called when the log has the owner's response to the loss. Makes that durable first; blocks.
+    /// Flushes the log, which must hold the owner's reaction to the loss, then clears the loss; blocks.
     pub fn clear_loss(&self) -> Result<(), LogError> {
         self.flush()?;
         Ok(self.replica.eligibility.set_loss(None)?)
@@ -191,12 +191,12 @@ impl RaftLog {
         self.replica.members.read().get(&node).map(|member| member.store).filter(|store| *store != 0)
     }
 
-    /// Forms the group, once in its life, on any node. A member that answers must not belong to a group yet: this way a node whose
-    /// disk was emptied cannot form a second group beside the old one, as long as one of the old members answers or has met it. Any other
-    /// member that does not answer joins later.
+    /// Bootstraps the group; called once, on any node. Fails if a member that responds already belongs to a group. So a
+    /// node with a wiped disk cannot create a second group, as long as an old member responds or has contacted it.
+    /// Other unresponsive members join later.
     ///
-    /// A node with a classic store's records begins alone, when all members answer, and serves. The others copy its log, and get
-    /// their votes when they have it. Call this again while [`RaftLog::has_initial_members_to_add`] says that a member was not added.
+    /// A node with a classic store's records starts alone, once all members respond, and serves. The others copy its
+    /// log, and then become voters. Call this again while [`RaftLog::has_initial_members_to_add`] is true.
     pub fn initialize(
         &self,
         members: BTreeMap<u64, String>,
@@ -234,7 +234,7 @@ impl RaftLog {
             if others.is_empty() {
                 return Ok(());
             }
-            // No other node may learn of a group that a power cut takes back.
+            // No other node may learn of a group that a power cut could undo.
             let replica = self.replica.clone();
             self.run_blocking(move || replica.log.flush()).await??;
             self.executor.run(self.changes.clone().wait_until_replicable(self.replica.clone())).await??;
@@ -242,7 +242,7 @@ impl RaftLog {
         })
     }
 
-    /// Whether this node holds a classic store's records that no group has taken over yet: it must be the one that forms the group.
+    /// Whether this node holds classic records that no group has adopted yet. If so, it must bootstrap the group.
     pub fn holds_classic_store(&self) -> bool {
         self.replica.log.has_unadopted_records()
     }
@@ -287,7 +287,7 @@ impl RaftLog {
         })
     }
 
-    /// Hands leadership to a voter and waits until it leads.
+    /// Transfers leadership to a voter and waits until it leads.
     pub fn transfer_leader(&self, to: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             if to != self.replica.node {
@@ -299,26 +299,26 @@ impl RaftLog {
         })
     }
 
-    /// The last term whose leader began to hand over, as far as this node has heard since its start.
+    /// The last term whose leader started a transfer, as far as this node has seen since its start.
     pub fn last_transfer_term(&self) -> Option<u64> {
         self.replica.leader_liveness.last_transfer_term()
     }
 
-    /// Lets this node vote although it lacks entries and there is no leader to catch up with. An operator decides so, when losing
-    /// what the other members may lack is better than waiting for them.
+    /// Lets this node vote although it is missing entries and has no leader to catch up from. For an operator who
+    /// prefers data loss to waiting for the other members.
     pub async fn force_vote_eligibility(&self) -> Result<(), GroupError> {
         self.replica.eligibility.force(self.replica.log.last()).map_err(LogError::from)?;
         self.replica.status_changed.notify_one();
         Ok(())
     }
 
-    /// Stops in order: accepts nothing new, finishes what is in flight, flushes, notes a clean end. The owner of a leader transfers the
-    /// leadership before it calls this.
+    /// Stops gracefully: refuses new proposals, completes those in flight, flushes, and records a clean shutdown. On a
+    /// leader, transfer leadership first.
     pub fn stop(&self, grace: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         self.stop_with(grace, || {})
     }
 
-    /// The same. `make_room` runs just before the log writes its last files.
+    /// Like [`Self::stop`]; `free_space` runs just before the log writes its last files.
     pub fn stop_with<'a>(
         &'a self,
         grace: Duration,
@@ -341,7 +341,7 @@ impl RaftLog {
         })
     }
 
-    /// Greets a node to get its address and store.
+    /// Gets a node's store id with a handshake.
     async fn resolve_member(&self, node: u64, address: &str) -> Result<Member, GroupError> {
         if node == self.replica.node {
             return Ok(Member::new(self.address.clone(), self.store_identity()));
@@ -364,7 +364,7 @@ impl RaftLog {
         }
     }
 
-    /// Greets all members at once, except this node.
+    /// Probes all other members concurrently.
     async fn probe_all(&self, members: &BTreeMap<u64, String>) -> Result<Vec<ProbedMember>, GroupError> {
         let probes = members.iter().map(|(node, address)| async {
             let is_self = *node == self.replica.node;

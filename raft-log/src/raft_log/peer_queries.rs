@@ -1,5 +1,5 @@
-//! Questions that the owner of one member's log asks the owner of another's. They travel over the members' own connections, which
-//! strangers cannot use. The owner also learns here whose answers make a majority, and in which term.
+//! Queries between the owners of the members' logs, over the members' own connections, which unknown peers cannot use.
+//! Also exposes the voters and the term, so that the owner can count a quorum of responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,9 @@ use crate::membership::replica::QueryHandler;
 use crate::net::handshake::{CallError, Channel};
 use crate::raft_log::RaftLog;
 
-/// How long a member may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A member cannot be reached, or is not ready to answer.
+/// A member is unreachable, or not ready to respond.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("it does not answer: {reason}")]
 pub struct QueryError {
@@ -41,7 +40,7 @@ impl RaftLog {
         self.replica.log.vote().map_or(0, |vote| vote.term)
     }
 
-    /// Sets what answers the other members, once.
+    /// Sets the handler for other members' queries. Only the first call has an effect.
     pub fn set_query_handler(&self, handler: Arc<dyn QueryHandler>) {
         self.replica.query_handler.lock().get_or_insert(handler);
     }
@@ -51,7 +50,8 @@ impl RaftLog {
         self.replica.other_voters().into_iter().map(|(node, _)| node).collect()
     }
 
-    /// Asks the owner of another member's log. The question is small, and may arrive twice. The answer may be as large as a snapshot.
+    /// Queries the owner of another member's log. The query must be small, and may arrive twice. The response may be as
+    /// large as a snapshot.
     pub fn query_member(
         &self,
         node: u64,

@@ -26,7 +26,7 @@ impl RaftLog {
         self.batcher.submit_queued();
     }
 
-    /// Proposes records that retention waits for. A disk without space for the next segment takes them while they fit.
+    /// Proposes records that retention waits for. A full disk accepts them while they fit into the existing segments.
     pub fn propose_for_retention(&self, proposal: Proposal) {
         self.batcher.propose_for_retention(proposal);
         self.submit_queued();
@@ -47,7 +47,7 @@ impl RaftLog {
         }
     }
 
-    /// How long a majority has lately needed to commit an entry of this node.
+    /// This leader's recent commit latency.
     pub fn commit_time(&self) -> Duration {
         self.batcher.commit_time()
     }

@@ -64,7 +64,7 @@ async fn a_group_of_one_votes_for_itself_after_its_power_was_lost() {
     wait_until("it leads", || (log.status().borrow().role == Role::Leader).then_some(())).await;
 }
 
-/// Where the tests of retention cut.
+/// Where the retention tests expire the log.
 const EXPIRY_POSITION: u64 = 2 * SEGMENT_BYTES;
 
 /// A replica with a few segments, and a boundary kept for each.

@@ -13,7 +13,7 @@ use crate::raft_log::RaftLog;
 use crate::status::{Exclusion, PeerStatus};
 
 impl RaftLog {
-    /// Completes what the owner knows of this replica.
+    /// Adds the log's facts to the owner's.
     pub fn facts(&self, owner_facts: ReplicaFacts) -> ReplicaFacts {
         let (status, eligibility) = (self.status().borrow().clone(), &self.replica.eligibility);
         let peer = |peer: &PeerStatus| PeerFacts {
@@ -68,13 +68,13 @@ impl RaftLog {
         facts
     }
 
-    /// What the check after a take-over has yet to read. `None` if it has ended; with 0 it waits for a repair.
+    /// The bytes that the check after a take-over has yet to read. `None` if it is done; 0 while it waits for a repair.
     pub fn unchecked_bytes(&self) -> Option<u64> {
         let unread = || self.replica.unread_bytes.load(Ordering::Relaxed).min(self.replica.log.end());
         self.replica.log_check.is_set().then(unread)
     }
 
-    /// Whether the log has damage that no member has repaired.
+    /// Whether the log has corruption that no member has repaired.
     pub fn is_unrepaired(&self) -> bool {
         self.repair.unrepaired().is_some()
     }

@@ -1,4 +1,4 @@
-//! Removes old segments. A snapshot replaces their entries, and a replica that lacks them begins with it.
+//! Removes old segments. A snapshot replaces their entries, and is sent to replicas that are missing them.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl RaftLog {
                 && let Some(last) = snapshot.last
             {
                 drop_to = snapshot.next_position;
-                // The log decides, not the snapshots: an earlier call may have ended after the snapshot and before the purge.
+                // Check the log, not the snapshots: an earlier call may have ended between snapshot and purge.
                 if self.replica.log.purged() < Some(last) {
                     self.purge_to_boundary(snapshot, last.index).await?;
                 }
@@ -37,7 +37,7 @@ impl RaftLog {
             let replica = self.replica.clone();
             self.run_blocking(move || {
                 replica.log.save_purged()?;
-                // If the purge did not succeed, a start still begins to read further below.
+                // If the purge failed, recovery still starts at an earlier position.
                 let drop_to = drop_to.min(replica.log.manifest().first_position);
                 let applied = replica.applied.position();
                 assert!(
@@ -53,8 +53,8 @@ impl RaftLog {
         })
     }
 
-    /// Makes a boundary's snapshot the current one, and purges everything up to `index`. The snapshot is saved here and not by
-    /// openraft, which would stop for good if the disk had no room for it; and retention runs when the disk is full.
+    /// Makes a boundary's snapshot the current one, and purges up to `index`. Saves the snapshot here, because
+    /// retention runs on a full disk, where a failed save would stop openraft for good.
     async fn purge_to_boundary(&self, boundary: Arc<Snapshot>, index: u64) -> Result<(), GroupError> {
         let replica = self.replica.clone();
         let advance = move || replica.log.flush().and_then(|_| replica.snapshots.advance(boundary));

@@ -21,12 +21,12 @@ impl RaftLog {
         self.replica.sync_time()
     }
 
-    /// How the log's syncs go now.
+    /// The current latency of the log's syncs.
     pub fn sync_pace(&self) -> SyncLatency {
         self.replica.log.sync_pace()
     }
 
-    /// How long entries have stayed in each stage of the log, with its name.
+    /// The latency histogram of each stage of the log, by name.
     pub fn stages(&self) -> [(&'static str, HistogramSnapshot); 5] {
         self.replica.log.stages.read()
     }
@@ -36,8 +36,8 @@ impl RaftLog {
         self.replica.stall_guard.may_read_stale(self.replica.runtime.now())
     }
 
-    /// Whether the leader of this term stopped sending to this member without a leadership transfer: it is frozen, cut off or dead.
-    /// Only the last such term is known.
+    /// Whether the leader of this term stopped sending to this member without a leadership transfer: it is frozen,
+    /// partitioned or dead. Only the last such term is known.
     pub fn leader_was_unresponsive(&self, term: u64) -> bool {
         self.replica.leader_liveness.was_unresponsive(term)
     }

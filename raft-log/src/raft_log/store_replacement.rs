@@ -1,7 +1,8 @@
-//! A leader takes in the store that answers in the place of a member's known one (docs/design/membership.md#who-owns-a-broker-name).
+//! Lets a leader admit a store that has replaced a member's known one
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: the member stays a member, and each step follows from the log, so any later leader continues. Only an empty store or an
-//! earlier one of this group is taken in: the leader's log replaces what that store holds.
+//! Invariant: the member stays a member, and each step follows from the log, so any later leader can resume. Only an
+//! empty store or an earlier store of this group is admitted, because the leader's log overwrites it.
 
 use std::time::Duration;
 
@@ -15,20 +16,19 @@ use crate::net::handshake::{Channel, Dialer};
 use crate::raft_log::RaftLog;
 use crate::storage::members::{Member, MembersAt};
 
-/// How long a member may take to answer a greeting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A store that answers at a member's address, and is not the one that the group knows.
+/// A store that responds at a member's address, but is not the one that the group knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplacementStore {
-    /// It is empty, or was this member's before. This is its identity.
+    /// The id of a store that is empty, or was this member's before.
     Acceptable(u128),
-    /// It holds messages that may not be this group's.
+    /// A store with messages that may not be this group's.
     Foreign,
 }
 
 impl RaftLog {
-    /// Greets a member. `None` if its known store answers, or none.
+    /// Probes a member. `None` if its known store responds, or nothing does.
     pub fn probe_replacement_store(
         &self,
         node: u64,
@@ -37,7 +37,8 @@ impl RaftLog {
         Box::pin(self.executor.run(async move { find_replacement_store(&replica, dialer, node).await }))
     }
 
-    /// Makes this store the member's. It has no vote when this returns, and gets one when it has caught up, unless it is a standby.
+    /// Records `store` as the member's store. The member has no vote on return, and is promoted once it has caught up,
+    /// unless it is a standby.
     pub fn replace_store(&self, node: u64, store: u128) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             loop {
@@ -54,7 +55,7 @@ impl RaftLog {
                 {
                     None => return Ok(()),
                     Some(RejoinStep::RemoveVote) => {
-                        // This member does not answer, so these are also a majority of the voters that remain.
+                        // This member's old store is gone, so a majority here is also one of the remaining voters.
                         self.check_majority(&voters).await?;
                         voters.remove(&node);
                         member.is_standby = false;
@@ -72,8 +73,8 @@ impl RaftLog {
     }
 }
 
-/// A store of a group shows its identity only to a store that its own log names, and so proves which group it is of. This leader's
-/// store may be newer than that log, so the leader also asks in the name of each other member.
+/// Probes the member's address. A store in a group reveals its id only to a store that its own log lists, which proves
+/// its group. This leader's store may be newer than that log, so the leader also asks in the name of each other member.
 async fn find_replacement_store(
     replica: &ReplicaState,
     dialer: Dialer,

@@ -1,12 +1,14 @@
-//! Repairs a part of a log, running or not: walks over it, and takes each damaged piece from any member that has it.
+//! One attempt to repair a range of a running or stopped log: scans it, and fetches each corrupt item from any member
+//! that has it.
 //!
-//! Always true: a member's entry is written only if no other entry can have been committed in its place. Members' logs differ where
-//! they are not committed, so a valid checksum does not show that. One of these does, also for all entries before it:
+//! Invariant: a member's entry is written only if no other entry can have been committed at its position. Uncommitted
+//! tails differ between members, so a valid checksum is not enough. Any of these is, also for all earlier entries:
 //!
-//! - the member has applied it;
-//! - its leader is the one that this node voted for last, or a later one, and such a leader has every committed entry;
-//! - the damaged header has its checksum;
-//! - this log's next sound entry names its checksum.
+//! - the member has applied the entry;
+//! - the entry's leader is the one that this node last voted for, or a later one; such a leader has every committed
+//!   entry;
+//! - the corrupt local header has the entry's checksum;
+//! - this log's next intact entry links to that checksum.
 //!
 //! For a member that a take-over has superseded, only the last two count.
 
@@ -27,7 +29,7 @@ use crate::storage::log::write_raw;
 use crate::storage::recovery::{ScanCursor, header_at};
 use crate::storage::segment_scanner::{LogItem, SegmentScanner};
 
-/// Takes the place of unreadable bytes that no member has supplied. It stays damage, and does not look like the end of the log.
+/// Fills unreadable bytes that no member supplied, so that they read as corruption and not as the end of the log.
 pub(crate) const LOST_FILL_BYTE: u8 = 0xff;
 
 /// The position of the checksum in an entry header.
@@ -38,22 +40,22 @@ const CRC_OFFSET: u64 = 8;
 pub struct RepairStats {
     /// Entries that were fetched.
     pub entries: u64,
-    /// Their bytes.
+    /// The bytes that were fetched.
     pub bytes: u64,
 }
 
-/// Damage that no member has repaired.
+/// A corrupt range that no member has repaired.
 #[derive(Debug)]
 pub(crate) struct LogHole {
     pub(crate) range: Range<u64>,
     /// Whether it is among a classic store's records.
     pub(crate) is_classic: bool,
-    /// The answer of each member.
+    /// Why each member failed to supply it.
     pub(crate) failures: BTreeMap<u64, FetchFailure>,
 }
 
 impl LogHole {
-    /// The same for a diagnosis.
+    /// The hole as reported in a diagnosis.
     pub(crate) fn corruption(&self) -> raft_rules::LogCorruption {
         raft_rules::LogCorruption {
             position: self.range.start,
@@ -61,12 +63,12 @@ impl LogHole {
         }
     }
 
-    /// Whether waiting is in vain, because every member has answered.
+    /// Whether waiting is pointless, because every member has responded.
     pub(crate) fn is_final(&self) -> bool {
         !self.failures.values().any(|failure| matches!(failure, FetchFailure::Unreachable(_)))
     }
 
-    /// Where the group's log begins, if that is behind the hole.
+    /// The start of the group's log, if the hole has expired.
     pub(crate) fn expired_before(&self) -> Option<u64> {
         let deleted = self.failures.values().filter_map(|failure| match failure {
             FetchFailure::Deleted { before, is_group_wide } => Some((*before, *is_group_wide)),
@@ -90,7 +92,6 @@ impl fmt::Display for LogHole {
     }
 }
 
-/// One attempt.
 pub(crate) struct RepairAttempt<'a> {
     pub(crate) runtime: &'a Runtime,
     pub(crate) dialer: &'a Dialer,
@@ -100,7 +101,7 @@ pub(crate) struct RepairAttempt<'a> {
     pub(crate) leader: (u64, u64),
     /// Whether this log's entries are committed. Otherwise an entry of a later leader supersedes them.
     pub(crate) is_committed: bool,
-    /// The positions at which readers found damage. No checksum covers the head of a classic store's record, so they may know better.
+    /// Where readers found corruption. No checksum covers a classic record's header, so the scan alone may miss it.
     pub(crate) suspects: BTreeSet<u64>,
     /// The end of the log, if it runs.
     pub(crate) running_end: Option<u64>,
@@ -108,13 +109,13 @@ pub(crate) struct RepairAttempt<'a> {
     pub(crate) attempt: usize,
 }
 
-/// What a walk has found so far.
+/// What a scan has found so far.
 #[derive(Default)]
 struct ScanFindings {
     confirmed: Vec<LogItem>,
-    /// Fetched pieces that may not be this log's.
+    /// Fetched items that may not belong to this log.
     unconfirmed: Vec<LogItem>,
-    /// The walk before the first of them, and what the members said there.
+    /// The cursor before the first unconfirmed item, and the members' failures there.
     first_unconfirmed: Option<(ScanCursor, BTreeMap<u64, FetchFailure>)>,
     holes: Vec<LogHole>,
 }
@@ -127,7 +128,7 @@ impl ScanFindings {
 }
 
 impl RepairAttempt<'_> {
-    /// Repairs what it can from `from` to `to`, which lie in one segment, durably. Returns that, and what it cannot.
+    /// Durably repairs `from` to `to`, within one segment. Returns what was repaired, and the remaining holes.
     pub(crate) async fn run(
         mut self,
         from: ScanCursor,
@@ -195,7 +196,7 @@ impl RepairAttempt<'_> {
         Ok(findings)
     }
 
-    /// Walks up to the next damaged or suspected piece.
+    /// Scans to the next corrupt or suspected item.
     async fn skip_intact(&self, mut cursor: ScanCursor, to: u64) -> Result<ScanCursor, LogError> {
         let (scanner, suspects) = (self.scanner.clone(), self.suspects.clone());
         let skip_intact = move || {
@@ -210,7 +211,7 @@ impl RepairAttempt<'_> {
         self.runtime.run_blocking(skip_intact).await
     }
 
-    /// Notes a hole, and returns where the walk goes on.
+    /// Records a hole, and returns where the scan continues.
     async fn record_hole(
         &self,
         cursor: ScanCursor,
@@ -228,8 +229,8 @@ impl RepairAttempt<'_> {
         Ok(next)
     }
 
-    /// Asks the members for the piece at `here`, other than a `suspected` record. Returns it and whether it is certainly this log's,
-    /// and the answers that were not.
+    /// Fetches the item at `cursor`; a copy equal to `suspected` does not count. Returns the item, whether it certainly
+    /// belongs to this log, and the members' failures.
     async fn fetch(
         &mut self,
         cursor: ScanCursor,
@@ -255,7 +256,7 @@ impl RepairAttempt<'_> {
                     if leader > Some(self.leader) && !self.is_committed && !is_same {
                         FetchFailure::Superseded
                     } else if is_applied || is_same || leader >= Some(self.leader) {
-                        // The next piece is asked of this member first.
+                        // Ask this member first for the next item.
                         self.peers[..=at].rotate_right(1);
                         return Ok((Some((item, true)), failures));
                     } else {
@@ -281,7 +282,7 @@ impl RepairAttempt<'_> {
         Ok((chosen.map(|at| (uncertain.swap_remove(at), false)), failures))
     }
 
-    /// Whether what is left of this log's entry shows that it is the member's. If the checksum itself is damaged, the id does.
+    /// Whether the remains of the local entry match the fetched one: by checksum, or else by id and timestamp.
     fn has_checksum_of(&self, item: &LogItem) -> Result<bool, LogError> {
         let segments = &self.scanner.segments;
         let Some(header) =
@@ -295,7 +296,7 @@ impl RepairAttempt<'_> {
     }
 }
 
-/// How the result of a walk is written.
+/// Writes the result of a scan.
 pub(crate) struct SegmentRepair {
     pub(crate) segments: Arc<Segments>,
     pub(crate) scanned: Range<u64>,
@@ -304,7 +305,8 @@ pub(crate) struct SegmentRepair {
 }
 
 impl SegmentRepair {
-    /// Writes pieces into the segment that begins at `start`. A copy replaces it if it has readers, or parts that the disk cannot read.
+    /// Writes patches into the segment at `start`. If it has readers or unreadable parts, a patched copy replaces the
+    /// file.
     pub(crate) fn write(&self, start: u64, patches: Vec<(u64, Bytes)>) -> Result<(), LogError> {
         let segments = &*self.segments;
         if patches.is_empty() && !self.holes.is_empty() {
@@ -331,7 +333,7 @@ impl SegmentRepair {
         Ok(segments.repair_parts(&parts)?)
     }
 
-    /// What an unreadable part gets where no piece is written; `None` for entries that may change.
+    /// The fill for an unreadable part that no patch covers; `None` for entries that may change.
     fn fill_byte(&self, part: &Range<u64>) -> Option<u8> {
         let end = part.end.min(self.running_end.unwrap_or(u64::MAX));
         let is_scanned = self.scanned.start <= part.start && end <= self.scanned.end;

@@ -1,7 +1,7 @@
-//! Checks a stopped log while it is copied, so that the copy is not read again for that.
+//! Verifies a stopped log while it is copied, so that the copy need not be read again.
 //!
-//! The walk follows the copy through the page cache. It judges nothing: at the first thing that is not sound it stops, and the
-//! checks of the copied log begin there, as if they had come so far themselves.
+//! The scan follows the copy through the page cache. It reports nothing: it stops at the first corruption, and the
+//! copy's own checks resume there.
 
 use std::ops::Range;
 use std::path::Path;
@@ -15,15 +15,15 @@ use crate::storage::manifest::ManifestFile;
 use crate::storage::recovery::{ScanCursor, ScanResult, next_entry};
 use crate::storage::segment_scanner::{RecordValidator, SegmentScanner};
 
-/// A walk through the original of a log that is being copied.
+/// A scan of the original of a log that is being copied.
 #[derive(Debug)]
 pub struct CopyCheck {
     scanner: SegmentScanner,
-    /// The walk through the purged entries, and through the records of a classic store.
+    /// The cursor in the purged entries and a classic store's records.
     purged: ScanCursor,
-    /// Where they end.
+    /// Where the unpurged entries start.
     first_position: u64,
-    /// The walk through the other entries.
+    /// The scan of the unpurged entries.
     scanned: ScanResult,
     checkpoints: Vec<RecoveryCheckpoint>,
     /// The position up to which the log is copied.
@@ -53,7 +53,7 @@ impl CopyCheck {
         })
     }
 
-    /// Checks what begins in this part of the log, which was just copied. After a gap in the copy, the walk stays where it is.
+    /// Verifies the items that start in this newly copied range. After a gap in the copy, the scan stops.
     pub fn advance(&mut self, copied: Range<u64>) {
         if copied.start == self.copied {
             self.copied = copied.end;
@@ -81,8 +81,9 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// Saves recovery checkpoints for the sound entries in `directory` of the copy, which must be durable. Returns whether everything
-    /// before those entries is sound too. Then only [`damage`](crate::damage) is left to check, which reads what follows them.
+    /// Saves recovery checkpoints for the intact entries in `directory` of the copy, which must be durable. Returns
+    /// whether everything before those entries is intact too. If so, only [`find_corruption`](crate::find_corruption)
+    /// is left to run, which reads what follows them.
     pub fn finish(self, disk: &Arc<dyn Disk>, directory: &Path) -> Result<bool, LogError> {
         let checkpoints =
             RecoveryCheckpoints::open(Arc::clone(disk), directory.join("recovery_checkpoints"))?;

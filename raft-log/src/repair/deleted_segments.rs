@@ -1,4 +1,4 @@
-//! Removes damaged segments of a log that does not run, when no other member has them any more: their messages have expired.
+//! Removes a stopped log's corrupt segments once they have expired on the other members.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use crate::error::{GroupError, LogError};
 use crate::storage::manifest::{Manifest, ManifestFile};
 use crate::storage::snapshots::SnapshotStore;
 
-/// Lets a log that does not run begin at the last segment boundary up to `before` for which it has a snapshot, as retention would. Fails if it has
-/// none.
+/// Expires a stopped log up to the last segment boundary at or before `before` that has a snapshot, as retention would.
+/// Fails if there is none.
 pub fn expire_stopped(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
@@ -25,7 +25,8 @@ pub fn expire_stopped(
     let Some(boundary) = boundary.filter(|found| found.next_position > manifest.first_position) else {
         return Err(GroupError::Deleted { before });
     };
-    // In this order: a log may begin only behind a snapshot, and segments go only when the log begins behind them.
+    // Order matters: a log may start only after a snapshot, and segments are deleted only once the log starts after
+    // them.
     snapshots.advance(Arc::clone(&boundary))?;
     let first_position = boundary.next_position;
     let (purged, purged_crc) = (boundary.last, boundary.last_crc);

@@ -1,4 +1,4 @@
-//! Finds damaged entries and gets them back from other members (docs/design/storage.md#replicas-repair-each-other).
+//! Finds corrupt entries and repairs them from other members (docs/design/storage.md#replicas-repair-each-other).
 
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ pub(crate) mod scrub;
 pub(crate) mod source;
 pub(crate) mod stopped_log;
 
-/// How soon the other members are asked again for what is damaged here.
 pub(crate) const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a replica says that it still waits for them.
+/// How often a replica logs that it still waits for a repair.
 pub(crate) const REPAIR_LOG_INTERVAL: Duration = Duration::from_secs(10);

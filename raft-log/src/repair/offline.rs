@@ -1,7 +1,7 @@
-//! Repairs a log before it runs, and serves the other members meanwhile: they may all be waiting for each other.
+//! Repairs a log before it starts, and serves the other members meanwhile: they may all be waiting for each other.
 //!
-//! Always true: a replica with a bad entry that it may have acknowledged does not run, so it does not vote. It drops that entry only
-//! when the answers of the other members show that it is not committed, and then only if nothing here says that it is.
+//! Invariant: a replica with a corrupt entry that it may have acknowledged does not start, so it does not vote. It
+//! drops that entry only if the members' responses show that it is not committed, and nothing local says that it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,9 +40,9 @@ use crate::storage::recovery::ScanCursor;
 /// How long a caller may take for its first frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks a log that does not run for damage that a start would find or that a reader has reported. Returns where the first bad
-/// entry or unreadable part begins, and up to where the log was durable. Call it before anything else is built on the log's
-/// bytes, and before the log is opened, which takes every bad entry behind the durable mark for its end.
+/// Checks a stopped log for corruption that recovery would find or that a reader has reported. Returns the first
+/// corrupt or unreadable position, and the durable watermark. Call it before anything is built on the log's bytes, and
+/// before opening the log, which treats any bad entry after the watermark as its end.
 pub fn find_corruption(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
@@ -55,7 +55,7 @@ pub fn find_corruption(
     Ok(position.map(|position| (position, log.durable())))
 }
 
-/// Whether the entries are sound that a take-over reads: those that a start would read, and the one with the members.
+/// Whether the entries that a take-over reads are intact: those that recovery reads, and the last membership entry.
 pub fn has_intact_tail(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
@@ -69,8 +69,8 @@ pub fn has_intact_tail(
     Ok(log.scanner.item_at(ScanCursor::at(members))?.is_some())
 }
 
-/// Repairs the log of `config` with entries from its members and `peers` (node and address), and removes damaged segments that the
-/// group has deleted. Waits as long as it takes. Fails if there is no member to ask.
+/// Repairs the log of `config` from its members and `peers` (node and address), and removes corrupt segments that the
+/// group has deleted. Waits indefinitely. Fails if there is no member to ask.
 pub async fn repair(
     config: &RaftLogConfig,
     disk: Arc<dyn Disk>,
@@ -80,7 +80,7 @@ pub async fn repair(
     repair_while_serving(config, disk, segments, peers, None).await
 }
 
-/// The same, while members that call `listener` get every sound entry of this log.
+/// Like [`repair()`], and meanwhile serves this log's intact entries to members that call `listener`.
 pub fn repair_while_serving<'a>(
     config: &'a RaftLogConfig,
     disk: Arc<dyn Disk>,
@@ -144,7 +144,7 @@ async fn notify_superseded_loop(disk: &Arc<dyn Disk>, config: &RaftLogConfig, di
 struct ServedState {
     source: RepairSource,
     members: Members,
-    /// They name damage once an attempt to repair it has failed.
+    /// Lists corruption only once a repair of it has failed.
     facts: ReplicaFacts,
 }
 
@@ -220,7 +220,7 @@ impl OfflineRepair<'_> {
                 }
                 let may_be_permanent = hole.is_final() || hole.corruption().is_shared;
                 if !std::mem::replace(&mut has_repaired_rest, may_be_permanent) && may_be_permanent {
-                    // A salvage then loses only what no member has.
+                    // Repair the rest, so that a salvage loses only what no member has.
                     for start in (end..corruption.until).step_by(segments.segment_bytes() as usize) {
                         self.attempt(start, Some(corruption), &members, BTreeSet::new()).await?;
                     }
@@ -264,7 +264,7 @@ impl OfflineRepair<'_> {
         let (log, segments) = (&self.log, &self.log.scanner.segments);
         let (start, end) = (segments.segment_start(position), log.scanner.segment_end(position));
         let is_first = corruption.is_some_and(|corruption| corruption.position == position);
-        // What the disk cannot read before the damage is replaced in the same copy of the file.
+        // Unreadable parts before the corruption are replaced in the same copy of the file.
         let from = if is_first
             && (position == start || segments.unreadable_position().is_none_or(|lost| lost >= position))
         {
@@ -318,13 +318,13 @@ impl OfflineRepair<'_> {
             first_position = segments.start(),
             "old messages are corrupt on this disk and deleted by the group; deleting them here too. Check this disk"
         );
-        // This forgets a deleted part that was unreadable.
+        // Clears the deleted range's unreadable state.
         segments.unreadable_ranges(hole.range.start).map_err(LogError::from)?;
         self.log = StoppedLog::open(self.config, self.disk, &segments)?.ok_or(GroupError::Stopped)?;
         Ok(true)
     }
 
-    /// Cuts the log at the damage if the members' answers allow it. Returns whether it did.
+    /// Truncates the log at the corruption if the members' responses allow it. Returns whether it did.
     fn drop_if_agreed(
         &self,
         hole: &LogHole,
@@ -397,7 +397,7 @@ async fn diagnosis_loop(config: &RaftLogConfig, dialer: &Dialer, published: &Pub
     }
 }
 
-/// Serves the members that repair their logs or ask for facts, and hangs up on all other callers: for them this replica is down. Never returns.
+/// Serves repair and facts requests, and disconnects all other callers, for whom this replica is down. Never returns.
 async fn serve(listener: Option<Listener>, dialer: &Dialer, published: &PublishedState) {
     let Some(listener) = listener else { return std::future::pending().await };
     let (mut acceptor, limit) = (Acceptor::new(listener, 2 * HANDSHAKES_MAX), HandshakeLimit::default());
@@ -471,7 +471,7 @@ mod tests {
     const NEVER: FetchFailure = FetchFailure::NeverStored { is_certain: true };
     const UNCERTAIN: FetchFailure = FetchFailure::NeverStored { is_certain: false };
 
-    /// The verdict of node 0, whose peers answer so.
+    /// The decision of node 0 for these responses of its peers.
     fn decide_for(failures: &[FetchFailure], is_committed: bool) -> RepairDecision {
         let nodes: BTreeMap<u64, Member> =
             (0..=failures.len() as u64).map(|node| (node, Member::new(String::new(), 7))).collect();

@@ -19,7 +19,7 @@ use crate::repair::{REPAIR_LOG_INTERVAL, REPAIR_RETRY_INTERVAL};
 use crate::storage::members::Member;
 use crate::storage::recovery::ScanCursor;
 
-/// How soon this task notices that a reader, a consumer above all, met a part of the log that is damaged or unreadable.
+/// How often to poll for readers' reports of corrupt or unreadable data.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Fetches entries from other members.
@@ -51,12 +51,12 @@ impl OnlineRepair {
         }
     }
 
-    /// The first damage that the last attempts have left.
+    /// The first corruption that the last attempts left unrepaired.
     pub(crate) fn unrepaired(&self) -> Option<LogCorruption> {
         self.failed.lock().values().find_map(|failed| failed.corruption.clone())
     }
 
-    /// Whether the last attempt at each segment has left no damage, and met no failing disk.
+    /// Whether the last attempt at every segment succeeded.
     pub(super) fn has_repaired_all(&self) -> bool {
         self.failed.lock().is_empty()
     }
@@ -93,7 +93,7 @@ impl OnlineRepair {
         }
     }
 
-    /// Repairs the segment that holds `position`. Fails if damage remains at or before that position.
+    /// Repairs the segment that holds `position`. Fails if that position is still corrupt.
     pub(crate) async fn repair(&self, replica: &ReplicaState, position: u64) -> Result<(), GroupError> {
         let start = replica.log.segments().segment_start(position);
         let holes = self.repair_segment(replica, ScanCursor::at(start), BTreeSet::new()).await?;
@@ -148,7 +148,7 @@ impl OnlineRepair {
         let (log, scanner) = (&replica.log, replica.scanner());
         let start = log.segments().segment_start(from.position);
         if start < log.segments().start() {
-            // This forgets that it was unreadable.
+            // Clears the deleted segment's unreadable state.
             return Ok(log.segments().unreadable_ranges(start).map(|_| Vec::new())?);
         }
         let attempt = RepairAttempt {
@@ -182,7 +182,7 @@ impl OnlineRepair {
         Ok(holes)
     }
 
-    /// The other members. A start that replays the log may not have reached their entry yet; it asks the configured ones.
+    /// The other members, or the configured ones while startup has not yet replayed a membership entry.
     fn peers(&self, replica: &ReplicaState) -> Vec<PeerLog> {
         let mut members = replica.other_members();
         if members.is_empty() && !replica.is_running.load(Ordering::Relaxed) {
@@ -202,7 +202,8 @@ impl OnlineRepair {
     }
 }
 
-/// Lets readers pass a classic store's damaged records of which no member has a better copy, as they did before it became a replica.
+/// Lets readers skip corrupt classic records of which no member has a better copy, as they did before the store became
+/// a replica.
 pub(crate) fn skip_lost_classic_records(
     segments: &disk::Segments,
     holes: &[LogHole],
@@ -218,7 +219,7 @@ pub(crate) fn skip_lost_classic_records(
     }
 }
 
-/// Tells readers that damage is repaired, if there is another member, or a superseded one may be needed.
+/// Tells readers that repair is available, if there is another member or a superseded one may help.
 pub(crate) fn advertise_repair(replica: &ReplicaState) {
     let has_other_copy = replica.members.read().len() > 1 || replica.log_check.is_set();
     replica.log.segments().offer_repair(has_other_copy.then_some(0));

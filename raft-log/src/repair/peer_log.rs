@@ -19,18 +19,17 @@ use crate::storage::members::Member;
 use crate::storage::recovery::ScanCursor;
 use crate::storage::segment_scanner::{LogItem, SegmentScanner};
 
-/// How long a member may take for one answer.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a member may take to accept a connection. A reader waits meanwhile.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a member has not supplied a piece.
+/// Why a member did not supply an item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchFailure {
     #[error("does not answer ({0})")]
     Unreachable(String),
-    /// It may never return, so only readers of a damaged entry wait for it.
+    /// A superseded member may never return, so only readers of the corrupt entry wait for it.
     #[error("is superseded, and does not answer ({0})")]
     RetiredUnreachable(String),
     #[error("has no intact copy either")]
@@ -42,22 +41,22 @@ pub(crate) enum FetchFailure {
     MayDiffer,
     #[error("has an entry of a later leader there")]
     Superseded,
-    /// `is_group_wide` is false if the member failed before its second answer, so that a majority must say the same.
+    /// `is_group_wide` is false if the member failed before its second response; a majority must then agree.
     #[error("has deleted everything before {before}")]
     Deleted { before: u64, is_group_wide: bool },
 }
 
-/// A member's piece, and whether the member has applied it.
+/// A fetched item, and whether the member has applied it.
 pub(crate) type FetchedItem = (LogItem, bool);
 
-/// Another member's log. It is fetched in large parts: a replica that lost a file lacks many entries.
+/// Another member's log, fetched in large chunks: a replica that lost a file is missing many entries.
 pub(crate) struct PeerLog {
     pub(crate) node: u64,
     member: Member,
     acked: Option<u64>,
     channel: Channel,
     connection: Option<PeerConnection>,
-    /// Why it cannot be reached. One repair tries that once.
+    /// Why connecting failed. A repair attempt does not retry it.
     connect_error: Option<String>,
     applied: FetchWindow,
     entries: FetchWindow,
@@ -95,7 +94,7 @@ impl PeerLog {
         members.into_iter().map(|(node, member)| Self { channel, ..Self::new(node, member, None) }).collect()
     }
 
-    /// The same for the log in this directory, which does not run.
+    /// Like `superseded`, for the stopped log in this directory.
     pub(crate) fn superseded_from_disk(disk: &Arc<dyn Disk>, directory: &Path) -> Vec<Self> {
         let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK);
         Self::superseded(&GroupFile::open(disk.clone(), directory), &log_check)
@@ -106,12 +105,12 @@ impl PeerLog {
         dialer.connect(self.node, &self.member, self.channel, self.acked, CONNECT_TIMEOUT).await.is_ok()
     }
 
-    /// Whether its log has the history of this group. That of a superseded member may have gone on differently.
+    /// Whether the member's log has this group's history. A superseded member's may have diverged.
     pub(crate) fn is_in_group(&self) -> bool {
         self.channel == Channel::Control
     }
 
-    /// The member's piece that continues the walk at `here`.
+    /// Fetches the member's item at `cursor`.
     pub(crate) async fn fetch_item(
         &mut self,
         dialer: &Dialer,
@@ -205,7 +204,7 @@ impl PeerLog {
         Ok(scanner.check(self.read_applied(cursor.position, len).await?, cursor))
     }
 
-    /// Applied bytes, and with them as many behind them as one answer has.
+    /// Reads applied bytes, and caches the rest of the response.
     async fn read_applied(&mut self, position: u64, len: usize) -> Result<Bytes, CallError> {
         if let Some(bytes) = self.applied.get(position, len) {
             return Ok(bytes);
@@ -246,7 +245,7 @@ async fn call(
     Ok(response.map_err(|_| CallError::TimedOut)??)
 }
 
-/// Fetches up to `wanted` raw bytes of the applied log, unchecked; an answer holds those of one segment, up to a limit.
+/// Fetches up to `bytes_max` unverified bytes of the applied log. A response is limited in size, and to one segment.
 pub(crate) async fn fetch(
     connection: &mut PeerConnection,
     position: u64,

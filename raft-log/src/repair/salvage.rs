@@ -1,8 +1,8 @@
-//! Gives up the entries of which this log has the last copy, and that copy is damaged.
+//! Discards corrupt entries of which this log has the last copy.
 //!
-//! Blank entries take their place, with their indexes, and with the checksum that the next sound entry names. So every other entry
-//! keeps its bytes, every message its position, and any release can copy the log. A member of the old group may still have the real
-//! entries, so a salvaged log must begin a new group.
+//! Blank entries replace them, with the same indexes, and with the checksum that the next intact entry links to. So
+//! every other entry keeps its bytes, every message its position, and any release can copy the log. A member of the old
+//! group may still have the real entries, so a salvaged log must start a new group.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use crate::storage::entry_header::{ENTRY_HEADER_BYTES, EntryHeader, EntryId, Ent
 use crate::storage::log::write_raw;
 use crate::storage::recovery::{ScanCursor, header_at};
 
-/// A damaged part of the log.
+/// A corrupt range of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostRange {
-    /// Its positions.
+    /// The range's positions.
     pub positions: Range<u64>,
     /// The indexes of its entries; `None` at the end of the log, where their number is unknown.
     pub indexes: Option<Range<u64>>,
 }
 
-/// What a salvage does to a log that does not run.
+/// A salvage plan for a stopped log.
 #[derive(Debug)]
 pub struct Salvage<'a> {
     log: StoppedLog<'a>,
     gaps: Vec<Gap>,
-    /// The damaged end of the log, and whether it is more than a torn write.
+    /// The corrupt tail, and whether it is more than a torn write.
     end: Option<(Range<u64>, bool)>,
 }
 
-/// Damage between two sound entries.
+/// Corruption between two intact entries.
 #[derive(Debug)]
 struct Gap {
     before: ScanCursor,
-    /// What the walk must be behind the gap: the last lost entry, as far as it is known, and its checksum.
+    /// The cursor required after the gap: the last lost entry, as far as known, and its checksum.
     after: ScanCursor,
     indexes: Range<u64>,
     timestamp: u64,
@@ -63,7 +63,7 @@ impl<'a> Salvage<'a> {
             if cursor.position < first_entry.position {
                 let next = scanner.find_entry(cursor.position + 1, first_entry.position)?;
                 let after = next.map_or(first_entry, |next| cursor_before(&next));
-                // A classic store's records lie before entry 0. Readers pass damage among them.
+                // A classic store's records lie before entry 0. Readers skip corruption among them.
                 let is_classic = cursor.last.is_none()
                     && header_at(segments, cursor.position)?.is_none()
                     && (after.last.is_none() || cursor.position > segments.start());
@@ -110,7 +110,7 @@ impl<'a> Salvage<'a> {
         Ok(Some(Self { log, gaps, end }))
     }
 
-    /// The parts that are given up. A damaged filler loses nothing.
+    /// The ranges that are discarded. A corrupt filler loses nothing.
     pub fn lost(&self) -> Vec<LostRange> {
         let gaps = self.gaps.iter().filter(|gap| !gap.indexes.is_empty());
         let gaps = gaps.map(|gap| LostRange {
@@ -127,7 +127,7 @@ impl<'a> Salvage<'a> {
         Ok(self.log.manifest.prefix_end > 0 && self.log.snapshots()?.current().is_none())
     }
 
-    /// Gives up nothing. The next start reads the whole log, and repairs it from the other members.
+    /// Discards nothing. The next start reads the whole log, and repairs it from the other members.
     pub fn leave_to_repair(self) -> Result<(), LogError> {
         self.log.remove_checkpoints()
     }
@@ -138,7 +138,7 @@ impl<'a> Salvage<'a> {
             return Ok(());
         }
         self.log.remove_checkpoints()?;
-        // A log that lacks the last entry of its snapshot would be emptied.
+        // Keep the id of the snapshot's last entry: a log without it would be reset.
         let snapshot_last = self.log.snapshots()?.current().and_then(|snapshot| snapshot.last);
         self.gaps.iter().try_for_each(|gap| self.fill(gap, snapshot_last))?;
         self.end.as_ref().map_or(Ok(()), |(positions, _)| self.log.truncate(positions.start))
@@ -183,7 +183,7 @@ impl<'a> Salvage<'a> {
     }
 }
 
-/// The walk in front of an entry. The entry before may be of an earlier term.
+/// The cursor before an entry. The previous entry's real term may be earlier.
 fn cursor_before(entry: &EntryHeader) -> ScanCursor {
     let last = entry.id.index.checked_sub(1).map(|index| EntryId { index, ..entry.id });
     ScanCursor { last, last_crc: entry.previous_crc, position: entry.position }
@@ -194,7 +194,7 @@ fn next_index(cursor: ScanCursor) -> u64 {
 }
 
 impl Gap {
-    /// `None` if no entries from the index `first` on lead from one to the other.
+    /// `None` if no entries from the index `first` on can link `before` to `after`.
     fn between(
         before: ScanCursor,
         first: u64,
@@ -241,8 +241,8 @@ impl Gap {
     }
 }
 
-/// The count, which means nothing in a blank entry, that gives an entry this checksum. A CRC is linear in each bit, and 32 bits in
-/// a row reach every value.
+/// Finds the `count`, unused in a blank entry, that gives the entry this checksum. A CRC is linear, and 32 consecutive
+/// bits reach every value.
 fn count_with_crc(header: EntryHeader, body: &[u8], crc: u32) -> u32 {
     let crc_with = |count| {
         let mut header = EntryHeader { count, ..header };

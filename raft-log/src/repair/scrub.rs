@@ -1,7 +1,7 @@
-//! Reads the whole log again and again, slowly, and repairs the entries that the disk returns changed.
+//! Scrubs the log: rereads all of it slowly, and repairs corrupt entries.
 //!
-//! A pass over a large log takes longer than many processes run, so the next process continues it. The check after a take-over is one
-//! such pass, at the pace of bulk reads.
+//! A pass over a large log outlasts many processes, so its progress is persisted. The check after a take-over is one
+//! such pass, at the rate of bulk reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// How much is read at a time. A sync may have to wait for it.
 const STEP_BYTES: u64 = 1024 * 1024;
-/// For so long after a start, the check of the log is no faster than the scrub. Clients return meanwhile, and find nothing cached.
+/// For this long after a start, the take-over check is no faster than the scrub: clients reconnect meanwhile, to a cold
+/// cache.
 const WARM_UP_PERIOD: Duration = Duration::from_secs(10);
-/// How often the check says what it has left.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How far the pass has come, in a file of its own. Without the file each start begins a new pass.
@@ -92,7 +92,7 @@ impl Scrubber<'_> {
         }
     }
 
-    /// Reads what a take-over has not read, as fast as commits allow. Returns when all of it is sound.
+    /// Verifies what a take-over has not read, as fast as commits allow. Returns when all of it is intact.
     async fn check_log(&self, mut progress: ScrubProgress) {
         let replica = self.replica;
         let (started_at, end) = (Instant::now(), replica.log.end());
@@ -123,7 +123,7 @@ impl Scrubber<'_> {
                     continue;
                 }
             };
-            // A restart forgets the damage that is not repaired, and has to find it again.
+            // Save no progress past unrepaired corruption: a restart has to find it again.
             if self.repair.has_repaired_all() {
                 progress.set(cursor.position);
             }
@@ -152,8 +152,8 @@ impl Scrubber<'_> {
         // The last entry of a step may be larger than a step. Only a filler, which is not read, is much larger.
         let read = (cursor.position - from).clamp(STEP_BYTES, 8 * STEP_BYTES);
         if cursor.position < to {
-            // The repair checks the rest of the segment, logs what it cannot repair, and tries that again. It needs the entry before:
-            // a segment of another group is sound in itself.
+            // The repair checks the rest of the segment, and logs and retries what it cannot repair. It needs the
+            // previous entry: another group's segment looks intact by itself.
             let _logged = self.repair.repair_segment(replica, cursor, BTreeSet::new()).await;
             cursor = ScanCursor::at(replica.scanner().segment_end(cursor.position));
         }

@@ -39,7 +39,7 @@ pub(crate) async fn serve_successor(
     }
 }
 
-/// What a replica knows of its own log.
+/// What a replica can supply from its own log.
 #[derive(Debug, Clone)]
 pub(crate) struct RepairSource {
     pub(crate) scanner: SegmentScanner,
@@ -47,16 +47,16 @@ pub(crate) struct RepairSource {
     pub(crate) expired_before: u64,
     /// The end of the applied entries.
     pub(crate) applied_end: u64,
-    /// Behind this it has no entry that the member could use.
+    /// The end of the entries that the requester could use.
     pub(crate) end: u64,
-    /// Up to here it has had entries.
+    /// The end of the entries that this replica has held, intact or not.
     pub(crate) written_end: u64,
-    /// What it says of entries behind that.
+    /// The response for positions from `written_end` on.
     pub(crate) response_past_end: EntriesResponse,
 }
 
 impl RepairSource {
-    /// That of a running replica, for a member whose entries follow the entry `after`.
+    /// A running replica's source, for a member whose entries follow the entry `after`.
     pub(crate) fn for_replica(replica: &ReplicaState, after: Option<EntryId>) -> Self {
         let log = &replica.log;
         let never_stored = EntriesResponse::NeverStored {
@@ -65,7 +65,7 @@ impl RepairSource {
         let is_committed = |after: EntryId| log.committed().is_some_and(|last| last.index >= after.index);
         let (end, written_end, response_past_end) = match after {
             Some(after) if log.purged() > Some(after) => (log.end(), 0, EntriesResponse::Purged),
-            // A log that lacks an entry lacks all that follow it in another log.
+            // Without `after`, this log has none of the entries that follow it in the requester's log.
             Some(after) if !log.contains(after).unwrap_or(true) => {
                 (0, 0, if is_committed(after) { EntriesResponse::Superseded } else { never_stored })
             }
@@ -91,7 +91,7 @@ impl RepairSource {
     ) -> Result<(), CallError> {
         let segments = &self.scanner.segments;
         if position < segments.start() || position >= self.applied_end {
-            // An answer without bytes names a later position only if the group has deleted everything before that.
+            // An empty response names a later position only if the group has deleted everything before it.
             let expired = self.expired_before.min(segments.start());
             return write_raw_frame(writer, expired.max(position), Bytes::new()).await;
         }
@@ -106,7 +106,7 @@ impl RepairSource {
         }
     }
 
-    /// Sends the sound entries that begin at `position`, committed or not, or why there are none.
+    /// Sends the intact entries that start at `position`, committed or not, or why there are none.
     pub(crate) async fn send_entries(
         &self,
         writer: &mut FrameWriter,

@@ -1,8 +1,8 @@
-//! Examines a log that does not run: where its sound entries end, and whether that is its end.
+//! Examines a stopped log: where its intact entries end, and whether that is the real end.
 //!
-//! The durable mark is rarely synced, so a power cut can set it back. Behind it, a bad entry is a torn write or damage. It counts as
-//! torn only if nothing says otherwise: no sound entry behind it, no commit note, no applied state, and the zeros that a lost write
-//! leaves.
+//! The durable watermark is rarely synced, so a power cut can roll it back. A bad entry after it is a torn write or
+//! corruption. It counts as torn only if it has the zeros of a lost write, and no later intact entry, commit index or
+//! applied state says otherwise.
 
 use std::sync::Arc;
 
@@ -31,17 +31,16 @@ use crate::storage::vote::VoteFile;
 /// The least that a disk writes at once.
 const SECTOR_BYTES: u64 = 512;
 
-/// How far behind a bad entry a sound one is looked for: further than the largest entry is long.
+/// How far after a bad entry to search for an intact one: enough to pass the largest entry.
 const SEARCH_BYTES: u64 = ENTRY_BYTES_MAX;
-/// The same behind zeros, with which every log ends. Each start reads this much.
+/// The search distance after zeros, with which every log ends. Each start reads this much.
 const SEARCH_AFTER_ZEROS_BYTES: u64 = 1024 * 1024;
 
 /// A bad entry that may have been acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CorruptEntry {
-    /// Where it begins.
     pub(crate) position: u64,
-    /// The log went on at least up to here.
+    /// The log extended at least to here.
     pub(crate) until: u64,
     /// Whether it was on the disk as a whole.
     pub(crate) is_durable: bool,
@@ -56,16 +55,16 @@ pub(crate) struct StoppedLog<'a> {
     disk: &'a Arc<dyn Disk>,
     pub(crate) scanner: SegmentScanner,
     pub(crate) manifest: Manifest,
-    /// The sound entries up to the first bad one.
+    /// The intact entries before the first bad one.
     pub(crate) scanned: ScanResult,
     /// The term and node of the vote.
     pub(crate) leader: (u64, u64),
     durable: u64,
-    /// The commit note.
+    /// The persisted commit index.
     committed: Option<EntryId>,
     /// Whether the machine went down under ASYNC_FLUSH. What was not durable may be lost everywhere, and the node does not vote.
     lost_power: bool,
-    /// The members at the end of the entries that the walk has skipped.
+    /// The membership at the end of the entries that the scan skipped.
     skipped_members: Option<Members>,
 }
 
@@ -105,7 +104,7 @@ impl<'a> StoppedLog<'a> {
         }))
     }
 
-    /// Continues the walk in the last segment that has a snapshot, for a caller that needs only the members.
+    /// Skips the scan ahead to the last segment with a snapshot, for a caller that needs only the members.
     pub(crate) fn skip_to_last_boundary(&mut self) -> Result<(), LogError> {
         let boundary = self.snapshots()?.boundary_before(self.scanner.segments.end().saturating_sub(1));
         if let Some(boundary) = boundary.filter(|boundary| boundary.next_position > self.scanned.end) {
@@ -150,12 +149,13 @@ impl<'a> StoppedLog<'a> {
         self.durable
     }
 
-    /// The newest members that the sound entries name, also those behind damage up to `until`; or else the snapshot.
+    /// The latest membership in the intact entries, including those past corruption up to `until`; or else the
+    /// snapshot's.
     pub(crate) fn members(&self, until: u64) -> Result<Members, LogError> {
         Ok(self.scan_remainder(until)?.0)
     }
 
-    /// The same, and what this replica would say of itself if it ran.
+    /// The latest membership, and the facts that this replica would report if it ran.
     pub(crate) fn facts(&self, until: u64) -> Result<(Members, ReplicaFacts), LogError> {
         let ((members, last), directory) = (self.scan_remainder(until)?, &self.config.directory);
         let peer = |(node, member): (&u64, &Member)| PeerFacts {
@@ -179,7 +179,7 @@ impl<'a> StoppedLog<'a> {
         Ok((members, facts))
     }
 
-    /// The newest members, and the last sound entry.
+    /// The latest membership, and the last intact entry.
     fn scan_remainder(&self, until: u64) -> Result<(Members, Option<EntryId>), LogError> {
         let mut last = self.scanned.last;
         let (mut newest, mut position) = (self.scanned.index.membership_at(u64::MAX), self.scanned.end);
@@ -213,7 +213,7 @@ impl<'a> StoppedLog<'a> {
         SnapshotStore::open(self.disk.clone(), self.config.directory.join("snapshots"), false)
     }
 
-    /// Notes durably that this node may lack entries that it acknowledged, so that it does not vote.
+    /// Persists that this node may be missing acknowledged entries, so that it does not vote.
     pub(crate) fn record_missing_entries(&self) -> Result<(), LogError> {
         let file = SlotFile::open(&**self.disk, &self.config.directory.join("vote_eligibility"))?;
         Ok(VoteEligibility::open(file, PreviousRun::LostEntries).map(drop)?)
@@ -222,7 +222,7 @@ impl<'a> StoppedLog<'a> {
     /// Makes the next start read the whole log.
     pub(crate) fn remove_checkpoints(&self) -> Result<(), LogError> {
         let directory = &self.config.directory;
-        // The checkpoints also said how far the log was durable.
+        // Save the watermark first: the checkpoints also show how far the log is durable.
         SlotFile::open(&**self.disk, &directory.join("durable"))?
             .file
             .write(&self.durable.to_be_bytes(), true)?;
@@ -240,7 +240,7 @@ impl<'a> StoppedLog<'a> {
         Ok(())
     }
 
-    /// Turns what the disk cannot read in the segment of `position` into ordinary damage.
+    /// Turns the unreadable parts of the segment at `position` into ordinary corruption.
     pub(crate) fn make_readable(&self, position: u64) -> Result<(), LogError> {
         let segments = self.scanner.segments.clone();
         let start = segments.segment_start(position);
@@ -248,7 +248,7 @@ impl<'a> StoppedLog<'a> {
             .write(start, Vec::new())
     }
 
-    /// A sound later entry shortly behind `position`, or at the start of a later segment.
+    /// A later intact entry shortly after `position`, or at the start of a later segment.
     fn intact_entry_after(&self, position: u64) -> Result<Option<EntryHeader>, LogError> {
         let segments = &self.scanner.segments;
         let is_blank = self.bytes(position, FILLER_BYTES as u64)?.iter().all(|byte| *byte == 0);
@@ -280,7 +280,7 @@ impl<'a> StoppedLog<'a> {
         if field_matches.into_iter().filter(|is_present| *is_present).count() < 2 {
             return Ok(false);
         }
-        // A message may have zeros of its own, and a damaged size may reach into those behind the log.
+        // A message may contain zeros, and a corrupt size may reach into the zeros after the log.
         let total = u64::from(u32::from_be_bytes([head[0], head[1], head[2], head[3]]));
         for len in (0..32).map(|bit| total ^ (1 << bit)).filter(|len| *len <= SEARCH_BYTES) {
             let mut bytes = self.bytes(position, len.max(4))?.to_vec();

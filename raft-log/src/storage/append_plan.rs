@@ -29,7 +29,7 @@ pub(crate) struct AppendPlan {
     last_crc: u32,
     /// The store timestamp of entries proposed here: the leader's clock, even if it was set back.
     timestamp: u64,
-    /// Their headers bear a time that is later by this much, see [`Stamper::clock_uncertainty_ms`].
+    /// Added to the timestamp in the entry headers; see [`Stamper::clock_uncertainty_ms`].
     clock_uncertainty_ms: u64,
     entries: Vec<PlannedEntry>,
 }
@@ -45,7 +45,7 @@ struct PlannedEntry {
 }
 
 impl AppendPlan {
-    /// Begins behind the tail of the log.
+    /// Starts a plan at the tail of the log.
     pub(crate) fn after(tail: &LogTail, segment_bytes: u64, unix_ms: i64) -> Self {
         Self {
             segment_bytes,

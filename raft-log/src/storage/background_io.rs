@@ -31,7 +31,8 @@ enum BackgroundJob {
 #[derive(Debug, Default)]
 struct JobQueue {
     jobs: VecDeque<BackgroundJob>,
-    /// The log ends here, and there was no room behind. No limit applies: without a retry the log would refuse entries for ever.
+    /// The end of the log, if the next segment found no space. Not subject to the job limit: without this retry the log
+    /// would refuse entries forever.
     disk_full_at: Option<u64>,
 }
 
@@ -63,12 +64,13 @@ impl BackgroundIo {
         Ok(Self { queue, has_space, worker })
     }
 
-    /// Creates the segment behind the one that holds `position`.
+    /// Creates the segment after the one that holds `position`.
     pub(crate) fn prepare_segment(&self, position: u64) {
         self.add(BackgroundJob::PrepareSegment(position));
     }
 
-    /// Notes that there was no room behind `position`, where the log ends. The background thread retries until there is.
+    /// Records that the disk is full at `position`, the end of the log. The background thread retries until there is
+    /// space.
     pub(crate) fn record_disk_full(&self, position: u64) {
         self.has_space.store(false, Ordering::Relaxed);
         self.queue.lock().disk_full_at = Some(position);
@@ -85,7 +87,7 @@ impl BackgroundIo {
         self.add(BackgroundJob::SaveCheckpoints);
     }
 
-    /// Whether there was room for the next segment.
+    /// Whether the disk had space for the next segment.
     pub(crate) fn has_space(&self) -> bool {
         self.has_space.load(Ordering::Relaxed)
     }

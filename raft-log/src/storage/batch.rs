@@ -1,7 +1,7 @@
-//! Proposals: records, and the ticket that gets their outcome. Many of them share one entry.
+//! Proposals: records, and the ticket that gets their outcome. Many proposals share one entry.
 //!
-//! A batch is held in two places. The log takes the records out of it, stamps and writes them; the batcher keeps the tickets.
-//! Always true: each ticket gets its outcome exactly once.
+//! A batch is shared: the log takes out the records, stamps and writes them; the batcher keeps the tickets. Invariant:
+//! each ticket is completed exactly once.
 
 use std::any::Any;
 use std::fmt;
@@ -17,7 +17,8 @@ use crate::storage::entry_header::{EntryId, EntryKind};
 pub trait Ticket: Send + 'static {
     /// Gives the stamper access to the owner's ticket, where it reads and leaves data (queue handle, queue offset).
     fn as_any(&mut self) -> &mut dyn Any;
-    /// Whether the proposer waits for the outcome for a limited time, and can repeat a proposal that is [late](ProposeError::Expired).
+    /// Whether the proposer waits only for a limited time, and can retry a proposal that has
+    /// [expired](ProposeError::Expired).
     fn has_deadline(&self) -> bool {
         false
     }
@@ -40,7 +41,7 @@ pub struct CommitLocation {
 pub struct Proposal {
     /// The encoded records; the stamper patches them in place.
     pub records: BytesMut,
-    /// How many there are.
+    /// The number of records.
     pub count: u32,
     /// Gets the outcome.
     pub ticket: Box<dyn Ticket>,
@@ -89,7 +90,7 @@ impl Completions {
         self.tickets.len()
     }
 
-    /// Ends every ticket: its proposal is committed.
+    /// Completes every ticket as committed.
     pub fn complete(mut self) {
         for (ticket, location) in self.tickets.drain(..) {
             ticket.complete(Ok(location));
@@ -111,7 +112,7 @@ impl fmt::Debug for Completions {
     }
 }
 
-/// A batch on its way through openraft. Clones share it.
+/// A batch in flight through openraft. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedBatch {
     pub(crate) kind: EntryKind,
@@ -140,7 +141,7 @@ impl SharedBatch {
         Self { kind, state: Arc::new(Mutex::new(BatchState { batch, ..BatchState::default() })) }
     }
 
-    /// Takes the stamped records out for writing, and notes where each proposal lies.
+    /// Takes the stamped records out for writing, and records each proposal's position.
     pub(crate) fn take_records(&self, id: EntryId, position: u64, timestamp: u64) -> Vec<Bytes> {
         let mut state = self.state.lock();
         state.is_appended = true;

@@ -1,8 +1,8 @@
-//! The only user of bincode: small structures in files and between members, always behind a version byte and with a size
+//! The only user of bincode: encodes small structures for files and frames, always with a version byte and a size
 //! limit.
 //!
-//! Only types of this crate are encoded, never openraft's: a new version of openraft must not change what lies on a disk.
-//! bincode is no longer maintained; `postcard` could replace it with changes to this file alone.
+//! Only this crate's types are encoded, so that an openraft upgrade cannot change the disk format. bincode is
+//! unmaintained; `postcard` could replace it with changes to this file alone.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,7 +22,7 @@ const CONFIG: bincode::config::Configuration<
     bincode::config::Limit<BYTES_MAX>,
 > = bincode::config::standard().with_limit::<BYTES_MAX>();
 
-/// Encodes a structure behind the version byte.
+/// Encodes a structure after the version byte.
 pub(crate) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<u8>, LogError> {
     let mut bytes = vec![VERSION];
     let body = bincode::serde::encode_to_vec(value, CONFIG).map_err(|error| LogError::Codec {
@@ -57,7 +57,7 @@ pub(crate) fn encode_file<T: Serialize>(what: &'static str, value: &T) -> Result
     Ok(bytes)
 }
 
-/// Decodes a file's bytes; `None` when they are damaged or of another version.
+/// Decodes a file's bytes; `None` if they are corrupt or of another version.
 pub(crate) fn decode_file<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Option<T> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if crc32c(body) == u32::from_be_bytes(*crc) { decode(what, body).ok() } else { None }

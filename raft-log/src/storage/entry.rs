@@ -1,4 +1,4 @@
-//! Entries on their way into the log and out of it.
+//! Entries as they are appended to the log and read from it.
 
 use bytes::Bytes;
 

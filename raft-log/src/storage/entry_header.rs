@@ -1,7 +1,7 @@
-//! The header in front of each entry of the log. Its bytes are checked on the way to the disk and on the way back.
+//! The header of each log entry.
 //!
-//! It begins with the two words of any commit-log record (total size, magic), so that one reader can walk through every log.
-//! All numbers are big-endian. The body behind it belongs to the proposer, and is not read here.
+//! It starts with the two words of any commit-log record (total size, magic), so that one reader can scan every log.
+//! All numbers are big-endian. The body belongs to the proposer, and is not read here.
 //!
 //! ```text
 //!  0 u32 total size, header and body     16 u64 index          48 u32 count of records in the body
@@ -24,8 +24,8 @@ pub const ENTRY_KIND_OFFSET: usize = 13;
 /// The magic of the filler at a segment's end. Source: RocketMQ 5.3.3 `CommitLog.BLANK_MAGIC_CODE`.
 pub const FILLER_MAGIC: u32 = 0xCBD4_3194;
 
-/// The size and magic that begin a filler; this much room is always left behind an entry.
-/// Source: RocketMQ 5.3.3 `CommitLog.END_FILE_MIN_BLANK_LENGTH`.
+/// The length of a filler's size and magic; this much space always remains after an entry. Source: RocketMQ 5.3.3
+/// `CommitLog.END_FILE_MIN_BLANK_LENGTH`.
 pub const FILLER_BYTES: usize = 8;
 
 /// The version of the entries; a member with another one is refused.
@@ -76,7 +76,7 @@ pub struct EntryId {
     pub term: u64,
     /// The leader's node.
     pub node: u64,
-    /// The place in the log.
+    /// The index in the log.
     pub index: u64,
 }
 
@@ -85,7 +85,7 @@ pub struct EntryId {
 pub struct EntryHeader {
     /// Size of entry header and body.
     pub total_bytes: u32,
-    /// Checksum of everything behind the checksum.
+    /// Checksum of everything after this field.
     pub crc: u32,
     /// The kind of the entry.
     pub kind: EntryKind,
@@ -102,7 +102,7 @@ pub struct EntryHeader {
 }
 
 impl EntryHeader {
-    /// Encodes the entry header, checksum included, for a body given in parts; also fills in `total` and `crc`.
+    /// Encodes the header for a body given in parts, and sets `total_bytes` and `crc`.
     pub fn encode<'a>(&mut self, body: impl Iterator<Item = &'a [u8]> + Clone) -> [u8; ENTRY_HEADER_BYTES] {
         let body_bytes: usize = body.clone().map(<[u8]>::len).sum();
         let total = ENTRY_HEADER_BYTES + body_bytes;
@@ -193,8 +193,8 @@ pub(crate) fn is_filler(bytes: &[u8]) -> bool {
     bytes.len() >= FILLER_BYTES && bytes[4..8] == FILLER_MAGIC.to_be_bytes()
 }
 
-/// Where an entry of `total` bytes begins when the log ends at `end`: there, or at the next segment behind a filler. This is
-/// RocketMQ's own rule, so that its readers agree: an entry leaves room for a filler behind it.
+/// Where an entry of `total` bytes starts when the log ends at `end`: there, or in the next segment after a filler.
+/// Follows RocketMQ's rule, so that its readers agree: an entry leaves space for a filler.
 pub(crate) fn entry_position(end: u64, total: u64, segment_bytes: u64) -> u64 {
     let left = segment_bytes - end % segment_bytes;
     if total + FILLER_BYTES as u64 > left && left < segment_bytes { end + left } else { end }

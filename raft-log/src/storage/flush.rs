@@ -1,7 +1,7 @@
 //! Makes appended entries durable: at once in SYNC_FLUSH, in the background in ASYNC_FLUSH.
 //!
-//! Always true: the durable mark on the disk never runs ahead of an fdatasync that succeeded; after one that failed, nothing
-//! is ever reported as durable again.
+//! Invariant: the durable watermark on disk never passes the last successful fdatasync; after a failed one, nothing is
+//! ever reported as durable again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +17,10 @@ use crate::storage::slot_file::SlotFile;
 /// ASYNC_FLUSH syncs early when this much is not synced yet: with more, the kernel would slow down the thread that appends.
 const UNSYNCED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// The durable mark is itself synced when it has moved this far.
+/// The durable watermark is itself synced when it has moved this far.
 const WATERMARK_SYNC_BYTES: u64 = 64 * 1024 * 1024;
 
-/// When an append counts as done on this node.
+/// When this node acknowledges an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlushMode {
     /// When it is in the page cache: survives the process, not the machine. RocketMQ's ASYNC_FLUSH.
@@ -78,7 +78,7 @@ impl Flusher {
         Ok(Self { mode: policy.mode, group, requested: AtomicU64::new(end) })
     }
 
-    /// Notes that the log was written up to `end`.
+    /// Records that the log was written up to `end`.
     pub(crate) fn on_appended(&self, end: u64) {
         match self.mode {
             FlushMode::Sync => self.group.request(end),
@@ -90,7 +90,8 @@ impl Flusher {
         }
     }
 
-    /// The same as `appended` for a writer that can sync itself. If this returns true, it must call `sync_appended`.
+    /// Like `on_appended`, for a writer that can sync itself. If this returns true, the writer must call
+    /// `sync_appended`.
     pub(crate) fn on_appended_inline(&self, end: u64) -> bool {
         let is_sync_deferred = self.mode == FlushMode::Sync && self.group.is_fast(end);
         if is_sync_deferred {
@@ -111,7 +112,7 @@ impl Flusher {
         self.group.synced()
     }
 
-    /// How its syncs go now.
+    /// The current sync latency.
     pub(crate) fn pace(&self) -> SyncLatency {
         self.group.latency()
     }
@@ -121,7 +122,7 @@ impl Flusher {
         self.group.flush()
     }
 
-    /// The log was cut to `end`, after everything was flushed.
+    /// Resets after the flushed log was truncated to `end`.
     pub(crate) fn rewind(&self, end: u64) {
         self.group.rewind(end);
         self.requested.fetch_min(end, Ordering::Relaxed);

@@ -1,7 +1,7 @@
-//! Where each entry begins. For the newest entries, which followers and the sink read, every position is kept. For older ones
-//! there is a sparse point now and then; from there a walk over entry headers finds the wanted one in microseconds.
+//! The in-memory index from entry index to position. It is dense for the newest entries, which followers and the sink
+//! read. For older ones it is sparse; a header scan from the nearest point takes microseconds.
 //!
-//! At low load each message is an entry of its own, and the positions of all of them could outgrow the memory.
+//! At low load each message is its own entry, so a fully dense index could outgrow memory.
 
 use std::collections::VecDeque;
 
@@ -21,14 +21,14 @@ pub(crate) struct PositionIndex {
     points: VecDeque<(u64, u64)>,
     /// Positions of the last entries.
     dense: VecDeque<u64>,
-    /// The index of the first of them.
+    /// The entry index of `dense[0]`.
     dense_from: u64,
     /// Index and position of every membership entry, rising: there are few.
     memberships: VecDeque<(u64, u64)>,
 }
 
 impl PositionIndex {
-    /// Notes that entry `index` begins at `position`.
+    /// Records that entry `index` starts at `position`.
     pub(crate) fn push(&mut self, index: u64, position: u64, is_membership: bool) {
         if self.points.back().is_none_or(|(_, last)| position >= last + POINT_BYTES) {
             self.points.push_back((index, position));
@@ -46,7 +46,7 @@ impl PositionIndex {
         }
     }
 
-    /// Adds older knowledge of entries behind all that are here: only sparse points, and all memberships.
+    /// Appends a recovery checkpoint's sparse points and memberships.
     pub(crate) fn restore(
         &mut self,
         points: impl Iterator<Item = (u64, u64)>,
@@ -57,7 +57,7 @@ impl PositionIndex {
         self.dense.clear();
     }
 
-    /// The last point at or before `position`, from which a walk finds the entry there.
+    /// The last point at or before `position`, from which to scan.
     pub(crate) fn point_at(&self, position: u64) -> Option<(u64, u64)> {
         let after = self.points.partition_point(|(_, point)| *point <= position);
         after.checked_sub(1).map(|at| self.points[at])
@@ -73,7 +73,7 @@ impl PositionIndex {
         (pick(&self.points), pick(&self.memberships))
     }
 
-    /// An entry at or before `index`, from which a walk finds it: its index and position.
+    /// The index and position of an entry at or before `index`, from which to scan.
     pub(crate) fn at_or_before(&self, index: u64) -> Option<(u64, u64)> {
         if index >= self.dense_from
             && let Some(position) = self.dense.get((index - self.dense_from) as usize)
@@ -90,7 +90,7 @@ impl PositionIndex {
         after.checked_sub(1).map(|at| self.memberships[at].1)
     }
 
-    /// Forgets everything behind `last`.
+    /// Removes everything after `last`.
     pub(crate) fn truncate_after(&mut self, last: Option<u64>) {
         let from = last.map_or(0, |last| last + 1);
         self.points.truncate(self.points.partition_point(|(index, _)| *index < from));
@@ -99,7 +99,7 @@ impl PositionIndex {
         self.dense.truncate(keep);
     }
 
-    /// Forgets points below `first`, which begins at `position`.
+    /// Removes the points before `first`, which starts at `position`.
     pub(crate) fn purge_before(&mut self, first: u64, position: u64, is_empty: bool) {
         let drop = self.points.partition_point(|(index, _)| *index <= first);
         self.points.drain(..drop);
@@ -109,12 +109,11 @@ impl PositionIndex {
         let drop = (first.saturating_sub(self.dense_from) as usize).min(self.dense.len());
         self.dense.drain(..drop);
         self.dense_from += drop as u64;
-        // The membership in force at a purged entry is part of the snapshot that replaces it.
+        // The membership at a purged entry is part of the snapshot that replaces it.
         let drop = self.memberships.partition_point(|(index, _)| *index < first);
         self.memberships.drain(..drop);
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }

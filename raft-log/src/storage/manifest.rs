@@ -1,8 +1,8 @@
-//! The manifest names the log's group and node, the size of its segments and where it begins. It is a small file that is replaced
-//! as a whole; the one before stays as `.bak`.
+//! The manifest holds the log's group, node, segment size and start. It is a small file that is replaced atomically;
+//! the previous version stays as `.bak`.
 //!
-//! It also keeps the store's identity: a replica whose disk was emptied comes back with another one, and the group does not take
-//! it for the voter that it was. And it keeps the boot id, which shows whether the machine went down or only the process.
+//! It also holds the store id: a wiped replica returns with a new one, so the group does not mistake it for the old
+//! voter. The boot id in it tells a machine crash from a process crash.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -18,20 +18,19 @@ use crate::storage::log::decode_position;
 use crate::storage::recovery::ScanCursor;
 use crate::storage::slot_file;
 
-/// The manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) format: u8,
     pub(crate) group: String,
     pub(crate) node: u64,
-    /// The identity of this store; drawn when the store is created, and again when it becomes the beginning of a new group.
+    /// This store's random id; generated at creation, and again when it starts a new group.
     pub(crate) store: u128,
     pub(crate) segment_bytes: u64,
     /// The end of the classic store's records with which the group began; 0 without one.
     pub(crate) prefix_end: u64,
     /// Everything up to this entry is purged: replication does not see it any more, and a snapshot covers it.
     pub(crate) purged: Option<EntryId>,
-    /// The checksum of that entry: the next one names it.
+    /// The checksum of the last purged entry, to which the next entry links.
     pub(crate) purged_crc: u32,
     /// Where the first entry that is not purged begins.
     pub(crate) first_position: u64,
@@ -51,15 +50,15 @@ pub(crate) struct ManifestFile {
     pub(crate) manifest: Manifest,
 }
 
-/// The owner of the log in a directory. The broker reads it before it opens anything, to report a wrong directory in its own
-/// words.
+/// A summary of the log in a directory. The broker reads it before it opens anything, to report a wrong directory
+/// itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogInfo {
-    /// The name of its group.
+    /// The group's name.
     pub group: String,
-    /// Its node in the group.
+    /// The node's id in the group.
     pub node: u64,
-    /// The size of its segments.
+    /// The segment size.
     pub segment_bytes: u64,
     /// Whether its node ever voted: it belongs to a group, or was about to form one.
     pub has_voted: bool,
@@ -70,7 +69,7 @@ pub struct LogInfo {
 }
 
 impl LogInfo {
-    /// Reads the label; `None` when there is no log in the directory.
+    /// Reads the summary; `None` if there is no log in the directory.
     pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>, LogError> {
         let Some(manifest) = ManifestFile::read(disk, directory)? else { return Ok(None) };
         let Manifest { group, node, segment_bytes, first_position, is_resetting, .. } = manifest;
@@ -91,7 +90,7 @@ pub(crate) struct ManifestSpec {
 }
 
 impl ManifestFile {
-    /// Reads the manifest, or creates one for a log that holds nothing behind the classic store.
+    /// Reads the manifest, or creates one if the segments hold nothing but classic records.
     pub(crate) fn open(
         runtime: &Runtime,
         disk: &dyn Disk,
@@ -106,7 +105,7 @@ impl ManifestFile {
                 file.rename(disk, spec)?;
             }
             check_manifest(&file.manifest, spec)?;
-            // No group has taken over this classic store yet, and it has grown since.
+            // No group has adopted this classic store yet, and it has grown since.
             if spec.prefix_end > 0 && spec.prefix_end != file.manifest.prefix_end {
                 let (prefix_end, first_position) = (spec.prefix_end, spec.prefix_end);
                 let manifest = Manifest { prefix_end, first_position, ..file.manifest.clone() };
@@ -149,8 +148,7 @@ impl ManifestFile {
         Ok(read_or_bak(disk, &path_in(directory), |bytes| codec::decode_file("manifest", bytes))?)
     }
 
-    /// Replaces the manifest of a log that does not run, durably, and its backup with it: the backup would count if the new one
-    /// were damaged.
+    /// Durably replaces a stopped log's manifest, and also its backup, which is the fallback for a corrupt one.
     pub(crate) fn replace_at(disk: &dyn Disk, directory: &Path, manifest: Manifest) -> Result<(), LogError> {
         let mut file = Self { path: path_in(directory), manifest: manifest.clone() };
         file.replace(disk, manifest.clone())?;
@@ -176,7 +174,7 @@ fn path_in(directory: &Path) -> PathBuf {
     directory.join("manifest")
 }
 
-/// The position of the first bytes written behind `position`, if there are any.
+/// The position of the first bytes written after `position`, if any.
 fn first_written_after(segments: &Segments, position: u64) -> Result<Option<u64>, LogError> {
     let start = position.max(segments.start());
     let next_segment = segments.segment_start(start) + segments.segment_bytes();

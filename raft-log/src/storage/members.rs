@@ -18,7 +18,7 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// The identity of its store; 0 while the group does not know it.
     pub(crate) store: u128,
-    /// Whether it stays without a vote. The mark of a member that has a vote means nothing.
+    /// Whether it stays without a vote. Ignored for a voter.
     pub(crate) is_standby: bool,
 }
 

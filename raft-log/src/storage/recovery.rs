@@ -1,8 +1,9 @@
-//! Finds the end of a log after a crash: reads entry after entry, and checks each against its checksum and the one before.
+//! Finds the end of a log after a crash: scans the entries, and verifies each checksum and its link to the previous
+//! entry.
 //!
-//! Always true: what was durable is never cut. A bad entry below the durable mark is damage, which has to be repaired from
-//! another member; above the mark it is where the log ends, once `repair::offline` has found no reason to keep it. An entry that the
-//! disk cannot read counts as bad.
+//! Invariant: durable data is never truncated. A bad entry below the durable watermark is corruption, to be repaired
+//! from another member; above it, it ends the log, once `repair::offline` has found no reason to keep it. An unreadable
+//! entry counts as bad.
 
 use disk::{Bug, Segments, planted};
 
@@ -12,7 +13,7 @@ use crate::storage::entry_header::{
 };
 use crate::storage::index::PositionIndex;
 
-/// Where a walk begins: behind which entry, and where.
+/// A scan's position, and the entry before it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ScanCursor {
     pub(crate) last: Option<EntryId>,
@@ -21,12 +22,12 @@ pub(crate) struct ScanCursor {
 }
 
 impl ScanCursor {
-    /// At a position before which nothing is known.
+    /// A cursor with no known previous entry.
     pub(crate) fn at(position: u64) -> Self {
         Self { last: None, last_crc: 0, position }
     }
 
-    /// Behind an entry.
+    /// A cursor after this entry.
     pub(crate) fn after(header: &EntryHeader) -> Self {
         Self {
             last: Some(header.id),
@@ -46,7 +47,7 @@ impl ScanCursor {
     }
 }
 
-/// The result of a walk.
+/// The entries that a scan has found.
 #[derive(Debug)]
 pub(crate) struct ScanResult {
     pub(crate) index: PositionIndex,
@@ -59,7 +60,7 @@ pub(crate) struct ScanResult {
 }
 
 impl ScanResult {
-    /// The result before the walk has found anything.
+    /// An empty result at `start`.
     pub(crate) fn at(start: ScanCursor) -> Self {
         Self {
             index: PositionIndex::default(),
@@ -70,12 +71,12 @@ impl ScanResult {
         }
     }
 
-    /// Where another walk can go on.
+    /// Where the scan can continue.
     pub(crate) fn cursor(&self) -> ScanCursor {
         ScanCursor { last: self.last, last_crc: self.last_crc, position: self.end }
     }
 
-    /// Goes on behind this entry, which lies at `position`.
+    /// Advances past this entry, which lies at `position`.
     pub(crate) fn advance(&mut self, header: &EntryHeader, position: u64) {
         self.last = Some(header.id);
         self.last_crc = header.crc;
@@ -83,7 +84,7 @@ impl ScanResult {
     }
 }
 
-/// Continues a walk to the end of the log. Everything up to the position `durable` was durable once.
+/// Continues a scan to the end of the log. Ending before `durable` is corruption.
 pub(crate) fn scan_to_end(
     segments: &Segments,
     mut scanned: ScanResult,
@@ -111,7 +112,8 @@ pub(crate) fn first_corrupt(
     (end < limit).then(|| skip_filler(segments, end)).transpose()
 }
 
-/// The same, but returns where the last sound entry ends. That is before `limit` only if a bad one follows.
+/// Verifies entries from `start` to `limit`, and returns the end of the last intact one. That is before `limit` only if
+/// a bad one follows.
 pub(crate) fn scan_intact(segments: &Segments, start: ScanCursor, limit: u64) -> Result<u64, LogError> {
     let mut scanned = ScanResult::at(start);
     while scanned.end < limit
@@ -123,7 +125,7 @@ pub(crate) fn scan_intact(segments: &Segments, start: ScanCursor, limit: u64) ->
     Ok(scanned.end)
 }
 
-/// Logs the first entry of each segment, except in the last segment of a walk.
+/// Logs the first entry of each segment, except in the last segment of a scan.
 fn log_progress(segments: &Segments, position: u64, end: u64) {
     if position == segments.segment_start(position) && position + segments.segment_bytes() < end {
         tracing::info!(position, end, "checking the log");
@@ -144,7 +146,7 @@ pub(crate) fn next_entry(
     Ok(EntryHeader::check(&bytes).is_ok().then_some((header, position)))
 }
 
-/// Where the entry behind `end` begins, if there is one: at `end`, or at the next segment when a filler lies there.
+/// Where the next entry would start: at `end`, or in the next segment if a filler lies there.
 pub(crate) fn skip_filler(segments: &Segments, end: u64) -> Result<u64, LogError> {
     let left = segments.segment_bytes() - end % segments.segment_bytes();
     if left == segments.segment_bytes() || !contains(segments, end) {

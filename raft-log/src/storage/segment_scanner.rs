@@ -1,5 +1,5 @@
-//! Checks any part of the segments, without an index. They consist of pieces: entries, the fillers at their ends, and before the
-//! first entry the records of a classic store. Every segment begins with a piece.
+//! Scans and verifies any part of the segments without an index. Segments consist of items: entries, trailing fillers,
+//! and before the first entry a classic store's records. Every segment starts with an item.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::error::LogError;
 use crate::storage::entry_header::{ENTRY_HEADER_MAGIC, EntryHeader, FILLER_BYTES, filler, is_filler};
 use crate::storage::recovery::{ScanCursor, header_at};
 
-/// Whether these bytes are exactly one sound record of a classic store, at this position of its log.
+/// Whether these bytes are exactly one intact record of a classic store, at this position of its log.
 pub type RecordValidator = fn(&[u8], u64) -> bool;
 
-/// A larger size is damaged.
+/// A larger size is corrupt.
 const ITEM_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// How much a search reads at a time.
@@ -23,15 +23,15 @@ const SEARCH_BYTES: u64 = 256 * 1024;
 /// The magic follows the size.
 const MAGIC_OFFSET: u64 = 4;
 
-/// A sound piece.
+/// An intact entry, filler or classic record.
 #[derive(Debug, Clone)]
 pub(crate) struct LogItem {
     pub(crate) position: u64,
-    /// Of a filler only its two words.
+    /// For a filler, only its size and magic.
     pub(crate) bytes: Bytes,
     /// The header, if it is an entry.
     pub(crate) header: Option<EntryHeader>,
-    /// Where a walk goes on.
+    /// The cursor after the item.
     pub(crate) next: ScanCursor,
 }
 
@@ -41,11 +41,11 @@ impl LogItem {
     }
 }
 
-/// The pieces of one log.
+/// Reads the items of one log.
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentScanner {
     pub(crate) segments: Arc<Segments>,
-    /// Without it no record is sound.
+    /// Without it no classic record counts as intact.
     pub(crate) record_validator: Option<RecordValidator>,
 }
 
@@ -55,7 +55,7 @@ impl SegmentScanner {
         self.segments.segment_start(position) + self.segments.segment_bytes()
     }
 
-    /// The length of the piece that begins with these two words, if it can lie at `position`.
+    /// The length of the item that starts with this size and magic, if it fits at `position`.
     pub(crate) fn claimed_len(&self, head: &[u8], position: u64) -> Option<usize> {
         let len =
             if is_filler(head) { FILLER_BYTES } else { u32::from_be_bytes(*head.first_chunk()?) as usize };
@@ -63,7 +63,7 @@ impl SegmentScanner {
         (FILLER_BYTES..=len_max as usize).contains(&len).then_some(len)
     }
 
-    /// These bytes, of this log or another member's, if they are a sound piece that continues the walk.
+    /// Parses local or fetched bytes, if they are an intact item that continues `cursor`.
     pub(crate) fn check(&self, bytes: Bytes, cursor: ScanCursor) -> Option<LogItem> {
         let position = cursor.position;
         let filler = self.filler(cursor);
@@ -87,7 +87,7 @@ impl SegmentScanner {
         LogItem { position, bytes, header: None, next: ScanCursor { position: end, ..cursor } }
     }
 
-    /// The next piece of this log, if it is sound.
+    /// The item at `cursor`, if it is intact.
     pub(crate) fn item_at(&self, cursor: ScanCursor) -> Result<Option<LogItem>, LogError> {
         let position = cursor.position;
         if !(self.segments.start()..self.segments.end()).contains(&position) {
@@ -101,7 +101,7 @@ impl SegmentScanner {
         Ok(self.check(self.segments.salvage(position, len)?, cursor))
     }
 
-    /// Walks over sound pieces until `to` is reached. It stops before that only at damage.
+    /// Scans intact items up to `to`. Stops earlier only at corruption.
     pub(crate) fn skip_intact(&self, mut cursor: ScanCursor, to: u64) -> Result<ScanCursor, LogError> {
         while cursor.position < to
             && let Some(item) = self.item_at(cursor)?
@@ -111,7 +111,7 @@ impl SegmentScanner {
         Ok(cursor)
     }
 
-    /// The same for a short walk, which leaves the page cache to other readers.
+    /// Like `skip_intact`, for a short scan that leaves the page cache to other readers.
     pub(crate) fn skip_intact_uncached(
         &self,
         mut cursor: ScanCursor,
@@ -126,11 +126,11 @@ impl SegmentScanner {
                 buffer.clear();
             }
         }
-        // This tells damage from an error.
+        // A cached read tells corruption from an I/O error.
         self.skip_intact(cursor, to)
     }
 
-    /// Takes the next piece from the bytes that were read ahead. If they are too few, reads on to `to` at least.
+    /// Takes the next item from `buffer`, which it refills at least up to `to` if necessary.
     fn take_item(&self, buffer: &mut Bytes, cursor: ScanCursor, to: u64) -> Option<LogItem> {
         let position = cursor.position;
         let fill = |buffer: &mut Bytes, len: usize| {
@@ -150,8 +150,8 @@ impl SegmentScanner {
         self.check(buffer.split_to(len), cursor)
     }
 
-    /// The first sound entry that begins between two positions. An entry names its position under its checksum, so the old
-    /// content of a file that release 0.4.0 has reused has none.
+    /// The first intact entry that starts between two positions. The checksum covers an entry's position, so stale
+    /// content of a file that release 0.4.0 reused never matches.
     pub(crate) fn find_entry(&self, from: u64, to: u64) -> Result<Option<EntryHeader>, LogError> {
         let magic = ENTRY_HEADER_MAGIC.to_be_bytes();
         let (mut at, to) = (from.max(self.segments.start()), to.min(self.segments.end()));
@@ -173,8 +173,8 @@ impl SegmentScanner {
         Ok(None)
     }
 
-    /// Where a walk can go on in the segment of the damage at which it has stopped, and whether the damage is among a classic
-    /// store's records. Those may have been damaged before any other member copied them.
+    /// Where a scan can resume after the corruption at `cursor`, within its segment. Also returns whether that is among
+    /// classic records, which may have been corrupt before any member copied them.
     pub(crate) fn skip_corruption(
         &self,
         cursor: ScanCursor,

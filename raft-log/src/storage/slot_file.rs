@@ -67,8 +67,8 @@ impl SlotFile {
             }
         }
         if let Some((sequence, _)) = &newest {
-            // After a failed sync the page cache may hold a record that the disk does not. It is written again to its own slot,
-            // unchanged: the record before it stays, and a record that was durable stays durable.
+            // After a failed sync the page cache may hold a record that the disk does not. Rewrite it unchanged to its
+            // own slot, which endangers neither it nor the previous record.
             let again = file.write_at(slot_offset(*sequence), &used);
             again.map_err(|error| DiskError::io("write again", path, error))?;
             file.sync_data().map_err(|error| DiskError::io("sync", path, error))?;

@@ -22,7 +22,7 @@ use crate::storage::members::MembersAt;
 pub(crate) struct Snapshot {
     /// The last entry that it covers; `None` when nothing was applied, and such a snapshot is never saved.
     pub(crate) last: Option<EntryId>,
-    /// The checksum of that entry: the next one names it.
+    /// The checksum of the last entry, to which the next entry links.
     pub(crate) last_crc: u32,
     pub(crate) members: MembersAt,
     /// Where the next entry begins.
@@ -34,7 +34,7 @@ pub(crate) struct Snapshot {
     pub(crate) state: Vec<u8>,
 }
 
-/// The same encoding as that of a sequence, which serde writes with one call for each byte.
+/// Encodes like a sequence, but without serde's call for each byte.
 fn in_one_piece<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }

@@ -10,11 +10,12 @@ pub trait Stamper: Send + 'static {
     /// It may shorten records, except in the first entry of a segment, which might then fit into the segment before.
     fn stamp(&mut self, term: u64, position: u64, timestamp: u64, batch: &mut ProposalBatch);
 
-    /// By how much the leader's clock may be behind. An entry's header bears the later time, so that it cannot expire early.
+    /// By how much the leader's clock may be behind. Added to the entry header's timestamp, so that the entry cannot
+    /// expire early.
     fn clock_uncertainty_ms(&self) -> u64 {
         0
     }
-    /// Forgets its counters: another leader appended, or this node leads a new term. When `stamp` is called next,
+    /// Discards cached counters: another leader appended, or this node leads a new term. At the next `stamp`,
     /// everything before the batch is applied.
     fn reset(&mut self);
 }

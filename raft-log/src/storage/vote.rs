@@ -11,7 +11,6 @@ use crate::error::LogError;
 use crate::storage::codec;
 use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
-/// A vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -40,7 +39,7 @@ impl fmt::Display for Vote {
 pub(crate) struct VoteFile {
     /// The file, and the vote in it. Locked during a sync.
     saved: Mutex<(SlotFile, Option<Vote>)>,
-    /// That vote, or the one that is being saved.
+    /// The saved vote, or the one that is being saved.
     latest: Mutex<Option<Vote>>,
 }
 
@@ -56,7 +55,7 @@ impl VoteFile {
         *self.latest.lock()
     }
 
-    /// Notes the vote that is saved next. Returns whether that takes a sync.
+    /// Stages the vote that is saved next. Returns whether saving needs a sync.
     pub(crate) fn stage(&self, vote: Vote) -> bool {
         *self.latest.lock() = Some(vote);
         needs_sync(self.saved.lock().1, vote)
@@ -74,8 +73,8 @@ impl VoteFile {
     }
 }
 
-/// That the same candidate won is kept in memory only: a crash that forgets it breaks no promise, and writing it would cost each
-/// election two more syncs.
+/// A change of only `is_committed` stays in memory: losing it is safe, and writing it would cost each election two more
+/// syncs.
 fn needs_sync(saved: Option<Vote>, vote: Vote) -> bool {
     saved.is_none_or(|saved| saved.leader() != vote.leader())
 }

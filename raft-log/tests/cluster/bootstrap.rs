@@ -1,4 +1,4 @@
-//! How a group begins: with a majority, once, whichever member is missing and whichever node forms it.
+//! Bootstrap needs a majority and happens once, whichever member is absent and whichever node starts it.
 
 use std::sync::Arc;
 

@@ -67,7 +67,7 @@ async fn a_leader_repairs_its_newest_entry_when_a_follower_rejects_it() {
     follower_catches_up_past_corruption(|missed| missed.end - 10).await;
 }
 
-/// The leader's disk damages one position of the part of the log that a follower has missed.
+/// Corrupts, on the leader, one position of the range that a follower has missed.
 async fn follower_catches_up_past_corruption(position: impl Fn(Range<u64>) -> u64) {
     let mut group = TestGroup::formed(3, &sync_options()).await;
     group.write_many(0, 20, 500).await;
@@ -95,7 +95,7 @@ async fn a_replica_starts_although_its_oldest_entries_are_corrupt() {
     group.write_many(0, 300, 500).await;
     group.fail_over_and_rejoin(300, 300, 500).await;
     let victim = group.leader().await % 3 + 1;
-    // A start refuses damage that no recovery checkpoint describes. A stop saves those that the background thread has not.
+    // A start refuses corruption that no recovery checkpoint covers. A clean stop saves the remaining checkpoints.
     let stopped = group.replica(victim).log.take().unwrap();
     stopped.stop(TIMEOUT).await.unwrap();
     drop(stopped);

@@ -1,4 +1,4 @@
-//! Disks that cannot read what was written, and disks without room.
+//! Disks that cannot read what was written, and full disks.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -84,7 +84,7 @@ async fn a_follower_without_space_keeps_what_it_has_and_resumes_when_there_is_so
     group.write_many(100, 300, 500).await;
     assert_eq!(group.leader().await, leader, "the others do not suffer");
     let last_before = group.replicas[&full].status().last;
-    // It starts without room, too, and votes: without its vote no replica can be elected after the leader is gone.
+    // It also starts on a full disk, and votes: without its vote no replica can be elected after the leader is gone.
     for _ in 0..2 {
         group.replica(full).kill();
         group.replica(full).start().await;

@@ -226,7 +226,7 @@ impl TestNode {
         self.log().status().borrow().clone()
     }
 
-    /// Ends the replica like a SIGKILL: nothing is handed over, nothing is flushed.
+    /// Ends the replica like a SIGKILL: no leadership transfer, no flush.
     pub fn kill(&mut self) {
         self.log = None;
     }
@@ -485,7 +485,7 @@ impl TestGroup {
     }
 }
 
-/// Test records of one length in one entry: each begins with its position, so the next begins where the word fits.
+/// The offset of the next test record, which starts with its own position.
 fn next_record(body: &[u8], at: usize) -> usize {
     let own = u64::from_be_bytes(body[at..at + 8].try_into().unwrap());
     let fits = |next: usize| {

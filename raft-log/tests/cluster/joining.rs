@@ -14,10 +14,10 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::group::{GroupOptions, TestGroup};
 use crate::numbers;
 
-/// The frame that answers a request for a vote or a snapshot.
+/// The frame type of the response to a vote request or a snapshot.
 const CONTROL_RESPONSE_FRAME: u8 = 7;
 
-/// Forwards connections to `target`, and loses the first answer to a snapshot together with its connection.
+/// Forwards connections to `target`, and drops the first snapshot response along with its connection.
 async fn link_that_drops_a_response(target: String, is_lost: Arc<AtomicBool>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -79,7 +79,7 @@ async fn all_replicas_killed_at_once_come_back_with_everything() {
     group.assert_contains(2, &numbers(0, 350));
 }
 
-/// An earlier version reported term 0 and no group until openraft had run once.
+/// The status must not show term 0 and no group before openraft has run once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_replica_knows_its_term_and_its_group_from_its_first_moment() {
     let mut group = TestGroup::formed(1, &GroupOptions::default()).await;
@@ -436,7 +436,7 @@ async fn a_replica_that_lost_its_tail_does_not_help_to_elect_a_leader_without_it
     group.replicas.get_mut(&offline).unwrap().kill();
     group.write_many(100, 50, 100).await;
     group.replicas.get_mut(&leader).unwrap().kill();
-    // The only other holder of the last acknowledged records loses them, and the two replicas that lack them are a majority.
+    // The only other replica with the last acknowledged records loses them, so a majority is missing them.
     group.replicas.get_mut(&lossy).unwrap().lose_power(1);
     group.replicas.get_mut(&lossy).unwrap().start().await;
     group.replicas.get_mut(&offline).unwrap().start().await;

@@ -64,7 +64,7 @@ async fn high_latency_group() -> TestGroup {
     group
 }
 
-/// A vote and a heartbeat are overdue before their connection is there.
+/// A vote and a heartbeat time out before their connection is established.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn replicas_on_slow_links_elect_a_leader_and_another_when_it_dies() {
     let mut group = high_latency_group().await;

@@ -1,4 +1,5 @@
-//! A replica whose disk was set back, as by an old copy of its machine: it lacks what it acknowledged and does not know it.
+//! A replica whose disk was rolled back, as by an old machine image: it is missing acknowledged entries, and cannot
+//! tell.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,8 +13,8 @@ fn sync_options() -> GroupOptions {
     GroupOptions { flush: FlushMode::Sync, ..GroupOptions::default() }
 }
 
-/// Sets a follower's disk back to before these records; the third replica does not run meanwhile, so that leader and
-/// follower alone acknowledge them.
+/// Rolls a follower's disk back to before these records. The third replica is down, so only leader and follower
+/// acknowledge them.
 async fn roll_back(group: &mut TestGroup, follower: u64, offline: u64, from: u64) {
     group.replica(follower).kill();
     let copy = group.replica(follower).copy();

@@ -1,5 +1,4 @@
-//! Appends to a log in three steps, so that the second can be repeated: on a full disk the plan waits until there is
-//! room.
+//! Appends in three steps (plan, write, commit), so that the write can be retried on a full disk.
 
 use disk::{Bug, planted};
 
@@ -11,7 +10,7 @@ use crate::storage::flush::FlushMode;
 use crate::storage::stamper::Stamper;
 
 impl LocalLog {
-    /// Appends entries. `written` is called with the log's new end before the flusher reports this part as durable.
+    /// Appends entries. `on_written` gets the log's new end before the flusher reports it as durable.
     pub(crate) fn append(
         &self,
         entries: impl IntoIterator<Item = NewEntry>,
@@ -51,13 +50,13 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Ends an append: the written entries belong to the log. `written` is called with the log's new end before the
-    /// flusher reports this part as durable.
+    /// Makes the written entries part of the log; this is not a Raft commit. `on_written` gets the log's new end before
+    /// the flusher reports it as durable.
     pub(crate) fn commit(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) {
         self.flusher.on_appended(self.extend(plan, on_written));
     }
 
-    /// The same as `commit`, but a quick sync is left to the caller, which must then call `sync_appended`. Returns whether it is.
+    /// Like `commit`, but leaves a fast sync to the caller. If this returns true, the caller must call `sync_appended`.
     pub(crate) fn commit_unsynced(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
         self.flusher.on_appended_inline(self.extend(plan, on_written))
     }

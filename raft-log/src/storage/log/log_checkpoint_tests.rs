@@ -1,9 +1,10 @@
-//! What recovery checkpoints save a start, and the damage that they hide.
+//! Tests of the reads that recovery checkpoints save, and of the corruption that they hide.
 
 use super::*;
 use crate::CopyCheck;
 
-/// Checks the log of a disk as a restore would, in parts that end inside entries. Returns whether what is purged is sound.
+/// Checks a disk's log as a restore would, in chunks that end inside entries. Returns whether the purged part is
+/// intact.
 fn check_as_copied(disk: &MemDisk) -> bool {
     let (shared, directory): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), Path::new("/raft"));
     shared.remove_dir_all(&directory.join("recovery_checkpoints")).unwrap();
@@ -79,7 +80,7 @@ fn a_start_reads_what_was_written_since_the_last_checkpoint_and_no_more() {
     disk.corrupt(Path::new(&checkpointed.0), checkpointed.1 + 70);
     let log = open(&disk).unwrap();
     assert_eq!((log.last(), log.purged()), (Some(id(1, 59)), None));
-    // Every entry is found, through the sparse points of recovery checkpoints or the dense ones of the walk.
+    // Every entry is found, through the checkpoints' sparse points or the scan's dense ones.
     for (index, position) in (0..).zip(&positions) {
         let found = log.header(index).unwrap().unwrap();
         assert_eq!((found.id, found.position), (id(1, index), *position));
@@ -168,7 +169,7 @@ fn a_corrupt_header_that_a_start_meets_is_read_by_the_next_one_and_nothing_is_tr
     log.close().unwrap();
     let location = location_of(&log, 38);
     drop(log);
-    // As after a power cut: the durable mark is not synced each time.
+    // As after a power cut: the durable watermark is not synced each time.
     disk.remove(Path::new("/raft/durable")).unwrap();
     disk.corrupt(Path::new(&location.0), location.1 + 20);
     for _ in 0..3 {

@@ -147,14 +147,14 @@ impl Model {
         }
     }
 
-    /// Whether a log has this state, or one on its way through `change`.
+    /// Whether a log has this state, or an intermediate state of `operation`.
     fn allows(&self, log: &LocalLog, operation: &Operation) -> bool {
         let mut after = self.clone();
         after.perform(operation);
         let (found, purged, vote) = (ids(log), log.purged(), log.vote().map(|vote| vote.term));
         let is_known_vote = vote == self.vote || vote == after.vote;
         let is_between = match operation {
-            // Some of the new entries may be there, or some of the cut ones may be left.
+            // Some of the new entries may be there, or some of the truncated ones may be left.
             Operation::Append(..) => after.entries.starts_with(&found) && found.len() >= self.entries.len(),
             Operation::TruncateAfter(_) => {
                 self.entries.starts_with(&found) && found.len() >= after.entries.len()
@@ -247,7 +247,7 @@ fn corruption_below_the_durable_watermark_is_an_error_and_a_torn_tail_is_truncat
     let log = open(&disk).unwrap();
     append(&log, 1, 0..20).unwrap();
     let (position, end) = (log.header(7).unwrap().unwrap().position, log.end());
-    // A record that was written and never synced: the durable mark does not cover it.
+    // A record that was written but never synced, after the durable watermark.
     let torn = [IoSlice::new(&[0x11; 80])];
     log.segments().write_at(end, &torn).unwrap();
     drop(log);
@@ -263,7 +263,7 @@ fn corruption_below_the_durable_watermark_is_an_error_and_a_torn_tail_is_truncat
     assert_eq!(ids(&open(&disk).unwrap()).len(), 20, "nothing was cut meanwhile");
 }
 
-/// Where an entry lies, as a file and a place in it.
+/// An entry's file, and its offset in it.
 fn location_of(log: &LocalLog, index: u64) -> (String, u64) {
     let position = log.header(index).unwrap().unwrap().position;
     (format!("/commitlog/{:020}", position - position % SEGMENT_BYTES), position % SEGMENT_BYTES)

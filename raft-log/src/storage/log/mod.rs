@@ -1,7 +1,7 @@
-//! The log itself: segments, the position of each entry in them, and the small files beside them.
+//! The local log: segments, the position of each entry, and the metadata files.
 //!
-//! Always true: entries are contiguous, and each one names the checksum of the one before; the same bytes lie at the same
-//! position on every replica; `purge` only hides entries from replication, and retention alone removes segments. One thread
+//! Invariant: entries are contiguous, and each holds the checksum of the previous one; every replica has the same bytes
+//! at the same position; `purge` only hides entries from replication, and only retention removes segments. One thread
 //! appends, any thread reads.
 
 mod append;
@@ -35,12 +35,12 @@ use crate::storage::vote::{Vote, VoteFile};
 pub(crate) use open::{LogOptions, decode_position};
 pub(crate) use tail::LogTail;
 
-/// The newest part of the log is read without checking it again, until there is a reason for doubt.
+/// Reads skip the checksum in this much of the log's tail, until `require_verification` is called.
 const UNCHECKED_BYTES: u64 = 64 * 1024 * 1024;
-/// An entry that has waited longer than this, as for an election, is checked wherever it lies.
+/// An entry older than this, as after an election, is verified even in the tail.
 const UNCHECKED_MS: u64 = 500;
 
-/// A log.
+/// This replica's copy of the log.
 #[derive(Debug)]
 pub(crate) struct LocalLog {
     node: u64,
@@ -96,12 +96,12 @@ impl LocalLog {
         self.tail.read().purged
     }
 
-    /// Whether the segments hold a classic store's records that no group has taken over yet.
+    /// Whether the segments hold classic records that no group has adopted yet.
     pub(crate) fn has_unadopted_records(&self) -> bool {
         self.manifest.read().prefix_end > 0 && self.last().is_none()
     }
 
-    /// Whether the log begins with a classic store's records, so that replication would have to begin behind them.
+    /// Whether the log starts with classic records that no snapshot covers yet.
     pub(crate) fn starts_with_classic_store(&self) -> bool {
         self.manifest.read().prefix_end > 0 && self.purged().is_none()
     }
@@ -194,7 +194,7 @@ impl LocalLog {
         self.flusher.synced()
     }
 
-    /// How its syncs go now.
+    /// The current sync latency.
     pub(crate) fn sync_pace(&self) -> disk::SyncLatency {
         self.flusher.pace()
     }
@@ -212,10 +212,7 @@ impl LocalLog {
         Ok(self.segments.read(position, len as usize)?)
     }
 
-    /// Cuts everything behind `last`. What is committed here is never cut, whatever a leader sends.
-    ///
-    /// The order matters for a crash in between. First everything is flushed. Then the durable mark and the checkpoints are
-    /// moved before the cut part. At last that part is removed.
+    /// Truncates the log after `last`. Never removes a committed entry, whatever a leader sends.
     pub(crate) fn truncate_after(&self, last: Option<EntryId>) -> Result<(), LogError> {
         if planted(Bug::TruncateForgotten) {
             return Ok(());
@@ -238,7 +235,9 @@ impl LocalLog {
             }
         };
         disk::record_branch(disk::Rare::LogTruncation);
+        // Flush first, so that no pending sync moves the watermark past the truncation point afterwards.
         self.flusher.flush()?;
+        // Lower checkpoints and watermark before truncating, or after a crash the gap would look like corruption.
         let _guard = self.checkpoints.remove_from(truncate_at)?;
         self.durable_watermark.lock().write(&truncate_at.to_be_bytes(), true)?;
         self.segments.truncate(truncate_at)?;
@@ -254,8 +253,8 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Hides entries up to `upto` from replication. Their bytes stay, and nothing is synced here, on the thread of openraft:
-    /// after a crash the entries are visible again, unless `save_purged` was called.
+    /// Hides entries up to `up_to` from replication; their bytes stay. Syncs nothing, because it runs on openraft's
+    /// thread: after a crash the entries are visible again, unless `save_purged` was called.
     pub(crate) fn purge(&self, up_to: EntryId) -> Result<(), LogError> {
         if self.purged() >= Some(up_to) {
             return Ok(());
@@ -312,8 +311,8 @@ impl LocalLog {
             && self.segments.end() >= next_position
     }
 
-    /// Lets the log begin behind a snapshot. The manifest names the new beginning before the old bytes are removed: after a
-    /// crash in between, the log starts there. An empty log instead would vote as if it had never acknowledged anything.
+    /// Restarts the log after a snapshot. The manifest records the new start before the old bytes are removed, so a
+    /// crash in between does not leave an empty log, which would vote as if it had never acknowledged anything.
     pub(crate) fn reset(&self, reset: ResetPoint) -> Result<(), LogError> {
         let updated = Manifest {
             is_resetting: !reset.is_copied,
@@ -322,6 +321,7 @@ impl LocalLog {
             first_position: reset.next_position,
             ..self.manifest()
         };
+        // With `is_resetting` persisted, recovery finishes clearing the segments after a crash.
         self.replace_manifest(updated.clone())?;
         if !reset.is_copied {
             self.clear(reset.next_position)?;
@@ -385,7 +385,7 @@ impl LocalLog {
         self.vote.get()
     }
 
-    /// Notes the vote that is saved next. Returns whether that takes a sync.
+    /// Stages the vote that is saved next. Returns whether saving needs a sync.
     pub(crate) fn stage_vote(&self, vote: Vote) -> bool {
         self.vote.stage(vote)
     }
@@ -395,8 +395,8 @@ impl LocalLog {
         self.vote.save(vote)
     }
 
-    /// A vote that this node must have given, although its file holds an older one or none. A leader's entries are only
-    /// accepted once its term is durable here: when the log holds a later term than the vote, the vote was lost or set back.
+    /// A vote that this node must have given, but that its file is missing. A leader's entries are accepted only once
+    /// its term is durable here, so a log with a later term than the vote shows that the vote was lost or rolled back.
     pub(crate) fn lost_vote(&self) -> Option<Vote> {
         let last = self.last()?;
         let saved = self.vote().map_or(0, |vote| vote.term);
@@ -408,12 +408,12 @@ impl LocalLog {
         self.committed.lock().1
     }
 
-    /// Notes how far the log is committed. A power cut may lose the note; then some entries are applied again.
+    /// Saves the commit index without a sync. If a power cut loses it, some entries are applied again.
     pub(crate) fn save_committed(&self, committed: Option<EntryId>) -> Result<(), LogError> {
         let mut state = self.committed.lock();
         if let Some(id) = &committed {
             match state.0.write(&codec::encode("commit index", id)?, false) {
-                // The next note replaces this one.
+                // The next save replaces this one.
                 Err(error) if error.is_full() => {}
                 result => result?,
             }
@@ -432,7 +432,7 @@ impl LocalLog {
         Ok(self.flusher.flush()?)
     }
 
-    /// Flushes everything and notes that the log was closed cleanly.
+    /// Flushes everything and records a clean shutdown.
     pub(crate) fn close(&self) -> Result<(), LogError> {
         self.flush()?;
         self.save_purged()?;
@@ -465,7 +465,7 @@ impl LocalLog {
         }
     }
 
-    /// The bytes of an entry; an entry that the disk cannot read counts as damaged.
+    /// The bytes of an entry; an unreadable entry counts as corrupt.
     fn entry_bytes(&self, tail: &LogTail, position: u64, total: usize) -> Result<Bytes, LogError> {
         match self.segments.read(position, total) {
             Err(error) if error.is_unreadable() => Err(self.corruption_error(tail, position)),

@@ -1,8 +1,7 @@
-//! Opens a log: reads its small files, finds out what the segments hold, and where the log therefore ends.
+//! Opens and recovers a log: reads its metadata files, and scans the segments for its end.
 //!
-//! Always true: the manifest describes how the last run ended until the caller has drawn its conclusions and calls
-//! `record_start`, which it does before anything is appended. A saved commit index counts only as far as its entries are still
-//! there.
+//! Invariant: the manifest describes how the last run ended until the caller has acted on that and calls
+//! `record_start`, before any append. A saved commit index counts only as far as its entries still exist.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -122,8 +121,8 @@ impl LocalLog {
         Ok(log)
     }
 
-    /// Notes, durably, the boot and flush mode in which the log runs from now on. The manifest then no longer shows an earlier
-    /// power cut: everything that follows from it must be durable by now.
+    /// Persists the boot id and flush mode of this run. That erases the evidence of an earlier power cut, so its
+    /// consequences must already be durable.
     pub(crate) fn record_start(&self, flush: FlushMode) -> Result<(), LogError> {
         let boot_id = boot_id(&*self.disk);
         let is_clean = flush == FlushMode::Sync;
@@ -142,7 +141,7 @@ impl LocalLog {
     }
 }
 
-/// Reads the durable mark of a closed log.
+/// Decodes a slot file's record as a position; 0 if there is none.
 pub(crate) fn decode_position(record: Option<&[u8]>) -> u64 {
     record.and_then(|record| record.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -1,8 +1,8 @@
-//! Recovery checkpoints save a start from reading the whole log again. There is one for each segment: it says where entries
-//! begin and how the last one ends, as far as the segment is durable. A start then reads only what was written later.
+//! Recovery checkpoints spare a start from reading the whole log. Each segment has one, which indexes its durable
+//! entries, so a start reads only what was written later.
 //!
-//! Always true: a checkpoint describes durable bytes that do not change; it is removed before any of them are cut. Losing one
-//! only makes a start slower. A start does not read the entries that checkpoints describe: `repair::scrub` does that soon after.
+//! Invariant: a checkpoint describes only durable bytes, and is removed before any of them are truncated. Losing one
+//! only slows a start. `repair::scrub` verifies the skipped entries soon after the start.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use crate::storage::recovery::{ScanCursor, ScanResult, header_at, scan_intact, s
 /// Checkpoints are saved when the log grew by this much: a start has to read about as much at most.
 pub(crate) const CHECKPOINT_INTERVAL_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A check reads so much at a time for a caller that then reads the same bytes. They must still be in the page cache.
+/// The step size of a verification whose caller then reads the same bytes, which must still be in the page cache.
 const CHECK_STEP_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The file with the position up to which a restore has verified the log, as decimal text. The first start removes it.
@@ -43,7 +43,7 @@ pub(crate) struct RecoveryCheckpoint {
     pub(crate) last: EntryId,
     pub(crate) last_position: u64,
     pub(crate) last_crc: u32,
-    /// Where it ends.
+    /// The end of that entry.
     pub(crate) end: u64,
 }
 
@@ -52,8 +52,7 @@ pub(crate) struct RecoveryCheckpoint {
 pub(crate) struct RecoveryCheckpoints {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    /// For each segment the position up to which its checkpoint describes it. Locked while a file is written or removed, and
-    /// while the log is cut.
+    /// How far each segment's checkpoint reaches. Locked while a file is written or removed, and during a truncation.
     saved_ends: Mutex<BTreeMap<u64, u64>>,
 }
 
@@ -75,8 +74,8 @@ impl RecoveryCheckpoints {
         Ok(Self { disk, directory, saved_ends: Mutex::new(saved_ends) })
     }
 
-    /// Moves recovery behind the entries that checkpoints describe, as long as each checkpoint continues the one before and
-    /// agrees with the log. The others are removed.
+    /// Advances `scanned` past the checkpoints, as long as each continues the previous one and matches the log. Removes
+    /// the others.
     pub(crate) fn advance(&self, segments: &Segments, scanned: &mut ScanResult) -> Result<(), LogError> {
         let mut saved_ends = self.saved_ends.lock();
         let mut unverified = std::mem::take(&mut *saved_ends);
@@ -99,7 +98,7 @@ impl RecoveryCheckpoints {
         Ok(())
     }
 
-    /// Removes, durably, every checkpoint that describes something behind `position`. None is saved until the returned guard is
+    /// Durably removes every checkpoint that reaches past `position`. None is saved until the returned guard is
     /// dropped.
     pub(crate) fn remove_from(&self, position: u64) -> Result<SaveGuard<'_>, LogError> {
         let mut saved_ends = self.saved_ends.lock();
@@ -163,7 +162,7 @@ impl RecoveryCheckpoints {
 }
 
 impl RecoveryCheckpoint {
-    /// Describes the first entry of a segment, to which a walk has come from `before`.
+    /// Starts a checkpoint with a segment's first entry, which follows `before`.
     pub(crate) fn new(segment: u64, before: ScanCursor, first: &EntryHeader) -> Self {
         let mut checkpoint = Self {
             segment,
@@ -199,7 +198,7 @@ impl RecoveryCheckpoint {
         let is_newer = scanned.last.is_none_or(|last| last.index < self.last.index);
         let is_contiguous = match (scanned.first, scanned.last) {
             (None, None) => self.before.is_none(),
-            // Entries up to `found.last` are purged; that one may lie inside this segment.
+            // Entries up to `last` are purged; it may lie inside this segment.
             (None, Some(last)) => self.points.first().is_some_and(|(first, _)| *first <= last.index + 1),
             (Some(_), last) => last.map(|last| (last, scanned.last_crc)) == self.before,
         };
@@ -218,7 +217,7 @@ impl RecoveryCheckpoint {
             })
     }
 
-    /// Moves recovery behind the entries of this checkpoint; `begin` is where the log's first entry lies.
+    /// Advances `scanned` past this checkpoint; `start` is the position of the log's first entry.
     fn extend(self, scanned: &mut ScanResult, start: u64) {
         let next = scanned.last.map_or(0, |last| last.index + 1);
         let is_first = scanned.first.is_none();
@@ -239,7 +238,7 @@ struct CheckpointDraft {
     limit: u64,
     points: Points,
     memberships: Points,
-    /// Where to start walking: at the segment's first entry or at an earlier one; and the entry before.
+    /// Where the header scan starts: at or before the segment's first entry.
     start: u64,
     before: Option<(EntryId, u32)>,
 }
@@ -271,17 +270,17 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Reads the entries from one position to another again, which a start leaves out where checkpoints describe them.
+    /// Verifies the entries between two positions, which recovery skips where checkpoints cover them.
     pub(crate) fn verify_range(&self, from: u64, to: u64) -> Result<(), LogError> {
         self.verify_up_to(from, to, to).map(drop)
     }
 
-    /// The same for the first few megabytes. Returns the position after them, at which an entry ends, or `to`.
+    /// Like `verify_range`, for the first few megabytes. Returns the end of the last verified entry, or `to`.
     pub(crate) fn check_step(&self, from: u64, to: u64) -> Result<u64, LogError> {
         Ok(self.verify_up_to(from, to.min(from + CHECK_STEP_BYTES), to)?.min(to))
     }
 
-    /// Returns where the walk has stopped, at `limit` or after it. It skips what is purged.
+    /// Returns where the scan stopped, at or after `limit`. Skips purged entries.
     fn verify_up_to(&self, from: u64, limit: u64, durable: u64) -> Result<u64, LogError> {
         let check = || {
             let end = scan_intact(self.segments(), self.cursor_before(from)?, limit)?;
@@ -293,9 +292,9 @@ impl LocalLog {
         self.drop_checkpoints_if_corrupt(check())
     }
 
-    /// Reads what openraft reads at a start, which cannot wait for a repair: the entry `applied`, the last one at or before it that changed
-    /// the members, all behind it, and those that tell where terms begin. The first start after a restore leaves out the
-    /// entries after `applied` that the restore has verified: it has no member to repair them from, and checks each as it applies it.
+    /// Verifies what openraft reads at startup, when it cannot wait for a repair: the entry `applied`, its membership
+    /// entry, all later entries, and those of the search for term boundaries. The first start after a restore skips the
+    /// later entries that the restore verified: it has no member to repair them from, and checks each as it applies it.
     pub(crate) fn check_applied(&self, applied: u64) -> Result<(), LogError> {
         let header = self.drop_checkpoints_if_corrupt(self.header(applied))?;
         self.drop_checkpoints_if_corrupt(self.members_at(applied))?;
@@ -326,19 +325,19 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Returns `outcome`. If it is that an entry is damaged, all checkpoints are removed: one of them describes the entry, and the next
-    /// start has to read it. Which one is unknown, because a damaged entry does not say where the next one begins.
+    /// Passes `outcome` through, and removes all checkpoints if it reports corruption, so that the next start reads the
+    /// corrupt entry. Which checkpoint covers it is unknown, because a corrupt entry does not say where the next one
+    /// starts.
     pub(crate) fn drop_checkpoints_if_corrupt<T>(&self, outcome: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(LogError::Corrupt { .. } | LogError::EntryChecksum { .. }) = outcome {
-            // The checkpoints also said how far the log was durable. Nothing below may be taken for a torn end.
+            // Save the watermark first: without the checkpoints, durable corruption could pass for a torn tail.
             self.durable_watermark.lock().write(&self.durable().to_be_bytes(), true)?;
             drop(self.checkpoints.remove_from(0)?);
         }
         outcome
     }
 
-    /// A position up to which the log is committed: the end of that entry, or if a header on the way to it is damaged, behind that
-    /// header.
+    /// The end of the last committed entry; or, if a header before it is corrupt, one byte past that header's position.
     pub(crate) fn committed_end(&self) -> u64 {
         match self.committed().map_or(Ok(None), |id| self.header(id.index)) {
             Ok(Some(last)) => ScanCursor::after(&last).position,
@@ -378,7 +377,7 @@ impl LocalLog {
 }
 
 impl CheckpointDraft {
-    /// The checkpoint; `None` when no durable entry begins in the segment, or damage hides the last one.
+    /// The checkpoint; `None` if no durable entry starts in the segment, or corruption hides the last one.
     fn build(self, segments: &Segments) -> Result<Option<RecoveryCheckpoint>, LogError> {
         let Self { segment, limit, points, memberships, start, mut before } = self;
         let mut headers = HeaderScanner { segments, position: start, limit };
@@ -395,8 +394,8 @@ impl CheckpointDraft {
         while let Some(header) = headers.next()? {
             last = header;
         }
-        // A damaged size can hide the entries after it. A start would then continue where no entry begins, and no member could repair
-        // that position.
+        // A corrupt size can hide later entries. Recovery would then resume where no entry starts, which no member
+        // could repair.
         let end = ScanCursor::after(&last).position;
         let is_last = skip_filler(segments, end)? >= limit
             || (limit == segment + segments.segment_bytes()
@@ -420,7 +419,7 @@ impl CheckpointDraft {
     }
 }
 
-/// Walks from one entry header to the next, as long as whole entries lie before the limit.
+/// Iterates over entry headers, as long as whole entries lie before the limit.
 struct HeaderScanner<'a> {
     segments: &'a Segments,
     position: u64,

@@ -1,4 +1,4 @@
-//! Nodes 2 and 3 do not reach each other, and both found the group with node 1.
+//! Nodes 2 and 3 cannot reach each other, and both bootstrap the group with node 1.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::harness::{NODES, SEGMENT_BYTES, Simulation, address, host, paused_runtime};
 
-/// Returns a group of two voters with records, and the founder that has lost.
+/// Returns a group of two voters with records, and the loser of the bootstrap race.
 async fn after_race(seed: u64, flush: FlushMode) -> (Simulation, u64) {
     let mut simulation = Simulation::new(seed, flush);
     simulation.network.cut(host(2), host(3));

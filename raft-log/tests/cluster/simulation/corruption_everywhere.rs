@@ -1,4 +1,4 @@
-//! Several disks are damaged at once, also behind the durable mark, where a power cut tears writes.
+//! Several disks are corrupt at once, also after the durable watermark, where a power cut tears writes.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -60,7 +60,7 @@ fn bytes(simulation: &Simulation, node: u64, end: u64) -> Option<Vec<u8>> {
     (0..end).step_by(SEGMENT_BYTES as usize).map(read).collect::<Option<Vec<_>>>().map(|parts| parts.concat())
 }
 
-/// Ends a node, and takes from its disk the small files that a power cut can set back.
+/// Kills a node, and removes the metadata files that a power cut can roll back.
 async fn kill_and_lose(simulation: &mut Simulation, node: u64, files: &[&str]) {
     simulation.kill(node).await;
     let disk = &simulation.disks[&node];
@@ -136,7 +136,7 @@ fn running_replicas_repair_each_other_where_readers_report_corruption() {
         // An entry that was written a moment ago is read unchecked.
         sleep(Duration::from_secs(1)).await;
         for node in NODES {
-            // Each read reports one more place.
+            // Each read reports one more corrupt position.
             while simulation.logs[&node].entries(0..u64::MAX, usize::MAX).is_err() {
                 sleep(Duration::from_millis(100)).await;
             }
@@ -287,7 +287,7 @@ fn the_next_process_continues_a_scrub() {
         simulation.checkpoint = simulation.logs[&3].applied().0;
         simulation.logs.remove(&3).unwrap().stop(Duration::from_secs(1)).await.unwrap();
         simulation.kill(3).await;
-        // After each damaged segment the scrub pauses.
+        // After each corrupt segment the scrub pauses.
         let [first, last] = [5, 110].map(|number| entries[number].start + 100);
         flip_bit(&simulation, 3, first);
         simulation.start(3).await;

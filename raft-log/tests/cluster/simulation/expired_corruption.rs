@@ -1,4 +1,4 @@
-//! The disk of one replica damages messages that the others have deleted, because they expired.
+//! One replica has corrupt messages that have expired on the others.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 pub const NODES: std::ops::RangeInclusive<u64> = 1..=3;
 pub const SEGMENT_BYTES: u64 = 16 * 1024;
 
-/// Notes every applied entry with its simulated time.
+/// Records every applied entry with its simulated time.
 struct RecordingSink {
     node: u64,
     checkpoint: Option<u64>,
@@ -80,7 +80,7 @@ pub struct Simulation {
     pub history: Arc<Mutex<String>>,
     /// The errors with which logs have asked to end their process.
     pub fatal: Arc<Mutex<BTreeMap<u64, String>>>,
-    /// The entry behind which a start goes on applying.
+    /// The entry after which a start resumes applying.
     pub checkpoint: Option<u64>,
     pub record_validator: Option<RecordValidator>,
     pub disks: BTreeMap<u64, MemDisk>,
@@ -95,8 +95,8 @@ pub fn address(node: u64) -> String {
     format!("{}:7000", host(node))
 }
 
-/// Has `run` cut the power after more and more changes of a disk, `step` apart. Ends when the disk sees fewer changes than that,
-/// which `run` answers with false; more than `least` are expected.
+/// Has `run` cut the power after more and more disk changes, `step` apart, until it returns false because the disk saw
+/// fewer. Expects more than `changes_min`.
 pub fn cut_power_at_each_step<F: Future<Output = bool>>(
     step: usize,
     changes_min: u64,

@@ -49,7 +49,7 @@ async fn a_leader_learns_which_voters_could_lead() {
     assert!(!group.logs[&leader].is_healthy(full).await);
 }
 
-/// Answers to heartbeats come too late for their heartbeat; they count all the same.
+/// Responses that arrive after the next heartbeat is due still count.
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_is_not_replaced_while_clients_are_quiet() {
     let group = Simulation::formed(1, FlushMode::Async).await;

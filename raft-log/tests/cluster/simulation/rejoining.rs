@@ -1,4 +1,4 @@
-//! A member returns with another store, and something fails at each moment of its way back.
+//! A member returns with another store, and a fault is injected at each step of its rejoin.
 
 use std::time::Duration;
 

@@ -58,7 +58,7 @@ async fn a_leader_that_steps_down_during_a_deletion_completes_it() {
     converge(&simulation).await;
     let leader = simulation.leader().await;
     let (next, unreachable) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // The purge waits for the entries that are on their way to this member.
+    // The purge waits for the entries in flight to this member.
     simulation.network.cut(host(leader), host(unreachable));
     simulation.write(70).await;
     let log = simulation.logs.remove(&leader).unwrap();

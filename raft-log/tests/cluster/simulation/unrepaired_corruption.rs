@@ -1,4 +1,4 @@
-//! The leader's disk damages an entry that a follower needs, and it cannot be repaired at once.
+//! The leader has a corrupt entry that a follower needs, and cannot repair it at once.
 
 use std::path::Path;
 use std::time::Duration;
