@@ -23,8 +23,8 @@ use crate::log::{LogError, OperationError, ReplicaError};
 #[derive(Debug, Clone, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it, and the fields are the numbers in them")]
 pub enum BrokerError {
-    // mistakes in a request. If RocketMQ 5.3.3 has a text for an error, ours begins with it, because operators and
-    // tools search for it.
+    // Invalid requests. Where RocketMQ 5.3.3 has a text for an error, ours begins with it, because operators and tools
+    // search for it.
     /// The request code is not supported; the text is RocketMQ's.
     #[error(" request type {0} not supported{advice}", advice = protocol::controller::advice_for_request(*.0))]
     CodeUnsupported(i32),
@@ -223,7 +223,7 @@ pub enum BrokerError {
     // authentication and authorization
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// Not run, and answered with a success: see `auth::self_change`.
+    /// The request is not executed, but gets a success response: see `auth::self_change`.
     #[error("the change is in force already")]
     AlreadyApplied,
     /// In RocketMQ 4's words.
@@ -422,7 +422,6 @@ impl From<&BrokerError> for ResponseCode {
 }
 
 impl BrokerError {
-    /// The refusal of a static topic.
     pub(crate) fn static_topic(topic: &str, source: MappingError) -> Self {
         Self::StaticTopic { topic: topic.chars().take(255).collect(), source }
     }
@@ -463,7 +462,7 @@ fn log_code(error: &LogError) -> ResponseCode {
     }
 }
 
-/// The same for an error of the store.
+/// The response code for a store error.
 fn store_code(error: &StoreError) -> ResponseCode {
     match error {
         StoreError::Busy { .. } | StoreError::Downloading(_) => ResponseCode::SystemBusy,

@@ -1,4 +1,4 @@
-//! Brokers on simulated time, network and disks, and a client that has no connection, for tests of this crate's inside.
+//! Brokers on simulated time, network and disks, and a client without a connection, for this crate's unit tests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub(crate) async fn start_group() -> Vec<Broker> {
     start_group_with(&[]).await
 }
 
-/// Such a group, with these keys added.
+/// Like [`start_group`], with these keys added.
 pub(crate) async fn start_group_with(extra_keys: &[(&str, &str)]) -> Vec<Broker> {
     let network = MemoryNetwork::new(7);
     let peers: Vec<String> = (1..=3).map(|number| format!("n{number}-{}:40911", host(number))).collect();

@@ -1,7 +1,7 @@
-//! No client's request stops the broker: the test sends every served request code with extreme values of each field to a running
-//! broker, and limits time and memory.
+//! No client request can bring the broker down. The tests send every served request code with extreme field values to a
+//! running broker, and bound time and memory.
 //!
-//! One variant in some hundred runs, which takes seconds; `HOSTILE_STEP=1` runs all of them.
+//! By default only a sample of the variants runs, which takes seconds. `HOSTILE_STEP=1` runs all of them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use tokio::sync::Mutex;
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
-/// Each test holds this while it runs, because `MEMORY` counts for the whole process.
+/// Serializes the tests, because `MEMORY` counts allocations of the whole process.
 static MEMORY_LOCK: Mutex<()> = Mutex::const_new(());
 
-/// A variant has at most a megabyte, which takes some hundred milliseconds without optimisation on a busy machine.
+/// Timeout of one request. A variant is at most a megabyte, which takes a few hundred milliseconds in a debug build on
+/// a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// For the broker and the test's own client together, whatever was sent before.
+/// Memory limit for the broker and the test client together, whatever was sent before.
 const MEMORY_MAX: usize = 700 << 20;
 
 async fn start(directory: &Path) -> Broker {
@@ -96,11 +97,11 @@ const DEPENDENT_REQUESTS: [RequestCode; 12] = [
     RequestCode::QuerySubscriptionByConsumer,
 ];
 
-/// The most that a request of some megabytes may cost, together with all requests that use what it stored.
+/// Memory limit for a request of a few megabytes, together with all requests that use what it stored.
 const REQUEST_MEMORY_MAX: usize = 200 << 20;
 
-/// Combines long texts with long lists, and sets all numbers to their limits at once. Other requests then use what was stored: for
-/// the topic itself, and for the group's retry topic, whose numbers come from the group.
+/// Combines long strings with long lists, and sets all numbers to their limits at once. Other requests then use the
+/// stored state, for the topic and for the group's retry topic, whose queue counts come from the group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_one_request_stores_and_others_use_stays_a_small_multiple_of_its_bytes() {
     let _guard = MEMORY_LOCK.lock().await;
@@ -149,7 +150,7 @@ async fn what_one_request_stores_and_others_use_stays_a_small_multiple_of_its_by
     broker.stop().await.unwrap();
 }
 
-/// Three requests that once cost gigabytes.
+/// Three requests that would allocate gigabytes if the broker did not limit them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_names_of_many_things_and_large_numbers_are_refused_or_cheap() {
     let _guard = MEMORY_LOCK.lock().await;

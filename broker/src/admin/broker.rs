@@ -1,4 +1,4 @@
-//! Requests of operators about the broker itself.
+//! Admin requests about the broker itself.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn record_backup(parts: &Arc<BrokerParts>, _request: &Request) -> Han
     Ok(success())
 }
 
-/// CLEAN_EXPIRED_CONSUMEQUEUE: deletes the light queues without messages. Consume queues follow the log's deletions by themselves.
+/// CLEAN_EXPIRED_CONSUMEQUEUE: deletes empty light queues. Consume queues are trimmed automatically with the log.
 pub(super) async fn clean_expired_queues(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     if parts.log.is_leader() {
         let deleted = parts.produce.writer.delete_empty_light_queues().await?;

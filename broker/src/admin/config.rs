@@ -1,7 +1,7 @@
 //! Reads and changes the configuration at run time.
 //!
-//! Always true: a change is checked as a whole before any of it counts. Keys that need a restart are written to the file and take
-//! effect then. Keys on the black list, and unknown keys, change nothing. In a Raft group `shared_config` passes the change on.
+//! Invariant: an update is validated as a whole before any of it is applied, so one blacklisted or unknown key rejects
+//! it. Keys that need a restart are only written to the file. In a Raft group, `shared_config` replicates the update.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::request::remote_host_check;
 use crate::request::{HandlerResult, Request, success};
 use crate::store_config;
 
-/// The longest value of a change: it may become part of every snapshot.
+/// Limits a value's length, because it may become part of every snapshot.
 const VALUE_BYTES_MAX: usize = 4_096;
 
 /// RocketMQ 4's `exportConfigs` fails without these, although they have no effect here.
@@ -30,7 +30,7 @@ const EXPORT_PLACEHOLDERS: [(&str, &str); 2] = [("filterServerNums", "0"), ("use
 /// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
 const PENDING_SETTINGS: &str = "pendingSettings";
 
-/// The keys of which the name servers must learn a change.
+/// Changing one of these keys requires a new registration at the name servers.
 const REGISTRATION_KEYS: [&str; 8] = [
     "brokerIP1",
     "brokerPermission",
@@ -57,8 +57,8 @@ pub(super) fn get(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult
     Ok(response)
 }
 
-/// UPDATE_BROKER_CONFIG. The answer lists the keys that are in force, and those that need a restart. A key after a `-` returns to the
-/// value that the broker was started with.
+/// UPDATE_BROKER_CONFIG. The response lists the keys that were applied and those that need a restart. A key prefixed
+/// with `-` reverts to its startup value.
 pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let mut changes = parse_properties(&request)?;
     let unset: Vec<String> =
@@ -75,7 +75,7 @@ pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> Handler
     let requested: Properties = changes.iter().filter(|(key, _)| !key.starts_with(UNSET)).collect();
     remote_host_check::check_change(&parts.config.get(), &requested, &parts.env.network).await?;
     let task_parts = Arc::clone(&parts);
-    // This writes the file.
+    // Runs on a worker, because it writes the file.
     let work = move || {
         check_allowed(&task_parts.config.get(), &requested)?;
         apply(&task_parts, &requested)
@@ -106,7 +106,7 @@ pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<ConfigU
         if changes.get("raftBulkReadBytesPerSecond").is_some() {
             parts.consume.backlog_reads.set_limit(&next);
         }
-        // Otherwise the registrar does this, when it has looked them up.
+        // With DNS names, the registrar sets the servers after resolving them.
         if !next.broker.name_servers_by_dns {
             parts.metadata.registration.set_servers(&next.name_servers());
         }
@@ -129,20 +129,20 @@ fn parse_properties(request: &Request) -> Result<Properties, DaemonError> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConfigUpdate {
     applied: Vec<String>,
-    /// Keys that are in force, and need no file to stay so.
+    /// Applied keys that survive a restart without the file.
     durable: Vec<String>,
     /// Keys in the file that take effect after the next start.
     pub(super) needs_restart: Vec<String>,
     /// Keys of RocketMQ that have no effect here.
     no_effect: Vec<String>,
-    /// Why the change is in no file, if it is not.
+    /// Why the change could not be written to a file.
     unsaved_reason: Option<String>,
     /// Whether the name servers must learn of the change.
     pub(super) needs_registration: bool,
 }
 
 impl ConfigUpdate {
-    /// Notes which of the keys in force outlast a restart even if no file has them.
+    /// Records which applied keys survive a restart even though the file was not written.
     pub(super) fn mark_durable(&mut self, is_durable: impl Fn(&str) -> bool) {
         if self.unsaved_reason.is_some() {
             (self.durable, self.applied) = self.applied.drain(..).partition(|key| is_durable(key));
@@ -173,7 +173,7 @@ impl fmt::Display for ConfigUpdate {
     }
 }
 
-/// The configuration in force after these changes. The file contains them when this returns.
+/// Writes the changes to the file, and returns the new live configuration.
 fn apply_and_persist(
     parts: &BrokerParts,
     current: &Config,

@@ -20,7 +20,6 @@ use crate::log::LogError;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
-/// The requests about consumer groups.
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;

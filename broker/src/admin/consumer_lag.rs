@@ -40,16 +40,18 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     ]
 }
 
-/// The most queues of one answer, which has some hundred bytes for each.
+/// The most queues in one response; each takes a few hundred bytes.
 const QUEUES_MAX: usize = 500_000;
 
-/// In GET_CONSUME_STATS for one topic: asks for the positions of a group that pops. The response has them by queue, as JSON.
+/// Field of GET_CONSUME_STATS for one topic that requests a POP group's positions. The response has them by queue, as
+/// JSON.
 const POP_POSITIONS: &str = "popPositions";
 
-/// In GET_BROKER_CONSUME_STATS: asks for one row for each group and topic, with the sums over its queues. The response has the field too.
+/// Field of GET_BROKER_CONSUME_STATS that requests one row per group and topic, summed over queues. The response echoes
+/// it.
 const QUEUE_SUMS: &str = "queueSums";
 
-/// Counts the queues of an answer. A topic may have many, and a group may consume many topics.
+/// Counts the queues of a response against [`QUEUES_MAX`].
 #[derive(Debug, Default)]
 struct QueueBudget(usize);
 
@@ -105,7 +107,7 @@ fn topics_of(parts: &BrokerParts, group: &str) -> BTreeSet<String> {
     topics
 }
 
-/// Adds the queues of one topic to a group's figures.
+/// Adds the queues of one topic to a group's stats.
 fn add_topic(
     parts: &BrokerParts,
     request: &Request,
@@ -123,7 +125,8 @@ fn add_topic(
     let is_committed_only = request.command.ext_fields.contains(trireme_fields::COMMITTED_OFFSETS);
     for queue in 0..if is_lite { 0 } else { topic.read_queues() } {
         let (position, lag) = subscriber.in_queue(queue);
-        // A POP group's offset stays at its first open delivery, and RocketMQ's tools would count all that follows as lag.
+        // A POP group's offset stays at its first unacked delivery, and RocketMQ's tools would count all later messages
+        // as lag.
         let included = if is_committed_only { 0 } else { position.acknowledged };
         let consumer_offset = position.committed.unwrap_or(0) + included;
         let mut offset = OffsetWrapper {
@@ -159,7 +162,7 @@ fn lite_sums(parts: &BrokerParts, group: &str) -> OffsetWrapper {
     }
 }
 
-/// The store time of the last consumed message; 0 when there is none, or it is deleted or out of reach.
+/// The store time of the last consumed message; 0 if there is none, or it is deleted or unavailable.
 fn consumed_time(
     times: &StoreTimes<'_>,
     topic: &str,
@@ -210,7 +213,7 @@ fn broker_consume_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerR
     Ok(if is_summed { response.with_ext(QUEUE_SUMS, "true") } else { response })
 }
 
-/// The ends and the lags of a topic's queues as one row, under the name of the first queue.
+/// Sums the max offsets and lags of a topic's queues into one row, keyed by the first queue.
 fn sum_queues(stats: ConsumeStats) -> ConsumeStats {
     let queues = || stats.offset_table.values();
     let broker_offset = queues().map(|queue| queue.broker_offset).sum();

@@ -1,4 +1,4 @@
-//! Whole tables of consumer offsets, for slaves and tools, and the offsets of a group in a whole topic.
+//! Admin requests that dump, clone, initialize and remove consumer offsets.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::metadata::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
-/// The field with which a clone from a group to itself, which otherwise changes nothing, forgets its offsets in the topic.
+/// Field that turns a clone from a group to itself, otherwise a no-op, into a removal of its offsets in the topic.
 const REMOVE_OFFSETS: &str = "forget";
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
@@ -36,7 +36,8 @@ fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(parts.metadata.offsets.body().encode()))
 }
 
-/// GET_ALL_DELAY_OFFSET, for slaves. One whose log is pinned by waiting messages says so: it cannot move them itself.
+/// GET_ALL_DELAY_OFFSET, for slaves. A slave also reports here if pending messages pin its log, because only the master
+/// can move them.
 fn get_all_delay_offsets(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     if let Ok(before) = request.field(trireme_fields::PINNED_BEFORE) {
         parts.store.move_pending_before(before);
@@ -61,11 +62,11 @@ async fn clone_group(parts: Arc<BrokerParts>, request: Request) -> HandlerResult
     Ok(success())
 }
 
-/// Forgets a group's offsets and open deliveries in one topic. Its retries and dead letters stay.
+/// Removes a group's offsets and unacked deliveries in one topic. Its retries and dead letters stay.
 async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> HandlerResult {
     let invalid =
         |name, value: &str, allowed| Err(BrokerError::Parameter { name, value: value.to_owned(), allowed });
-    // Without offsets, all retries would come again, and all dead letters would be open.
+    // Without offsets, all retries would be redelivered, and all dead letters would count as unhandled.
     if name.is_empty() || name == topic::retry_topic(group) || topic::is_internal(name) {
         return invalid("topic", name, "a topic that the group has subscribed to, and not its retry topic");
     }
@@ -81,7 +82,7 @@ async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> Handler
         return invalid("group", group, "no lite group, which is bound to its topic until it is deleted");
     }
     let mut had_offsets = false;
-    // The fence brings the offsets that consumers have reported into the log. The second round removes those of the first one's time.
+    // The fence flushes buffered offsets into the log. The second round removes offsets committed during the first.
     for _ in 0..2 {
         let mut changes = parts.consume.pop.table.removal_changes(group, name);
         fence(&*parts.log).await?;
@@ -95,8 +96,8 @@ async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> Handler
     Ok(if had_offsets { success() } else { success().with_remark(remark) })
 }
 
-/// A waiting reset, and the deliveries of pops, count for more than the stored offset. The target loses its own, and gets the
-/// source's open messages, so that it does not repeat what the source has acknowledged behind them.
+/// Clones the state that overrides stored offsets: pending resets and POP deliveries. The target loses its own and gets
+/// the source's unacked messages, so it does not repeat later messages that the source has acknowledged.
 async fn clone_positions(
     parts: &BrokerParts,
     source: &str,
@@ -136,7 +137,7 @@ async fn clone_positions(
     saved
 }
 
-/// INIT_CONSUMER_OFFSETS: each group begins the queues in which it has no offset at their first messages.
+/// INIT_CONSUMER_OFFSETS: starts each group at the first message of every queue in which it has no offset.
 async fn init_offsets(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     parts.metadata.topic_writer.init_offsets(&groups_by_topic(&request)?).await?;
     Ok(success())

@@ -1,4 +1,4 @@
-//! LIST_DELAYED_MESSAGES: the messages that wait for a delay level or a delivery time, in the order in which they are due.
+//! LIST_DELAYED_MESSAGES: lists pending messages with a delay level or a delivery time, ordered by due time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,12 +22,11 @@ const SCANNED_MAX: usize = 50_000;
 /// The most characters of a tag, or of the keys, in a response.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// The response.
 #[derive(Debug, Default, Serialize)]
 struct DelayedListing {
-    /// Pending messages of all topics that have a delay level. Purged messages count until they are due, here and below.
+    /// Pending messages with a delay level, over all topics. Both counts include purged messages until they are due.
     with_level: u64,
-    /// Those that have a delivery time. A recalled message and its recall count until they are due.
+    /// Pending messages with a delivery time. A recalled message and its recall count until they are due.
     with_time: u64,
     /// Whether the search for a topic stopped at its limit.
     is_partial: bool,
@@ -78,7 +77,7 @@ async fn list(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     Ok(success().with_body(crate::state::encode(&listing.map_err(|_| LogError::Busy)??)))
 }
 
-/// Each delay level with its queue, and the offsets of the messages that wait in it. A level that `messageDelayLevel` no longer has
+/// Each delay level with its queue and the offsets of its pending messages. A level removed from `messageDelayLevel`
 /// keeps its messages until it is configured again.
 pub(super) fn pending_in_levels(
     parts: &BrokerParts,
@@ -114,7 +113,7 @@ impl DelayedSearch<'_> {
                 else {
                     continue;
                 };
-                // The consume queue has the due time in the field for the tag.
+                // The consume queue stores the due time in the tag hash field.
                 let Some(unit) = queue.unit(offset)? else { continue };
                 if !self.add(&record, unit.tags_code, Some(level), scanned)? {
                     break;
@@ -133,7 +132,7 @@ impl DelayedSearch<'_> {
         Ok(())
     }
 
-    /// Adds a message if it is among the first. Returns whether one that is due later may still be.
+    /// Adds a message if it is among the `count` earliest. Returns whether to continue the scan.
     fn add(
         &mut self,
         record: &[u8],

@@ -1,6 +1,6 @@
-//! Deletes topics and consumer groups, one or a list of them.
+//! Deletes topics and consumer groups, singly or in lists.
 //!
-//! Always true: a list with a name that is refused deletes nothing. A slave deletes only what its master has deleted.
+//! Invariant: if any name in a list is rejected, nothing is deleted. A slave deletes only what its master has deleted.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header
 
 /// The most names of one list.
 const NAMES_MAX: usize = 10_000;
-/// So many deletions run at a time, and share their syncs and their registration.
+/// Concurrent deletions, which share disk syncs and name server registrations.
 const CONCURRENT_MAX: usize = 32;
-/// The field with which Trireme's tools have a topic's waiting messages discarded, and its messages hidden from lookups. RocketMQ's
-/// tools do not send it.
+/// Field that also discards a topic's pending messages and hides its messages from lookups. Only Trireme's tools send
+/// it.
 const PURGE: &str = "purge";
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
@@ -37,7 +37,6 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     ]
 }
 
-/// What the names of a request stand for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DeletionTarget {
     Topic { purges: bool },
@@ -74,7 +73,7 @@ async fn handle_group_list(parts: Arc<BrokerParts>, request: Request) -> Handler
     delete_all(&parts, DeletionTarget::Group { with_offsets: body.clean_offset }, &names).await
 }
 
-/// The names of a valid list, each once.
+/// Validates a list of names and removes duplicates.
 fn distinct(field: &'static str, mut names: Vec<String>) -> Result<Vec<String>, BrokerError> {
     if !(1..=NAMES_MAX).contains(&names.len()) || names.iter().any(|name| name.trim().is_empty()) {
         let value = format!("{} names", names.len());
@@ -98,7 +97,7 @@ async fn delete_topics(parts: &BrokerParts, request: &Request, names: &[String])
 }
 
 async fn delete_all(parts: &BrokerParts, kind: DeletionTarget, names: &[String]) -> HandlerResult {
-    // RocketMQ's tools ask masters and slaves in any order, and stop at the first error.
+    // RocketMQ's tools call masters and slaves in any order, and stop at the first error.
     if *parts.log.leadership().borrow() == Leadership::Slave {
         return Ok(
             success().with_remark("this is a slave: the deletion takes effect when its master has made it")
@@ -146,7 +145,8 @@ async fn delete_topic(parts: &BrokerParts, name: &str, purges: bool) -> Result<(
     Ok(())
 }
 
-/// Tools ask every broker name, and most lack the light queue. Its name need not be valid for a topic.
+/// Also true for a light queue that does not exist here, because tools call every broker name. Its name need not be a
+/// valid topic name.
 fn is_light_queue(parts: &BrokerParts, name: &str) -> bool {
     (parts.store.light().get(name).is_some()
         || parts.metadata.topics.check_light_name(name, &parts.store).is_ok())

@@ -1,4 +1,4 @@
-//! The requests of tools about lite topics, their parents, their groups and their clients.
+//! Admin requests about lite topics, their parents, groups and clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::produce::light_queues_max;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, signed, success};
 use crate::stats::lite_lag::LaggingLiteTopic;
 
-/// The most names of a client in one answer. Source: RocketMQ 5.5.0 `LiteManagerProcessor.MAX_RETURN_COUNT`.
+/// The most lite topics of a client in one response. Source: RocketMQ 5.5.0 `LiteManagerProcessor.MAX_RETURN_COUNT`.
 const NAMES_MAX: usize = 10_000;
 
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
@@ -250,7 +250,7 @@ fn add_total_lag(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoR
         ranking.iter().take(ranks).map(info).collect()
     };
     let (longest, mut oldest) = (with_timestamps(&lag.longest), with_timestamps(&lag.stalest));
-    // A long lite topic that keeps getting messages may have the oldest one too.
+    // A lite topic that still receives messages may also have the oldest unconsumed one.
     oldest.extend(longest.iter().cloned());
     oldest.sort_by_cached_key(|info| (info.earliest_unconsumed_timestamp, info.lite_topic.clone()));
     oldest.dedup_by(|one, other| one.lite_topic == other.lite_topic);
@@ -262,7 +262,7 @@ fn add_total_lag(parts: &BrokerParts, ranks: usize, body: &mut GetLiteGroupInfoR
     (body.lag_count_top_k, body.lag_timestamp_top_k) = (Some(longest), Some(oldest));
 }
 
-/// TRIGGER_LITE_DISPATCH: looks for news for all clients of the group, also if the request names one.
+/// TRIGGER_LITE_DISPATCH: rescans for new messages for all clients of the group, even if the request names one.
 fn trigger_dispatch(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: TriggerLiteDispatchRequestHeader = request.header()?;
     parent_of(parts, &header.group)?;
@@ -316,7 +316,7 @@ mod tests {
         };
         let route = |queue_datas| TopicRouteData { queue_datas, ..TopicRouteData::default() };
         let both = route(vec![data("c", 6), data("b", 4), data("a", 6)]);
-        // These have the queues 3 and 7 of eight.
+        // These hash to queues 3 and 7 of eight.
         assert_eq!(broker_of(&both, "order-1"), Some("a"));
         assert_eq!(broker_of(&both, "customer-4711-eu-west"), Some("c"));
         assert_eq!(broker_of(&route(vec![data("b", 4)]), "order-1"), None);

@@ -1,9 +1,9 @@
-//! The lag of lite groups, for tools, diagnostics and metrics. It takes a walk over all lite topics.
+//! Computes the lag of lite groups for tools, diagnostics and metrics, by scanning all lite topics.
 //!
 //! A lite topic counts for a group that has an offset or a subscriber in it, and for every wildcard group.
 //!
-//! Always true: one thread walks at a time, over a snapshot, and walks take at most a tenth of the time, except at the end of a
-//! drain. A broker without lite groups does not walk.
+//! Invariant: one thread scans at a time, over a snapshot. Scans take at most a tenth of the time, except at the end of
+//! a drain. A broker without lite groups never scans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::metadata::consumer_group::Group;
 use crate::parts::BrokerParts;
 use crate::stats::lite_lag::{LaggingLiteTopic, LiteLag, LiteLags};
 
-/// A result is reused for at least this time,
+/// The minimum time for which a result is cached.
 const CACHE_TTL_MIN: Duration = Duration::from_secs(3);
-/// and for so many times as long as its walk took.
+/// A result is cached for at least this multiple of its scan's duration.
 const CACHE_TTL_FACTOR: u32 = 9;
-/// While another thread walks, a result that has expired within this time is used rather than waiting.
+/// While another thread scans, a result that expired within this time is used instead of waiting.
 const STALENESS_MAX: Duration = Duration::from_secs(60);
-/// The most first offsets that one walk reads from the disk. Beyond that, messages that retention has deleted can count as lag.
+/// The most min offsets that one scan reads from disk. Beyond that, messages deleted by retention can count as lag.
 const FIRST_OFFSETS_MAX: usize = 10_000;
-/// For so many lite topics of each ranking a walk reads the time of the first unconsumed message.
+/// Lite topics per ranking for which a scan reads the time of the first unconsumed message.
 const TIMESTAMP_READS_MAX: usize = 10;
 
 /// The lite groups of each parent, sorted.
@@ -41,7 +41,7 @@ pub(crate) fn groups_by_parent(parts: &BrokerParts) -> BTreeMap<String, Vec<Arc<
     all
 }
 
-/// The lag of all lite groups, a few seconds ago at most. Must not be called on a network thread.
+/// The lag of all lite groups, cached for a few seconds. Must not be called on a network thread.
 pub(crate) fn cached_lags(parts: &BrokerParts) -> Arc<LiteLags> {
     let cache = &parts.stats.history.lite_lags;
     let cached = |grace: Duration| {
@@ -69,7 +69,7 @@ pub(crate) fn cached_lags(parts: &BrokerParts) -> Arc<LiteLags> {
     lags
 }
 
-/// The same as of now, for a caller that must not miss a message.
+/// Like [`cached_lags`], but bypasses the cache, for callers that must not miss a message.
 pub(super) fn fresh_lags(parts: &BrokerParts) -> Arc<LiteLags> {
     let (_scan_guard, groups) = (parts.stats.history.lite_lags.scan_lock.lock(), groups_by_parent(parts));
     if groups.is_empty() { Arc::default() } else { Arc::new(compute_lags(parts, &groups)) }

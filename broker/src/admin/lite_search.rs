@@ -8,29 +8,28 @@ use serde::Serialize;
 use super::lite_lag;
 use crate::parts::BrokerParts;
 
-/// In GET_PARENT_TOPIC_INFO: the request has the text here, and the response a [`LiteSearchResult`] as JSON.
+/// Field of GET_PARENT_TOPIC_INFO: the search text in the request, a [`LiteSearchResult`] as JSON in the response.
 pub(super) const LITE_SEARCH: &str = "liteSearch";
 /// The most lite topics in one response.
 const RESULTS_MAX: usize = 50;
-/// A page repeats its search every few seconds, and a broker may have millions of lite topics.
+/// Short, because the console repeats its search every few seconds, and there may be millions of lite topics.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The result of one search.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct LiteSearchResult {
     found: Vec<LiteTopic>,
     /// Whether more lite topics may match.
     is_partial: bool,
-    /// The messages in the parent's lite topics that none of its groups reads yet, whatever their names.
+    /// Messages in any of the parent's lite topics that no group reads yet, regardless of the search text.
     unclaimed: u64,
 }
 
 #[derive(Debug, Serialize)]
 struct LiteTopic {
     name: String,
-    /// Its max offset.
+    /// The max offset.
     max: u64,
-    /// The store time of its last message.
+    /// The store time of the last message.
     last: i64,
 }
 

@@ -1,5 +1,5 @@
-//! GET_MESSAGE_STATES: what only this broker's memory knows about one message. Tools combine it with consumer offsets and with the
-//! message's copies in retry and dead letter topics (`admin::story`).
+//! GET_MESSAGE_STATES: the broker's in-memory state of one message. Tools combine it with consumer offsets and the
+//! message's copies in retry and dead letter topics (`admin::message_history`).
 
 use std::sync::Arc;
 

@@ -34,7 +34,6 @@ use crate::metadata::initial_offset::StartOffsetSeeder;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerSpec, Runner, header_fields};
 
-/// The requests of administration.
 pub(crate) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     let by_subject = [
         topics::handlers(parts, start_offsets),
@@ -53,12 +52,12 @@ pub(crate) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffset
     admin_handlers.map(with_default_audit).chain([raft::announcement_handler(parts)]).collect()
 }
 
-/// Every change by an administrator is logged. For most the header contains everything.
+/// Every admin change is audited, by default with its header fields.
 fn with_default_audit(spec: HandlerSpec) -> HandlerSpec {
     if spec.access == Access::Change && spec.audit.is_none() { spec.audited(header_fields) } else { spec }
 }
 
-/// Most of these are about this process, so every broker answers for itself.
+/// Most of these concern this process, so followers serve them too.
 fn broker_handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;

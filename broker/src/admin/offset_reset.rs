@@ -1,11 +1,12 @@
 //! INVOKE_BROKER_TO_RESET_OFFSET: moves a group to another offset in a topic.
 //!
-//! By default the broker does it: it notes the new offsets, and answers the group's pulls of each queue with PULL_OFFSET_MOVED until one
-//! is at the new offset. Until then the clients' own commits are ignored. With `useServerSideResetOffset=false`, and in a broadcasting
-//! group, push consumers that pull do it: every member gets the table and resets itself.
+//! By default the reset is server-side: the broker records the new offsets and responds to each queue's pulls with
+//! PULL_OFFSET_MOVED until a pull is at the new offset. Until then it ignores the clients' commits. With
+//! `useServerSideResetOffset=false`, or in a broadcasting group, pull-based push consumers receive the offsets and
+//! reset themselves.
 //!
-//! A group that pops is compared with its position, not with its consumer offset. A reset that does not pass the position keeps the
-//! older open messages, unless it asks for the end of the queue.
+//! For a POP group, the target is compared with its POP position, not its consumer offset. A reset that does not go
+//! beyond that position keeps older unacked messages, unless it targets the end of the queue.
 
 use std::sync::Arc;
 
@@ -37,11 +38,11 @@ const LITE_TOPIC_BATCH: usize = 1_000;
 
 /// What a reset does in one queue.
 enum QueueReset {
-    /// The group forgets its deliveries, and continues at this offset.
+    /// The group discards its deliveries and resumes at this offset.
     Move(i64),
-    /// An unordered group goes back, and keeps its older open messages.
+    /// An unordered group rewinds, and keeps its older unacked messages.
     Rewind,
-    /// An ordered group has finished nothing from the offset on.
+    /// No change: an ordered group has acknowledged nothing from the target offset on.
     Stay,
 }
 
@@ -110,7 +111,7 @@ async fn move_group(
     if moved.is_empty() { Ok(()) } else { reset_at_broker(parts, group, topic, moved).await }
 }
 
-/// Decides about one queue, in which the group has open messages if it has a `position`.
+/// Plans the reset of one queue. `position` is set if the group has unacked messages there.
 fn plan_reset(
     parts: &BrokerParts,
     header: &ResetOffsetRequestHeader,
@@ -135,7 +136,7 @@ fn plan_reset(
     }
 }
 
-/// Without force, clients that reset themselves only go back, so that they skip nothing by accident.
+/// Without force, a client-side reset only rewinds, so that nothing is skipped by accident.
 fn may_skip(parts: &BrokerParts, header: &ResetOffsetRequestHeader) -> bool {
     header.is_force || parts.config.get().broker.server_side_reset
 }
@@ -145,7 +146,7 @@ fn explicit_offset(header: &ResetOffsetRequestHeader) -> Option<i64> {
     header.offset.filter(|offset| *offset != BY_TIME && header.queue_id >= 0)
 }
 
-/// Changes the deliveries of pops durably. A classic broker otherwise writes them only from time to time.
+/// Commits and persists changes to POP deliveries. A classic broker otherwise persists them only periodically.
 pub(super) async fn save_deliveries(parts: &BrokerParts, changes: &[Change]) -> Result<(), BrokerError> {
     // Each change is correct without the ones after it, and together they may be too large for one entry.
     for one in changes.chunks(1) {
@@ -181,8 +182,8 @@ fn prefers_members(parts: &BrokerParts, header: &ResetOffsetRequestHeader, offse
         && offsets.keys().all(|queue| subscriber.pop_position(*queue).is_none())
 }
 
-/// Whether only the group's members can apply a reset: those that broadcast keep their offsets themselves. Pull consumers ignore the
-/// request for that. They follow the broker's reset, but it ends when the first of them has moved.
+/// Whether the reset must be client-side, because broadcasting members store their own offsets. Pull consumers ignore a
+/// client-side reset. They follow a server-side one, but that ends as soon as one member has moved.
 fn needs_members(parts: &BrokerParts, header: &ResetOffsetRequestHeader) -> Result<bool, BrokerError> {
     if !parts.clients.connected.is_broadcasting(&header.group, &header.topic, &parts.metadata.offsets) {
         return Ok(false);
@@ -191,7 +192,7 @@ fn needs_members(parts: &BrokerParts, header: &ResetOffsetRequestHeader) -> Resu
         Some(group) if group.settings.consume_type != ConsumeType::ConsumeActively => return Ok(true),
         Some(group) if group.client_ids().len() == 1 => return Ok(false),
         Some(_) => "a broadcasting group of push consumers; let each pull consumer seek instead",
-        // At the code for a group that is offline, tools would store offsets, which no member of this one reads.
+        // Given the "group offline" code, tools would store offsets that no broadcasting member reads.
         None => {
             "a group with connected members, because broadcasting consumers keep their offsets themselves"
         }
@@ -227,7 +228,8 @@ async fn reset_lite_group(
         let search = move || -> Result<Vec<_>, BrokerError> {
             let mut found = Vec::new();
             for name in batch {
-                // Before the search: an offset of a queue that expires meanwhile must not count for the next one.
+                // Look up before the search: if the queue expires meanwhile, the offset must not apply to its
+                // successor.
                 let Some(queue) = task_parts.store.light().get(&name) else { continue };
                 let reset_header =
                     ResetOffsetRequestHeader { topic: (&*name).into(), ..reset_header.clone() };

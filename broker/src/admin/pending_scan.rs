@@ -1,7 +1,7 @@
-//! Counts the delayed messages and the open transactions of each topic.
+//! Counts the delayed messages and open transactions of each topic.
 //!
-//! The waiting messages of all topics share a few system queues, so the count for one topic has to read them all. A tool that plans
-//! many deletions therefore sends the same scan id with each request, and those requests share one scan.
+//! The pending messages of all topics share a few system queues, so counting one topic reads them all. A tool that
+//! plans many deletions therefore sends the same scan id with each request, and those requests share one scan.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::parts::BrokerParts;
 
 /// The number of scans whose results are retained. A request for an evicted one scans again.
 const RETAINED_MAX: usize = 4;
-/// So many open transactions are taken from their table at a time.
+/// Open transactions read from their table per batch.
 const TRANSACTION_BATCH: usize = 10_000;
 
 /// The results of the latest scans, by scan id.
@@ -30,18 +30,16 @@ pub(super) struct PendingScans {
     retained: Mutex<VecDeque<(u64, Arc<OnceCell<PendingCounts>>)>>,
 }
 
-/// How a request scans.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ScanRequest {
     /// Without an id, the request has a scan of its own.
     pub(super) id: Option<u64>,
-    /// The connection, which takes turns with others for a thread.
+    /// The connection id, for fair scheduling in the pool.
     pub(super) owner: u64,
     /// When the scan ends with a partial result.
     pub(super) deadline: Instant,
 }
 
-/// The result of a scan.
 #[derive(Debug)]
 struct PendingCounts {
     delayed: CountByTopic,
@@ -52,7 +50,7 @@ struct PendingCounts {
 type CountByTopic = HashMap<Box<str>, u64>;
 
 impl PendingScans {
-    /// A usage with the delayed messages and the open transactions of a topic.
+    /// Counts the delayed messages and open transactions of a topic.
     pub(super) async fn usage_of(
         &self,
         parts: &Arc<BrokerParts>,
@@ -98,7 +96,6 @@ async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<PendingC
     parts.pools.scans.run(request.owner, 0, count).await.map_err(|_| LogError::Busy)?
 }
 
-/// A scan in progress.
 struct PendingScan<'a> {
     parts: &'a BrokerParts,
     deadline: Instant,
@@ -112,7 +109,7 @@ impl PendingScan<'_> {
         loaded_until: u64,
         counts: &mut CountByTopic,
     ) -> Result<(), BrokerError> {
-        // The timers' thread has yet to read the newest records of its queue.
+        // The timer thread has not yet read the newest records of its queue.
         let store = &self.parts.store;
         let unread = loaded_until.max(store.min_offset(topic::TIMER, 0))..store.max_offset(topic::TIMER, 0);
         self.scan_queue(topic::TIMER, 0, unread, counts)?;

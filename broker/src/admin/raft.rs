@@ -1,4 +1,4 @@
-//! The requests of operators about a Raft group: its state, its members, its leader.
+//! Admin requests about a Raft group's status, membership and leadership.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use crate::metadata::shared_config::GroupZone;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 
-/// The field of READY that asks whether the store was restored. The response has the generation of a Raft group, or the position up to
-/// which a master has restored messages; 0 for neither.
+/// Field of READY that queries whether the store was restored. The response has a Raft group's generation, or the
+/// position up to which a master has restored messages; otherwise 0.
 pub(crate) const RESTORED: &str = "restored";
 
 /// These requests are our own, and unknown to RocketMQ.
@@ -89,7 +89,8 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
     parts.clients.connected.wait_until_copied().await
 }
 
-/// Whether this follower has heard no leader for longer than a lease. Without a majority, it keeps following one that has exited.
+/// Whether this follower has not heard from a leader for longer than a lease. Without a quorum, it keeps following a
+/// leader that has exited.
 pub(crate) fn has_lost_leader(parts: &BrokerParts) -> bool {
     let Some(log) = parts.raft_log() else { return false };
     let role = log.status().borrow().role;
@@ -140,7 +141,7 @@ async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerRes
     Ok(success())
 }
 
-/// RAFT_TRANSFER_LEADER. A group without a preferred leader moves to the zone of the target, once that leads.
+/// RAFT_TRANSFER_LEADER. A group without a preferred leader adopts the target's zone once the target leads.
 async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftTransferLeaderRequestHeader = request.header()?;
     let to = header.node.as_ref().map(|node| parse_node(node)).transpose()?;

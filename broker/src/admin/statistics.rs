@@ -10,7 +10,7 @@ use protocol::header::{GetTopicStatsInfoRequestHeader, ViewBrokerStatsDataReques
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// GET_TOPIC_STATS_INFO: the ends of each queue, and the time of its last message.
+/// GET_TOPIC_STATS_INFO: each queue's min and max offset, and the time of its last message.
 pub(super) fn topic_stats(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicStatsInfoRequestHeader = request.header()?;
     let topic = parts.metadata.topic_writer.find(&header.topic);

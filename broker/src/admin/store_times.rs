@@ -1,4 +1,5 @@
-//! The store times that responses show beside offsets. An object store that is slow or down costs only the times.
+//! Looks up the store times that responses show beside offsets. If the object store is slow or down, only the times are
+//! omitted.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -8,12 +9,12 @@ use store::{MessageStore, PendingDownload, StoreError};
 
 use crate::request::{DOWNLOADS_MAX, Request};
 
-/// While times are downloaded, a request runs again after this pause, so many times at most. Tools give up after 3 s or more.
+/// Delay and limit for retrying a request while its times download. Tools time out after 3 s or more.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u8 = 15;
 const _: () = assert!(RETRIES_MAX < DOWNLOADS_MAX);
 
-/// The times of one response. Their downloads run side by side.
+/// The store time lookups of one response. Their downloads run concurrently.
 pub(super) struct StoreTimes<'a> {
     store: &'a MessageStore,
     is_downloading: Cell<bool>,
@@ -34,7 +35,7 @@ impl<'a> StoreTimes<'a> {
         Ok(None)
     }
 
-    /// Has the request run again if times are missing that may come soon.
+    /// Triggers a retry of the request if times are still downloading.
     pub(super) fn finish(self, request: &Request) -> Result<(), StoreError> {
         if self.is_downloading.get() && request.download_retries < RETRIES_MAX {
             return Err(StoreError::Downloading(PendingDownload::new(

@@ -1,4 +1,5 @@
-//! A group in a topic, as tools, metrics and diagnostics see it: gathers what [`progress::QueuePosition`] computes the lag from.
+//! Gathers a consumer group's [`progress::QueuePosition`] in a topic, from which tools, metrics and diagnostics compute
+//! lag.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,7 +19,7 @@ pub(crate) struct Subscriber<'a> {
     parts: &'a BrokerParts,
     group: &'a str,
     topic: &'a str,
-    /// What its connected members have subscribed to.
+    /// The subscription of the connected members.
     pub(crate) subscription: Option<Arc<Subscription>>,
     /// Whether its members keep their offsets themselves, so that the stored ones mean nothing.
     pub(crate) is_broadcasting: bool,
@@ -41,7 +42,7 @@ impl<'a> Subscriber<'a> {
         }
     }
 
-    /// The position in a queue, if the group pops it and has open messages there. A group that pulls again leaves those behind.
+    /// The POP position in a queue, if the group has unacked messages there and has not since pulled past them.
     pub(crate) fn pop_position(&self, queue: u32) -> Option<PopPosition> {
         let position = self.parts.consume.pop.table.position(self.group, self.topic, queue)?;
         let pulled = self.subscription.as_ref().and_then(|subscription| subscription.pulled.get(queue));

@@ -1,4 +1,4 @@
-//! Topics, for tools and slaves.
+//! Admin requests that create, update and list topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +21,8 @@ use crate::metadata::topic::attributes::Attributes;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
-/// What the requests that create topics need.
 type CreationContext = (Arc<BrokerParts>, Arc<StartOffsetSeeder>);
 
-/// The requests about topics.
 pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
@@ -43,7 +41,7 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffset
     ]
 }
 
-/// UPDATE_AND_CREATE_TOPIC. The answer comes after the registration at the name servers.
+/// UPDATE_AND_CREATE_TOPIC. Responds after registering at the name servers.
 async fn update((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
@@ -72,8 +70,8 @@ fn merged_attributes(
     attributes::alter(existing.map(|topic| &topic.config.attributes), changes)
 }
 
-/// A static topic keeps its numbers of queues: consumers of logical queues would not see the messages of another one. The request
-/// succeeds all the same, because rocketmq-streams sends the total of all broker names to each of them.
+/// A static topic keeps its queue counts: consumers of logical queues would not see an unmapped queue's messages. The
+/// request still succeeds, because rocketmq-streams sends the cluster-wide total to each broker name.
 fn preserve_static_queues(existing: Option<&Topic>, config: &mut TopicConfig) {
     let Some(existing) = existing.filter(|topic| topic.mapping().is_some()) else { return };
     let kept = (existing.config.read_queue_nums, existing.config.write_queue_nums);
@@ -134,7 +132,7 @@ async fn update_list((parts, start_offsets): CreationContext, request: Request) 
     Ok(success())
 }
 
-/// Creates or changes topics. A leader that died while it deleted one may have left its lite topics.
+/// Creates or updates topics. First removes any lite topics left by a leader that crashed while deleting the topic.
 async fn put(
     parts: &BrokerParts,
     start_offsets: &StartOffsetSeeder,

@@ -1,8 +1,8 @@
-//! Tells a tool what a deletion, fewer readable queues, or the reset of a lite group would cost
+//! Reports the impact of a deletion, of fewer readable queues, or of resetting a lite group
 //! (docs/adr/0115-the-broker-judges-harm.md).
 //!
-//! Always true: waiting messages are counted before the queues, so that one that becomes due meanwhile is not missed. A search that
-//! is cut short says so.
+//! Invariant: pending messages are counted before the queues, so that a message that becomes due meanwhile is not
+//! missed. An incomplete scan is flagged as partial.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,14 +24,13 @@ use crate::request::{HandlerResult, Request, read_in_pool, success, unsigned};
 /// A tool waits 10 s for the response.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What a request is about.
 #[derive(Debug, Clone)]
 pub(super) enum UsageSubject {
     Topic(String),
     Group(String),
 }
 
-/// What the requests with the field [`USAGE`] need.
+/// The context of requests with the field [`USAGE`].
 #[derive(Clone)]
 pub(super) struct UsageRequests {
     pub(super) parts: Arc<BrokerParts>,
@@ -63,7 +62,7 @@ pub(super) async fn respond(
             parts.pools.scans.run(owner, 0, count).await.map_err(|_| LogError::Busy)?
         }
         (UsageSubject::Topic(name), UsageQuery::HiddenQueues(ids)) => {
-            // A message that has waited goes to another queue if its own is gone, so it is hidden only if all queues are.
+            // A pending message goes to another queue if its own is gone, so it is hidden only if all queues are.
             let pending = if ids.start == 0 {
                 scans.usage_of(&parts, scan, &name).await?
             } else {
@@ -118,7 +117,7 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Res
     let mut groups = parts.clients.connected.read().groups_consuming(name);
     groups.append(&mut parts.metadata.offsets.groups_of(name));
     groups.retain(|group| !usage.unread.contains_key(group));
-    // The offsets of a system group or of a deleted one count only where no other group says what was read.
+    // Offsets of system groups and deleted groups count only if the topic has no other reader.
     let is_reader = parts.retention.pin.unread.reader_predicate();
     if !usage.unread.is_empty() || groups.iter().any(|group| is_reader(group, name)) {
         groups.retain(|group| is_reader(group, name));
@@ -126,7 +125,7 @@ fn with_unread(parts: &BrokerParts, name: &str, ids: &Range<u32>, mut usage: Res
     for group in groups {
         let subscriber = Subscriber::new(parts, &group, name);
         let unread = queues.iter().map(|id| {
-            // In a queue without an offset all messages count: the group's consumers choose where they begin.
+            // In a queue without an offset all messages count: consumers choose their initial offset.
             let (position, _) = subscriber.in_queue(*id);
             let position = QueuePosition { committed: position.committed.or(Some(0)), ..position };
             unsigned(position.lag(|| true).messages)
@@ -168,7 +167,7 @@ fn group_deletion_usage(parts: &BrokerParts, group: &str, mut usage: ResourceUsa
     usage
 }
 
-/// What a reset in the parent, or in one of its lite topics, skips and repeats.
+/// Counts the messages that a reset in the parent, or in one lite topic, skips and redelivers.
 fn lite_reset_usage(
     parts: &BrokerParts,
     group: &str,
@@ -217,7 +216,7 @@ fn add_consumers(parts: &BrokerParts, group: &str, usage: &mut ResourceUsage) {
 /// The queues of a topic that have messages, also those that an earlier change has hidden.
 fn non_empty_queues(parts: &BrokerParts, name: &str) -> Vec<u32> {
     let mut ids = Vec::from_iter(parts.store.queues_of(name).iter().map(|queue| queue.queue_id()));
-    // A light queue has no consume queue, and neither may one whose messages are only in the object store.
+    // A light queue has no consume queue, and a queue stored only in the object store may have none.
     ids.extend(0..parts.metadata.topic_writer.find(name).map_or(0, |config| config.queues()));
     ids.sort_unstable();
     ids.dedup();

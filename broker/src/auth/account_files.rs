@@ -1,7 +1,7 @@
-//! The account files of RocketMQ 4: `plain_acl.yml`, and those in the directory `acl` beside it.
+//! Loads and edits RocketMQ 4's account files: `plain_acl.yml`, and those in the directory `acl` beside it.
 //!
-//! Always true: an unreadable file ends a start with one line that names the place of the error. Later it changes nothing, and is
-//! logged once. A file that is incomplete because it is being written is read again when it changes.
+//! Invariant: an unreadable file fails startup with one line that locates the error. On a reload it changes nothing and
+//! is logged once. A partially written file is read again when it changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,13 +31,12 @@ pub(crate) struct AccountFiles {
     current: RwLock<Arc<PlainAcl>>,
     /// The texts that were read last, valid or not. Locked while the files are read or written.
     texts: Mutex<FileContents>,
-    /// Why the files could not be read the last time; empty if they could.
+    /// The last reload's error; empty on success.
     last_error: Mutex<String>,
     runtime: Runtime,
 }
 
 impl AccountFiles {
-    /// Reads the files.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         main: PathBuf,
@@ -49,7 +48,6 @@ impl AccountFiles {
         Ok(Arc::new(Self { disk, main, current, texts, last_error, runtime }))
     }
 
-    /// The current accounts.
     pub(crate) fn current(&self) -> Arc<PlainAcl> {
         Arc::clone(&self.current.read())
     }
@@ -65,7 +63,7 @@ impl AccountFiles {
         texts.into_iter().filter_map(|(path, text)| Some((path, PlainAcl::parse(&text).ok()?))).collect()
     }
 
-    /// Follows changes of the files from now on.
+    /// Spawns the task that reloads changed files.
     pub(crate) fn watch(self: &Arc<Self>, tasks: &Tasks) {
         let this = Arc::clone(self);
         tasks.spawn("files of accounts", |shutdown| async move {
@@ -81,7 +79,7 @@ impl AccountFiles {
         });
     }
 
-    /// Follows a change of the files, or logs why that is impossible.
+    /// Reloads changed files, and logs a failure.
     pub(super) fn reload(&self) {
         if let Err(error) = self.try_reload() {
             tracing::error!(target: "audit", %error, "failed to reload the accounts; keeping the previous ones");
@@ -128,7 +126,7 @@ impl AccountFiles {
         let is_private = revoke_world_access(&*self.disk, path);
         replace_file(&*self.disk, path, &text).map_err(|error| BrokerError::Disk(Arc::new(error)))?;
         if !is_private {
-            // The old file was another user's, and the new one is this user's.
+            // The old file belonged to another OS user; this process owns the new one and can change its mode.
             revoke_world_access(&*self.disk, path);
         }
         texts[at].1 = text;

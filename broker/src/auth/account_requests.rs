@@ -1,6 +1,6 @@
-//! Accounts of RocketMQ 4, as its tools ask for them. Source: RocketMQ 4.9.7 `AdminBrokerProcessor`. Every broker has files of its
-//! own, so every broker answers. A broker with users of RocketMQ 5 has no accounts, also when it made its first users of a file of
-//! accounts: it names the command that does the same to users.
+//! Admin requests for RocketMQ 4's accounts. Source: RocketMQ 4.9.7 `AdminBrokerProcessor`. Every broker has its own
+//! files, so followers serve these too. A broker with RocketMQ 5's users has no accounts, even if it migrated them from
+//! an account file; its error names the equivalent user command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
     specs.into_iter().map(HandlerSpec::served_by_followers).collect()
 }
 
-/// `instead` says what does the same at a broker with users.
+/// `hint` is the error on a broker with users, and names the equivalent command.
 fn files<'a>(requests: &'a SharedRequests, hint: &'static str) -> Result<&'a Arc<AccountFiles>, BrokerError> {
     if requests.is_authenticated {
         return Err(BrokerError::AuthRequest { reason: hint });
@@ -127,7 +127,7 @@ fn versions(requests: &SharedRequests, _request: &Request) -> HandlerResult {
     }))
 }
 
-/// Only an administrator's account gets here. The answer contains the secrets, as in RocketMQ.
+/// Only an administrator's account gets here. The response contains the secrets, as in RocketMQ.
 fn get_all(requests: &SharedRequests, _request: &Request) -> HandlerResult {
     Ok(success().with_body(files(requests, GET_HINT)?.current().to_response_body().encode()))
 }

@@ -1,6 +1,8 @@
-//! The users that a broker's files name. A broker creates the missing ones whenever it begins to lead (docs/adr/0082).
+//! The users defined in a broker's configuration and account files. A new leader creates the missing ones
+//! (docs/adr/0082).
 //!
-//! Always true: once `source_key` has found no key for a user, this process creates that user only after a file has changed again.
+//! Invariant: once `source_key` has returned `None` for a user, this process does not create that user until a file
+//! changes again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +19,6 @@ const INITIAL_KEY: &str = "initAuthenticationUser";
 const INNER_KEY: &str = "innerClientAuthenticationCredentials";
 const MIGRATION_KEY: &str = "migrateAuthFromV1Enabled";
 
-/// The users in the files of one broker.
 #[derive(Debug)]
 pub(crate) struct ConfiguredUsers {
     initial: Mutex<Option<UserInfo>>,
@@ -57,7 +58,7 @@ impl ConfiguredUsers {
         users
     }
 
-    /// The configuration key that would create this user. Reads the files again, so that taking a user out needs no restart.
+    /// The configuration key that would create this user. Rereads the files, so that removing a user needs no restart.
     pub(super) fn source_key(&self, name: &str) -> Option<&'static str> {
         if self.inner.as_ref().is_some_and(|user| user.username == name) {
             return Some(INNER_KEY);

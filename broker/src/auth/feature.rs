@@ -1,4 +1,4 @@
-//! Users, policies and accounts as a feature of the broker.
+//! Registers the user and policy tables as a broker feature.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Feature for AuthFeature {
         vec![Arc::clone(&self.users) as _, Arc::clone(&self.policies) as _]
     }
 
-    /// Creates the users of the configuration that the tables lack. Later changes by an administrator are kept.
+    /// Creates the configured users that are missing. Existing users stay unchanged.
     fn bootstrap_changes(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         for (user, mut acl) in self.configured.select(|name| self.users.get(name).is_none()) {

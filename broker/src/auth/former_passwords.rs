@@ -1,7 +1,7 @@
-//! Drops the former passwords that have expired (docs/adr/0104-two-passwords.md).
+//! Drops expired former passwords (docs/adr/0104-two-passwords.md).
 //!
-//! Invariant: `AuthGuard` rejects an expired password by its own clock, so the expiry needs no leader. The drop makes it final: it
-//! also reaches replicas that do not know the expiry, and it survives a rollback and a clock that is set back.
+//! Invariant: `AuthGuard` rejects an expired password by its own clock, so expiry needs no leader. The drop makes it
+//! final: it also reaches replicas that do not know the expiry, and survives a downgrade or a clock rollback.
 
 use std::sync::Arc;
 use std::time::Duration;

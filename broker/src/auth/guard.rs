@@ -1,8 +1,11 @@
-//! The guard: checks whether the sender may make a request, before it is served.
+//! Authenticates and authorizes each request before it is served.
 //!
-//! Always true: the permission for each request code is in one table (`auth::permission`). A request that another broker of the
-//! group forwards was checked there, or carries its client's signature (docs/adr/0082). Its user is checked again here. Every
-//! refusal is logged. A replica that is catching up admits no message by its own users and policies (docs/adr/0082).
+//! Invariants (docs/adr/0082):
+//! - One table, `auth::permission`, has the permission for each request code.
+//! - A request forwarded within the group was checked by the forwarder, or carries its client's signature. Its user is
+//!   checked again here.
+//! - Every refusal is logged.
+//! - A replica that is catching up never admits a message based on its own users and policies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -37,7 +40,6 @@ use crate::request::{Forwarder, GuardDecision, HandlerResult, Request, RequestGu
 /// The most former passwords in the diagnostics.
 const FORMER_PASSWORDS_MAX: usize = 100;
 
-/// What a guard needs.
 pub(crate) struct GuardParts {
     pub(crate) users: Arc<UserTable>,
     pub(crate) policies: Arc<PolicyTable>,
@@ -54,11 +56,11 @@ pub(crate) struct AuthGuard {
     keys: AuthKeys,
     cluster: String,
     is_replica: bool,
-    /// The user of this cluster's brokers, even before the tables contain it.
+    /// The user that brokers sign as; valid even before the tables contain it.
     inner_user: Option<Arc<User>>,
     /// The administrator that the configuration creates.
     initial_user: Option<User>,
-    /// The passwords with which other brokers of the group prove that they are.
+    /// The passwords that authenticate other brokers of the group.
     peer_passwords: PeerPasswords,
     unauthenticated_codes: Vec<i32>,
     unrestricted_codes: Vec<i32>,
@@ -125,7 +127,7 @@ impl AuthGuard {
         }
     }
 
-    /// The last signature of each password of the users that pass the filter. An open link counts as a signature of this moment.
+    /// The last signature per password of each matching user. An open trusted link counts as a signature made now.
     pub(super) fn last_signatures(&self, matches: impl Fn(&str) -> bool) -> Vec<(String, SignatureRecord)> {
         let mut all = self.signers.select(&matches);
         if let Some(inner_user) = self.inner_user.as_ref().filter(|inner_user| matches(inner_user.name())) {
@@ -146,7 +148,7 @@ impl AuthGuard {
         (kind == Some(PasswordKind::Former)).then(|| inner_user.name())
     }
 
-    /// What a password is to its user now; `None` if the user is deleted.
+    /// The status of one of a user's passwords; `None` if the user is deleted.
     pub(super) fn password_kind(&self, name: &str, key: KeyId) -> Option<PasswordKind> {
         let user = self.user(&self.own_tables, name).ok()?;
         let is_known =
@@ -175,12 +177,12 @@ impl AuthGuard {
                 .is_some_and(|inner_user| inner_user.check_proof(request.proof()).is_ok());
         let is_exempt = self.unauthenticated_codes.contains(&code.number())
             && (!self.keys.authorization_enabled || self.unrestricted_codes.contains(&code.number()));
-        // The diagnosis of a replica must not depend on its link to the leader.
+        // Diagnosing a replica must not depend on its link to the leader.
         let is_diagnosis = is_status(code) && self.check_sender(&self.own_tables, code, request).is_ok();
         !(name.is_empty() || is_from_broker || is_exempt || is_diagnosis)
     }
 
-    /// A user with the passwords that are valid now. The table has an expired one until a leader or master drops it.
+    /// Looks up a user, omitting an expired password that the leader or master has not dropped yet.
     pub(super) fn user(&self, tables: &AuthTables, name: &str) -> Result<Arc<User>, AuthError> {
         let user = tables.users.get(name);
         let user = user.or_else(|| self.inner_named(name).cloned());
@@ -195,7 +197,8 @@ impl AuthGuard {
         self.inner_user.as_ref().filter(|inner_user| inner_user.name() == name)
     }
 
-    /// Checks a signature. Brokers may also sign with the passwords in this one's file, so that those can change while they run.
+    /// Checks a signature. Brokers may also sign with the passwords in this broker's file, which allows rotation
+    /// without downtime.
     fn check_proof(&self, user: &User, proof: Proof<'_>) -> Result<KeyId, AuthError> {
         let result = user.check_proof(proof);
         if result != Err(AuthError::SignatureWrong) {
@@ -233,8 +236,8 @@ impl AuthGuard {
         was_checked || self.user(&self.own_tables, request.user()).is_ok_and(is_signed)
     }
 
-    /// The configured administrator, if it asks for the status of a replica that has no users yet. It may do nothing else: the group
-    /// may have changed its password.
+    /// The configured administrator, if it requests the status of a replica that has no users yet. It may do nothing
+    /// else: the group may have changed its password.
     fn initial_status_user(&self, code: RequestCode, request: &Request) -> Option<&User> {
         let applies = is_status(code) && self.is_replica && self.parts.users.len() == 0;
         self.initial_user.as_ref().filter(|user| applies && user.name() == request.user())
@@ -313,7 +316,7 @@ impl AuthGuard {
         }
     }
 
-    /// The error in the wording of the protocol's version.
+    /// Wraps the error in RocketMQ 4's or 5's wording.
     fn to_broker_error(&self, error: AuthError) -> BrokerError {
         if self.parts.accounts.is_some() { BrokerError::Account(error) } else { BrokerError::Auth(error) }
     }
@@ -326,7 +329,7 @@ impl AuthGuard {
             let name = request.command.ext_fields.get(ACCESS_KEY);
             needs_signature && name.is_some_and(|name| self.inner_named(name).is_some())
         };
-        // Replicas ask each other for their producers, and sign nothing where there are no users.
+        // Replicas query each other's producers, unsigned if authentication is off.
         let is_from_replica = self.is_replica
             && !self.keys.requires_authentication()
             && matches!(code, RequestCode::GetProducerConnectionList | RequestCode::GetAllProducerInfo)
@@ -344,7 +347,7 @@ impl AuthGuard {
         let host = request.caller.address().ip().to_canonical();
         let is_forwarded = request.caller.is_forwarded();
         match &self.parts.accounts {
-            // Each broker has its own file of accounts, and the one that the client asked has decided.
+            // Each broker has its own account files, and the forwarding broker has already checked the request.
             Some(_) if request.caller.is_verified_by_peer() => {}
             Some(accounts) => {
                 let (command, proof) = (&request.command, request.proof());
@@ -363,7 +366,7 @@ impl AuthGuard {
         if is_local_only && !self.is_local_or_peer(code, request) { Err(AuthError::NotHere) } else { Ok(()) }
     }
 
-    /// Whether this is a tool's next copy of a request that has changed its own signer.
+    /// Whether this request duplicates one that has just changed its own signer (see `self_change`).
     fn is_repeat(&self, code: RequestCode, request: &Request) -> bool {
         let signer = || signer_of_repeat(&self.parts.users, &self.parts.policies, code, request);
         let has_signed = |user: Arc<User>| {
@@ -372,10 +375,10 @@ impl AuthGuard {
         self.is_replica && signer().is_some_and(has_signed)
     }
 
-    /// Logs a refusal, and slows down clients with wrong credentials.
+    /// Logs a refusal, and throttles clients with wrong credentials.
     fn record_refusal(&self, request: &Request, error: AuthError) -> AuthError {
         let (user, client) = (request.user(), request.caller.address());
-        // A broker is not slowed down for requests that it forwards.
+        // A broker is not throttled for requests that it forwards.
         if error.is_wrong_credential() && !request.caller.is_forwarded() {
             let penalty =
                 self.attempts.record_failure(client.ip().to_canonical(), user, self.parts.runtime.now());
@@ -433,7 +436,7 @@ impl AuthGuard {
         }
     }
 
-    /// Tells the log of a host from which a slave signs its requests. The slaves of RocketMQ prove nothing else.
+    /// Records the host of a slave that signs its requests. RocketMQ's slaves offer no other authentication.
     fn record_slave(&self, code: RequestCode, request: &Request) {
         let is_from_slave = match code {
             RequestCode::GetAllDelayOffset => true,
@@ -550,7 +553,7 @@ fn check_policies(
     acl.check(user.name(), resources, host)
 }
 
-/// The policies of a user that is no super user, if they deny something. They hold without `authorizationEnabled` too.
+/// The policies of a non-super user, if they deny something. Denials apply even without `authorizationEnabled`.
 fn denials_of(tables: &AuthTables, user: &str) -> Option<Arc<Acl>> {
     let acl = tables.policies.get(user).filter(|acl| acl.has_denials())?;
     tables.users.get(user).is_none_or(|user| !user.is_super()).then_some(acl)

@@ -1,6 +1,8 @@
-//! GET_LAST_SIGNATURES: who still signs as a user, and with which password. A leader collects that from all members of its group.
+//! GET_LAST_SIGNATURES: which clients still sign as a user, and with which password. A leader collects this from all
+//! members of its group.
 //!
-//! Always true: the response names each member that has not told, so that a tool never takes silence for an unused password.
+//! Invariant: the response names each member that did not respond, so that a tool never wrongly concludes that a
+//! password is unused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,6 @@ use super::signature_history::SignatureRecord;
 use crate::log::raft::RaftReplica;
 use crate::request::{HandlerResult, Request, success};
 
-/// How long another replica may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(super) async fn get(requests: Arc<AuthRequests>, request: Request) -> HandlerResult {
@@ -84,7 +85,7 @@ async fn fetch_from_replica(
     }
     let request = RemotingCommand::request_with(RequestCode::GetLastSignatures, header);
     let response = requests.replicas.call_one(address, request, RESPONSE_TIMEOUT).await?;
-    // A replica that is catching up forwards the question.
+    // A replica that is catching up forwards the request.
     let is_direct =
         ResponseCode::Success == response.code && !response.ext_fields.contains(trireme_fields::FORWARDED_TO);
     LastSignatures::decode(&response.body).ok().filter(|_| is_direct)

@@ -1,6 +1,7 @@
-//! The leader's users and policies, by which a replica checks requests while its own may be outdated (docs/adr/0082).
+//! Caches the leader's users and policies, so that a replica can check requests while its own tables may be stale
+//! (docs/adr/0082).
 //!
-//! Always true: the copy is fetched only while requests need it, and never enters the replica's own tables.
+//! Invariant: the copy is fetched only on demand, and never enters the replica's own tables.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,9 +18,9 @@ use super::users::UserTable;
 use crate::request::Forwarder;
 use crate::state::{Table, TableFile};
 
-/// How long a copy admits requests. The next one is fetched after half of that, so that steady requests do not wait.
+/// How long a copy is valid. It is refreshed at half this age, so that steady traffic never waits.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// How long a copy is kept that no request asks for. Clients send a heartbeat every 30 s.
+/// An unused copy is evicted after this time. Clients send a heartbeat every 30 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a fetch that has reached no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -55,7 +56,7 @@ impl AuthTables {
 struct CachedTables {
     tables: Arc<AuthTables>,
     at: Instant,
-    /// How often the replica's own tables had changed before the fetch. A later change may be newer than the copy.
+    /// The revision of the replica's own tables before the fetch. A later change may be newer than the copy.
     own_changes: u64,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct LeaderAuthCache {
 }
 
 impl LeaderAuthCache {
-    /// The copy, if it may admit a request. Has the next one fetched when that is due.
+    /// Returns the copy if it is valid, and triggers a refresh when due.
     pub(super) fn get_valid(&self, own: &AuthTables, now: Instant) -> Option<Arc<AuthTables>> {
         self.younger_than(CACHE_TTL / 2, own, now).or_else(|| {
             self.refresh_needed.notify_one();
@@ -80,7 +81,7 @@ impl LeaderAuthCache {
         self.cached.lock().as_ref().map(|cached| Arc::clone(&cached.tables))
     }
 
-    /// Waits until a copy is wanted, and tries once to fetch it. `inner` is the user of the brokers.
+    /// Waits until a refresh is requested, and attempts one fetch. `inner` is the brokers' user.
     pub(super) async fn refresh(
         &self,
         own: &AuthTables,

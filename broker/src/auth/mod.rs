@@ -1,7 +1,7 @@
 //! Authentication and authorization: users, policies and accounts, and the guard that checks every request.
 //!
-//! The rules themselves are in the crate `auth`. Always true: a broker without authentication has no guard, and no cost for it.
-//! Users and policies are replicated like topics; accounts are in a file that administrators write.
+//! The rules are in the crate `auth`. Users and policies (RocketMQ 5) are replicated like topics; accounts (RocketMQ 4)
+//! are in files that administrators edit. Invariant: a broker without authentication has no guard and no overhead.
 
 mod account_files;
 mod account_requests;
@@ -54,7 +54,6 @@ pub(crate) struct AuthRequests {
     pub(crate) runtime: runtime::Runtime,
 }
 
-/// The requests about users, policies and accounts.
 pub(crate) fn handlers(service: &Arc<AuthRequests>) -> Vec<HandlerSpec> {
     let mut specs = requests::handlers(service);
     specs.append(&mut account_requests::handlers(service));

@@ -1,11 +1,12 @@
-//! A migrated account that needs more rules than a user may have. The limit is fixed, because replicas of every release apply it.
+//! Handles a migrated account that needs more rules than a user may have. The limit is fixed, because replicas of every
+//! release apply it.
 
 use auth::PolicyType;
 use protocol::body::AclInfo;
 
 use super::policies::ENTRIES_MAX;
 
-/// What becomes of such an account.
+/// The outcome of migrating an oversized account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OversizedAccount {
     /// It fits without the rules that narrow its default rights. RocketMQ migrates every account without them.

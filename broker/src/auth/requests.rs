@@ -1,5 +1,5 @@
-//! The requests of tools about RocketMQ 5's users and policies. Answers and texts are those of RocketMQ 5.3.3
-//! (`AdminBrokerProcessor`), except for passwords: only an authenticated super user gets them.
+//! Admin requests for RocketMQ 5's users and policies. Responses and texts match RocketMQ 5.3.3
+//! (`AdminBrokerProcessor`), except that only an authenticated super user gets passwords.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
     vec![
-        // The body contains the password.
+        // Audit only the header: the body contains the password.
         HandlerSpec::new(Code::AuthCreateUser, Change, Runner::task(requests, create_user))
             .audited(header_fields),
         HandlerSpec::new(Code::AuthUpdateUser, Change, Runner::task(requests, update_user))
@@ -87,8 +87,8 @@ impl AuthRequests {
         Err(BrokerError::AuthRequest { reason: "The super user can only be changed by a super user" })
     }
 
-    /// The response to a request whose result is in force already. RocketMQ's tools send a request to each replica of a group and
-    /// abort at the first error, so only a broker without peers refuses it as RocketMQ does.
+    /// The response to a request that is already applied. RocketMQ's tools send a request to each replica and abort at
+    /// the first error, so only a broker without peers refuses it as RocketMQ does.
     pub(super) fn already_applied(&self, refusal: BrokerError) -> HandlerResult {
         if self.log.has_peers() { Ok(success()) } else { Err(refusal) }
     }
@@ -98,7 +98,7 @@ impl AuthRequests {
         Ok(success())
     }
 
-    /// Changes a user that exists into `updated`, and warns if files still grant what the changes take away.
+    /// Commits changes to an existing user, and warns if files still grant what they revoke.
     async fn update(
         &self,
         request: &Request,
@@ -114,7 +114,8 @@ impl AuthRequests {
         Ok(response)
     }
 
-    /// Takes both passwords out of the copy of a user that has two. Returns the changes that set them, so that neither fails meanwhile.
+    /// If `copy` has two passwords, removes both and returns the changes that set them, ordered so that both stay valid
+    /// throughout.
     fn take_two_passwords(&self, copy: &mut UserInfo) -> Result<Vec<Change>, BrokerError> {
         let Some(former) = copy.former_password.take() else { return Ok(Vec::new()) };
         let (username, expiry_ms) = (&copy.username, copy.former_password_expiry_ms.take());
@@ -214,7 +215,7 @@ async fn add_password(requests: SharedRequests, request: Request) -> HandlerResu
     let existing = requests.users.get(&username).ok_or(AuthError::UserMissing)?;
     let expiry_ms = requests.requested_expiry_ms(&request)?;
     let updated = existing.with_added_password(&password, expiry_ms)?;
-    // The refusal below tells whether a password is right.
+    // Check first: the refusal below reveals whether a password is right.
     if existing.is_super() {
         requests.check_super(&request)?;
     }
@@ -253,7 +254,7 @@ async fn delete_user(requests: SharedRequests, request: Request) -> HandlerResul
     user_deletion::delete(&requests, username).await
 }
 
-/// The answer for a missing user is empty.
+/// The response for a missing user is empty.
 fn get_user(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let name = parse_username(request)?;
     if is_key_query(request) {

@@ -1,7 +1,7 @@
-//! Deletes a topic at the name servers for a super user. Name servers do not know the brokers' users, so the broker checks the user,
-//! and signs the request as its own.
+//! Relays a super user's topic deletion to the name servers. They do not know the brokers' users, so the broker checks
+//! the user and signs the request itself.
 //!
-//! Always true: the broker signs only for an authenticated super user, and only the fields that the deletion needs.
+//! Invariant: the broker signs only for an authenticated super user, and only the fields that the deletion needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,9 @@ use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::request::{HandlerResult, Request, success};
 
-/// How long a name server may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The way to this broker's name servers.
+/// The client for this broker's name servers.
 pub(crate) struct NameServerRelay {
     client: RemotingClient,
     config: Arc<LiveConfig>,
@@ -33,7 +32,7 @@ impl NameServerRelay {
         Self { client, config, network }
     }
 
-    /// Sends a request to all of them. The response is a success only if each has served it.
+    /// Sends a request to all name servers. Succeeds only if each does.
     async fn call_all(&self, command: RemotingCommand) -> RemotingCommand {
         let servers = self.config.get().name_servers_on(&self.network).await;
         let calls = servers.iter().map(|server| self.client.call(server, command.clone(), RESPONSE_TIMEOUT));

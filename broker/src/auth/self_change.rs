@@ -1,7 +1,7 @@
-//! Requests that change their own signer. RocketMQ's tools send a request to each replica of a group, and the first copy may have
-//! taken away the password or the permission that the others need.
+//! Recognizes duplicates of a request that changed its own signer. RocketMQ's tools send a request to each replica, and
+//! the first copy may revoke the password or permission that the others need.
 //!
-//! Always true: a recognised copy is acknowledged and not run. A former password opens nothing else.
+//! Invariant: a recognized duplicate is acknowledged but not executed. The replaced password authorizes nothing else.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
-//! When and from where each user last signed a request at this process, with each of its passwords.
+//! Records when and from where each user last signed a request at this process, per password.
 //!
-//! Always true: only a valid signature leaves a record, so a stranger cannot make the table grow. Records end with the process.
+//! Invariant: only valid signatures are recorded, so unauthenticated clients cannot grow the table. Records are not
+//! persisted.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,7 +16,7 @@ use super::users::USERS_MAX;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The brokers' user can have two valid passwords in the table, and two in the file.
 const PASSWORDS_MAX: usize = 4;
-/// Records of deleted users are dropped when the table has so many users.
+/// Records of deleted users are evicted when the table reaches this size.
 const NAMES_MAX: usize = 2 * USERS_MAX;
 
 /// One valid signature.

@@ -1,5 +1,5 @@
-//! The common part of the tables of users and policies: entries by user, which are in RocketMQ's file before any request sees a
-//! change, and which slaves fetch.
+//! The generic table behind users and policies. Entries are keyed by user, persisted in RocketMQ's file format before a
+//! change becomes visible, and fetched by slaves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -16,7 +16,7 @@ use crate::state::{
     Change, Digest, Effect, Persistence, StateError, Table, TableFile, TableId, decode, pretty, read_file,
 };
 
-/// How many of the last changes a table remembers the former entries of.
+/// How many replaced entries a table retains.
 const FORMER_MAX: usize = 64;
 
 /// All entries, by the name of their user.
@@ -49,7 +49,7 @@ pub(crate) trait AuthEntry: fmt::Debug + Send + Sync + Sized + 'static {
     fn from_info(info: Self::Info) -> Result<(String, Self), String>;
 }
 
-/// One of the tables.
+/// The table of users or of policies.
 #[derive(Debug)]
 pub(crate) struct AuthTable<E> {
     pub(super) entries: RwLock<Entries<E>>,
@@ -61,17 +61,16 @@ pub(crate) struct AuthTable<E> {
 }
 
 impl<E: AuthEntry> AuthTable<E> {
-    /// A table without entries.
     pub(crate) fn new(is_synced: bool) -> Self {
         Self { entries: RwLock::default(), former: Mutex::default(), changes: AtomicU64::new(0), is_synced }
     }
 
-    /// The entry of a user.
     pub(crate) fn get(&self, user: &str) -> Option<Arc<E>> {
         self.entries.read().get(user).cloned()
     }
 
-    /// The number of entries in RocketMQ's text of this table, and the users whose entries here are others.
+    /// Compares RocketMQ's JSON of this table with the local entries. Returns its entry count and the users that
+    /// differ.
     pub(crate) fn compare(&self, text: &[u8]) -> Result<(usize, Vec<String>), BrokerError> {
         let list = if text.is_empty() { Vec::new() } else { Vec::<E::Info>::from_json(text)? };
         let (count, mut differing) = (list.len(), Vec::new());

@@ -1,9 +1,8 @@
-//! Connections over which brokers of a group forward requests. The peer has proved that it knows the secret of the
-//! group's brokers.
+//! Authenticates the connections over which the brokers of a group forward requests.
 //!
-//! RocketMQ's signature covers all fields of a request, so a forwarded one, which has additional fields for its origin, cannot
-//! carry a second signature beside its client's. Instead the connection is trusted: the leader sends a number that was never used
-//! before, and the follower signs it.
+//! RocketMQ's signature covers all fields, and forwarding adds origin fields, so a forwarded request cannot carry a
+//! second signature beside its client's. Instead the connection is authenticated: the leader sends a nonce, and the
+//! follower signs it with the brokers' secret.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -13,12 +12,11 @@ use data_encoding::BASE64;
 use parking_lot::RwLock;
 use runtime::Runtime;
 
-/// The state of a connection.
 #[derive(Debug)]
 enum LinkState {
-    /// It got this text to sign.
+    /// The peer was sent this nonce to sign.
     Challenged(String),
-    /// It has signed with this password, from this address.
+    /// The peer has signed with this password, from this address.
     Trusted(KeyId, SocketAddr),
 }
 
@@ -77,7 +75,6 @@ impl TrustedLinks {
         matches!(self.links.read().get(&connection), Some(LinkState::Trusted(..)))
     }
 
-    /// Forgets a closed connection.
     pub(super) fn closed(&self, connection: u64) {
         if !self.links.read().is_empty() {
             self.links.write().remove(&connection);

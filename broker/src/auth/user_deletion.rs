@@ -1,6 +1,7 @@
-//! AUTH_DELETE_USER. Any replica may lead next, so the leader first asks each one whether its files would create the user again.
+//! AUTH_DELETE_USER. Any replica may lead next, so the leader first queries each one whether its files would recreate
+//! the user.
 //!
-//! Always true: a replica that does not respond prevents no deletion. The response names that replica.
+//! Invariant: an unresponsive replica does not block the deletion, but is named in the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,17 +59,17 @@ pub(super) async fn delete(requests: &AuthRequests, user: String) -> HandlerResu
     )))
 }
 
-/// Whether this AUTH_GET_USER is a leader's question for the key that would create the user.
+/// Whether this AUTH_GET_USER is a leader's query for the configuration key that would create the user.
 pub(super) fn is_key_query(request: &Request) -> bool {
     request.command.ext_fields.contains(CONFIGURED_BY)
 }
 
-/// The response to that question.
+/// The response to a key query (see [`is_key_query`]).
 pub(super) fn key_response(requests: &AuthRequests, user: &str) -> RemotingCommand {
     success().with_ext(CONFIGURED_BY, requests.configured.source_key(user).unwrap_or_default())
 }
 
-/// The key in the response of another replica; `None` if that replica did not tell.
+/// Queries another replica for the key that would create the user; `None` if it did not respond with one.
 async fn fetch_source_key(requests: &AuthRequests, address: &str, user: &str) -> Option<String> {
     // A new member has not announced its address yet.
     if address.is_empty() {

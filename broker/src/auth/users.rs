@@ -13,7 +13,6 @@ use crate::state::{Change, TableId, as_text};
 
 const TABLE: TableId = TableId::Users;
 
-/// The most users.
 pub(crate) const USERS_MAX: usize = 100_000;
 
 /// A change of the table. Release 0.11.0 ignores `expiry_ms`, so the effect of a change on the passwords must not depend on an expiry.
@@ -24,7 +23,7 @@ pub(crate) enum UserChange {
         #[serde(with = "as_text")]
         user: UserInfo,
     },
-    /// Changes some fields of a user. A password ends all others.
+    /// Changes some fields of a user. Setting a password revokes all others.
     Update {
         #[serde(with = "as_text")]
         user: UserInfo,
@@ -48,14 +47,13 @@ pub(crate) enum UserChange {
         username: String,
         #[serde(with = "as_text")]
         password: Option<Secret>,
-        /// When it expires, in milliseconds since 1970.
+        /// When the former password expires, in milliseconds since 1970.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expiry_ms: Option<i64>,
     },
 }
 
 impl UserChange {
-    /// The change that ends the former password of a user.
     pub(super) fn drop_former_password(username: &str) -> Self {
         Self::SetFormerPassword { username: username.to_owned(), password: None, expiry_ms: None }
     }
@@ -71,7 +69,6 @@ impl From<UserChange> for Change {
 pub(crate) type UserTable = AuthTable<User>;
 
 impl UserTable {
-    /// The number of users.
     pub(crate) fn len(&self) -> usize {
         self.entries.read().len()
     }
@@ -91,7 +88,7 @@ impl UserTable {
     }
 }
 
-/// Replaces a user by its changed self. Returns false if it is missing, or the change is invalid.
+/// Replaces a user with the result of `changed`. Returns false if the user is missing or the change is invalid.
 fn replace(
     users: &mut Entries<User>,
     name: &str,

@@ -1,8 +1,9 @@
-//! The command line `mqbroker [-c file]… [-n addresses] [-pc file] [-p] [-m] [-h]`, and the way to `mqbroker import` and `restore`.
+//! The command `mqbroker [-c file]… [-n addresses] [-pc file] [-p] [-m] [-h]`, which also dispatches `import` and
+//! `restore`. `mqlocal` calls it too, when it re-executes itself as a broker.
 //!
-//! Several files start several brokers in one process, usually replicas of several groups (docs/design/membership.md#several-groups-and-names). Always true: a mistake
-//! leads to one line on stderr and a non-zero exit, and nothing keeps running. Called by `mqbroker` itself, and by `mqlocal`,
-//! which starts itself again as a broker.
+//! Several files start several brokers in one process, usually replicas of several groups
+//! (docs/design/membership.md#several-groups-and-names). Invariant: an error prints one line on stderr, exits non-zero,
+//! and leaves nothing running.
 
 use std::ffi::OsString;
 use std::num::NonZero;
@@ -150,7 +151,7 @@ fn log_reachability(config: &Config) {
     }
 }
 
-/// Refuses the accounts that would stop the start. `-p` also runs on machines that do not have their file.
+/// Validates the account file if it exists: `-p` also runs on machines without it.
 fn check_accounts(StartParams { config, disk, runtime, .. }: &StartParams) -> Result<(), BrokerError> {
     let path = config.auth.plain_acl_path();
     if (config.auth.acl_enable || config.auth.migrate_accounts) && disk.exists(&path) {
@@ -248,9 +249,9 @@ fn print_boot_line(broker: &Broker, logs: &[&str]) {
     );
 }
 
-/// One start for each file; without a file one with the defaults.
+/// Loads one [`StartParams`] per configuration file, or a default one without files.
 fn load_all(arguments: &Arguments) -> Result<(Vec<StartParams>, BindReport), BrokerError> {
-    // --beginNewGroup changes a store for good, and an unknown word may be a misspelt `false`.
+    // --beginNewGroup changes a store irreversibly, and an unknown word may be a misspelt `false`.
     let ignores_unknown = !arguments.config_files.is_empty() && !arguments.begin_new_group;
     arguments.options.check_ignored("mqbroker", ignores_unknown)?;
     let mut files: Vec<Option<PathBuf>> = arguments.config_files.iter().cloned().map(Some).collect();

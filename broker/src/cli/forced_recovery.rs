@@ -1,7 +1,9 @@
-//! `mqbroker --beginNewGroup`: makes the store of a stopped replica the beginning of a new generation of its group (docs/design/membership.md#who-owns-a-broker-name).
+//! `mqbroker --beginNewGroup`: bootstraps a new generation of a Raft group from a stopped replica's store
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: unless it is forced, the command changes no store whose group still serves, has a live majority, a better survivor or a later
-//! generation. Of several stores, none begins a new group before all have passed their checks.
+//! Invariant: unless forced, the command changes no store whose group still serves, or has a live quorum, a more
+//! up-to-date survivor or a later generation. With several stores, all must pass their checks before any is
+//! bootstrapped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,31 +30,31 @@ use crate::store_config::store_config;
 
 /// How long a name server or a broker may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The id of a leader.
+/// The `brokerId` of a leader.
 const MASTER_ID: i64 = 0;
-/// What every restore and take-over says about consumers (docs/design/consumers.md#when-the-log-loses-its-end).
+/// Printed by every restore and take-over (docs/design/consumers.md#when-the-log-loses-its-end).
 pub(crate) const OWN_OFFSETS_WARNING: &str = "Consumers that keep their own offsets (broadcasting and pull consumers) can skip new messages: \
      stop them now, and start them without those offsets before producers send again.";
-/// A take-over cannot tell a closed link from a lost site.
+/// A take-over cannot tell a network partition from a lost site.
 const DRILL_WARNING: &str = "The old group stops when it hears of this. A safe drill uses a copy of the store, with dLegerPeers and a name \
      server of its own: see docs/second-site.md. If this was a drill on the real store, undo it before the sites can reach each \
      other: stop every broker of this site, move their stores away, and run mqadmin forgetBroker -b with each broker name.";
-/// What comes before the stores of the other replicas are moved away.
+/// Printed if the log is still unchecked, because its repair may need the other replicas' stores.
 const PENDING_CHECK_NOTICE: &str = "It checks its log while it serves, and repairs it from the other replicas. Run those that still have \
      their stores until mqadmin raftStatus shows that they have retired. ";
 
 /// The options of the command.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RecoveryOptions {
-    /// Whether the store takes over whatever the others answer.
+    /// Whether the store takes over regardless of the other members' responses.
     pub force: bool,
     /// Whether a retired store becomes a separate group, instead of taking over.
     pub rescue: bool,
-    /// Whether damaged entries are given up.
+    /// Whether corrupt entries are discarded.
     pub salvage: bool,
 }
 
-/// Why a store has not begun a new group.
+/// Why a store was not bootstrapped as a new group.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts say it")]
 pub enum RecoveryError {
@@ -149,7 +151,7 @@ fn build_runtime() -> Result<tokio::runtime::Runtime, BrokerError> {
     io_runtime.map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })
 }
 
-/// Asks the name servers and the members whether a store may begin a new group, outside of any runtime.
+/// Checks with the name servers and members that a store may bootstrap a new group. Call outside any runtime.
 pub(crate) fn check_blocking(start: &StartParams) -> Result<(), RecoveryError> {
     build_runtime()?.block_on(Box::pin(plan(start, None, RecoveryOptions::default()))).map(drop)
 }
@@ -181,7 +183,7 @@ async fn recover(
     plan(start, owned, options).await?.check_log(options, is_copy_checked)?.bootstrap()
 }
 
-/// The recovery of one store, between its steps.
+/// The state of one store's recovery between its steps.
 struct RecoveryPlan<'a, Store> {
     start: &'a StartParams,
     take_over: TakeOver<Store>,
@@ -216,7 +218,7 @@ impl RecoveryPlan<'_, OwnedStore> {
     }
 }
 
-/// Asks the name servers, locks the store, and asks the members.
+/// Queries the name servers, locks the store, and polls the members.
 async fn plan<'a>(
     start: &'a StartParams,
     owned: Option<&OwnedStore>,
@@ -264,7 +266,7 @@ async fn plan<'a>(
     Ok(RecoveryPlan { start, take_over: planned.map_err(|refused| refusal(name, refused))?, known_groups })
 }
 
-/// Where the group has a better way than this take-over, the diagnosis names it.
+/// Converts a refusal to an error, with the diagnosis if the group can recover without a take-over.
 fn refusal(name: String, TakeOverRefusal { reason, diagnosis }: TakeOverRefusal) -> RecoveryError {
     if !matches!(reason, TakeOverRefused::LiveMajority { .. } | TakeOverRefused::BetterSurvivor { .. }) {
         return RecoveryError::Refused { name, reason };
@@ -304,7 +306,7 @@ async fn fetch<T: Body>(client: &RemotingClient, address: &str, code: RequestCod
     (ResponseCode::Success == response.code).then(|| T::decode(&response.body).ok())?
 }
 
-/// The lines that tell an operator what the new group has, and what it lacks.
+/// The report for the operator: what the new group contains, and what is lost.
 pub(crate) fn describe(
     start: &StartParams,
     RecoveryReport { recovered, known_groups }: &RecoveryReport,

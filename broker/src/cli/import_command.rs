@@ -25,9 +25,8 @@ use crate::request::remote_host_check;
 use crate::server::broker::StartParams;
 use crate::store_config::store_config;
 
-/// How long a server of RocketMQ may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A replica whose machine is down must not prolong the time without service.
+/// Short, so that an unreachable replica does not prolong the downtime.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two passes of `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,7 +91,7 @@ fn import(arguments: &Arguments) -> Result<(), BrokerError> {
     let io_runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let io_runtime = io_runtime
         .map_err(|source| BrokerError::Threads { what: "the network", source: Arc::new(source) })?;
-    // The broker would otherwise refuse its start only when RocketMQ has stopped.
+    // Check now: otherwise the broker would refuse to start only after RocketMQ has stopped.
     io_runtime.block_on(remote_host_check::check(&config, &network))?;
     let client = io_runtime.block_on(async { RemotingClient::new(client, network, Arc::new(NoRequests)) });
     let import = Import {

@@ -1,6 +1,6 @@
-//! The command line `mqproxy [-n addresses] [-pc file] [-p] [-m] [-h]`.
+//! The command `mqproxy [-n addresses] [-pc file] [-p] [-m] [-h]`.
 //!
-//! Always true: a mistake leads to one line on stderr and a non-zero exit, and nothing keeps running.
+//! Invariant: an error prints one line on stderr, exits non-zero, and leaves nothing running.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! `rmq-proxy.json`, the configuration file of RocketMQ's proxy, as settings of a broker or of `mqproxy`. Source of the names:
-//! RocketMQ 5.5.0 `ProxyConfig`, `ProxyStartup`.
+//! Reads `rmq-proxy.json`, the configuration file of RocketMQ's proxy, as settings of a broker or of `mqproxy`. Source
+//! of the names: RocketMQ 5.5.0 `ProxyConfig`, `ProxyStartup`.
 //!
-//! Always true: a key without effect is reported, and a file that asks for authentication never leads to an open endpoint.
+//! Invariant: a key without effect is reported, and a file that requires authentication never yields an open endpoint.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use crate::error::BrokerError;
 /// The settings of the endpoint alone. They override a broker's own file.
 const ENDPOINT_KEYS: [&str; 4] =
     ["grpcServerPort", "enableTopicMessageTypeCheck", "maxDelayTimeMills", "defaultTopicMessageType"];
-/// Those that a broker takes if its own file lacks them; so are all that begin with [`TLS_PREFIX`].
+/// Keys that a broker uses unless its own file sets them, like all keys with [`TLS_PREFIX`].
 const SHARED_KEYS: [&str; 2] = ["namesrvAddr", "proxyProtocolTrustedPeers"];
 const TLS_PREFIX: &str = "tls.";
-/// Those of `mqproxy` alone: a broker has them in its own file.
+/// Keys that only `mqproxy` uses; a broker has them in its own file.
 const PROXY_KEYS: [&str; 9] = [
     AUTHENTICATION_KEY,
     "authenticationWhitelist",
@@ -33,7 +33,7 @@ const PROXY_KEYS: [&str; 9] = [
     "shutdownWaitTimeSeconds",
 ];
 const AUTHENTICATION_KEY: &str = "authenticationEnabled";
-/// Each of them asks for users when it is true. The brokers decide what a user may do.
+/// Any of these keys enables authentication. Authorization is left to the brokers.
 const AUTH_SWITCH_KEYS: [&str; 3] = [AUTHENTICATION_KEY, "authorizationEnabled", "enableACL"];
 /// The proxy's names for settings that brokers have too.
 const RENAMED_KEYS: [(&str, &str); 3] = [
@@ -41,7 +41,7 @@ const RENAMED_KEYS: [(&str, &str); 3] = [
     ("tlsKeyPath", "tls.server.keyPath"),
     ("tlsCertPath", "tls.server.certPath"),
 ];
-/// Parts of the names of keys that mean nothing here.
+/// Substrings of keys that have no effect here.
 const INERT_KEY_PARTS: [&str; 6] =
     ["ClusterName", "LoopNum", "ThreadPool", "Epoll", "proxyMode", "useEndpointPortFromRequest"];
 /// The keys of the proxy's remoting port, and what replaces that port.
@@ -140,7 +140,7 @@ impl ProxyFile {
         Err(BrokerError::ProxyFile { path: self.path.clone(), reason })
     }
 
-    /// The unknown keys, each with the nearest key of this file. A broker's keys are no candidates: they have no effect here.
+    /// The unknown keys, each with the most similar proxy key. Broker keys are not suggested: they have no effect here.
     pub(crate) fn unknown_settings(&self) -> UnknownSettings {
         let renamed = RENAMED_KEYS.map(|(proxy_name, _)| proxy_name);
         let known = [&ENDPOINT_KEYS[..], &SHARED_KEYS, &PROXY_KEYS, &AUTH_SWITCH_KEYS, &renamed].concat();
@@ -163,7 +163,7 @@ pub(crate) fn is_proxy_setting(key: &str) -> bool {
         || ENDPOINT_KEYS.iter().chain(&SHARED_KEYS).chain(&PROXY_KEYS).any(|known| *known == key)
 }
 
-/// Replaces RocketMQ's options of two letters, which would be read as two options of one.
+/// Rewrites RocketMQ's `-pc` and `-pm` as long options, which would otherwise parse as two short ones.
 pub(crate) fn with_long_options(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> impl Iterator<Item = OsString> {

@@ -1,8 +1,8 @@
-//! The command line `mqbroker restore -c file…`: writes a classic store for a broker that has lost all its disks, from its bucket.
-//! With `--backup` or `--rejoin`, `restore_backup` does the work.
+//! The command `mqbroker restore -c file…`: rebuilds a classic store from the bucket of a broker that has lost all its
+//! disks. `restore_backup` handles `--backup` and `--rejoin`.
 //!
-//! The messages stay in the bucket, which is only read. Always true: the store has the mark of an unfinished restore from before its
-//! first file until after its last sync, and no broker starts on that mark.
+//! The messages stay in the bucket, which is only read. Invariant: the store has the restore marker from before its
+//! first file until after its last sync, and no broker starts with that marker.
 
 use std::ffi::OsString;
 use std::io::IoSlice;
@@ -210,7 +210,7 @@ async fn read(
     if config.is_slave() {
         return Err(RestoreError::Slave);
     }
-    // With light queues enabled, the checkpoint says that the log has no message which they lack.
+    // With light queues enabled, the checkpoint records that they index the whole log.
     let directory = StoreDir::lock(disk, StoreConfig { light_enabled: true, ..store_config(config) })?;
     decide(directory.facts(), PURPOSE)?;
     let restored = tiered::restore::read_with_progress(bucket, progress).await?;

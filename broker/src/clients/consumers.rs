@@ -1,7 +1,8 @@
-//! The consumers of each group, and the group's subscriptions.
+//! The members and subscriptions of each consumer group.
 //!
-//! Always true: a group exists only while it has a member. Its topics are those of the last heartbeat, and its filter for each is the
-//! one with the highest version, as in RocketMQ. Unlike there, it is replaced when its last member has left.
+//! Invariant: a group exists only while it has a member. Its topics come from the last heartbeat, and for each topic
+//! the filter with the highest version wins, as in RocketMQ. Unlike in RocketMQ, a filter is replaced once no member
+//! uses it.
 
 use super::filters::subscription::Subscription;
 use super::filters::topic_filters::TopicFilters;
@@ -18,12 +19,12 @@ pub struct ConsumerSettings {
     pub consume_type: ConsumeType,
     /// Clustering or broadcasting.
     pub message_model: MessageModel,
-    /// Where a new group begins.
+    /// Where a new group starts.
     pub consume_from_where: ConsumeFromWhere,
 }
 
 impl ConsumerSettings {
-    /// Whether the consumers always begin at their group's offsets. Only push consumers that share the queues do.
+    /// Whether the consumers always start at the group's committed offsets. Only clustering push consumers do.
     pub(crate) fn relies_on_offsets(self) -> bool {
         self.consume_type == ConsumeType::ConsumePassively && self.message_model == MessageModel::Clustering
     }
@@ -34,10 +35,10 @@ impl ConsumerSettings {
 pub struct ConsumerGroup<C> {
     /// How it consumes.
     pub settings: ConsumerSettings,
-    /// Its subscriptions, by topic.
+    /// The group's subscriptions, by topic.
     pub subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
     pub(crate) members: HashMap<u64, Client<C>>,
-    /// What each of them has said about itself, by connection.
+    /// Each member's own settings and filters, by connection id.
     pub(super) member_info: BTreeMap<u64, MemberInfo>,
     /// The approximate memory of the subscriptions.
     pub(crate) bytes: usize,
@@ -59,7 +60,7 @@ impl<C: Clone> ConsumerGroup<C> {
         self.members.values()
     }
 
-    /// The clients of the group, with what each has said about itself.
+    /// The clients of the group, each with its [`MemberInfo`].
     pub(crate) fn members_with_info(&self) -> impl Iterator<Item = (&Client<C>, &MemberInfo)> {
         self.member_info
             .iter()
@@ -76,7 +77,8 @@ impl<C: Clone> ConsumerGroup<C> {
         self.members.values().find(|client| &*client.client_id == client_id)
     }
 
-    /// What tools show of a member that cannot be asked. Source of the name: RocketMQ `ConsumerRunningInfo`.
+    /// A substitute for the running info of an unreachable member. Source of the property name: RocketMQ
+    /// `ConsumerRunningInfo`.
     pub(super) fn running_info(&self) -> ConsumerRunningInfo {
         ConsumerRunningInfo {
             properties: [("PROP_CONSUME_TYPE".to_owned(), self.settings.consume_type.name().to_owned())]
@@ -112,7 +114,7 @@ impl<C: Clone> ConsumerGroup<C> {
         }
     }
 
-    /// Takes the subscriptions of a heartbeat; returns whether they changed.
+    /// Applies the subscriptions of a heartbeat; returns whether they changed.
     pub(crate) fn subscribe(&mut self, subscriptions: Vec<SubscriptionData>) -> bool {
         let mut changed = false;
         let mut topics: BTreeSet<Box<str>> = BTreeSet::new();

@@ -1,7 +1,8 @@
-//! The consumers that a replica has copied from its peers, until their own heartbeats arrive. Pure.
+//! Consumer group members that a replica has copied from its peers, as placeholders until their own heartbeats arrive.
+//! No I/O.
 //!
-//! Always true: a member is copied once at most. Its copy ends with its first heartbeat or its unregistration here, when any
-//! peer that listed it no longer does, or when the leader finds no sign of its life.
+//! Invariant: a member is copied at most once. The copy is removed when the member sends a heartbeat or unregisters
+//! here, when a peer stops listing it, or when the leader finds it idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,30 +15,31 @@ use super::consumers::ConsumerSettings;
 use super::filters::subscription::Subscription;
 use super::members::filter_text_of;
 
-/// The most members that are remembered before their groups are copied.
+/// The most joins that are tracked before their groups are copied.
 const JOINED_MAX: usize = 1 << 16;
-/// The most client addresses whose requests one group tells apart.
+/// The most client addresses tracked per group.
 const SENDERS_MAX: usize = 1_024;
 /// A consumer sends a heartbeat to the replicas every 30 s.
 pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(40);
-/// Whatever the period of its heartbeats, a consumer commits its offsets every 5 s, and lists the members every 20 s.
+/// Whatever its heartbeat interval, a consumer commits offsets every 5 s and fetches the member list every 20 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A peer's response about one group.
 #[derive(Debug, Default)]
 pub(super) struct PeerMemberList {
     pub(super) list: ConsumerConnection,
-    /// How many members at the end of the list are only copies there too.
+    /// How many members at the end of the list are copies at the peer too.
     pub(super) copy_count: usize,
     /// Whether the peer waits for the members to agree on a filter.
     pub(super) is_changing_filter: bool,
 }
 
-/// The copies of one replica, by group. The limits of the peers' registries bound them.
+/// One replica's copied members, by group. Bounded by the limits of the peers' registries.
 #[derive(Debug, Default)]
 pub(super) struct CopiedGroups {
     groups: BTreeMap<String, CopiedGroup>,
-    /// While this replica starts: the group and id of each member that has joined here. A peer that starts too may copy it from here.
+    /// The group and client id of each member that joined here during startup. Another starting peer may copy such a
+    /// member, which must not be copied back.
     joined: Option<BTreeSet<(String, String)>>,
 }
 
@@ -46,7 +48,8 @@ pub(super) struct CopiedGroups {
 pub(super) struct CopiedGroup {
     pub(super) settings: ConsumerSettings,
     pub(super) subscriptions: BTreeMap<Box<str>, Arc<Subscription>>,
-    /// Whether a peer has waited for the members to agree on a filter. A list does not say which member has which.
+    /// Whether a peer reported that the members disagree on a filter. A peer's list does not say which member has
+    /// which.
     pub(super) is_changing_filter: bool,
     /// By client id.
     members: BTreeMap<String, CopiedMember>,
@@ -62,7 +65,7 @@ struct CopiedMember {
     connection: Connection,
     /// The addresses of the peers that have listed it.
     listed_by: BTreeSet<String>,
-    /// When it counts as silent, unless there is another sign of its life.
+    /// When the copy expires, unless the member shows activity.
     expires_at: Instant,
 }
 
@@ -73,7 +76,7 @@ impl CopiedGroup {
 }
 
 impl CopiedGroups {
-    /// From now on, a member that joins here is not copied.
+    /// Starts tracking the members that join here, so that they are never copied.
     pub(super) fn track_joins(&mut self) {
         self.joined = Some(BTreeSet::new());
     }
@@ -88,7 +91,7 @@ impl CopiedGroups {
         self.groups.keys().filter(|name| self.get(name).is_some()).cloned().collect()
     }
 
-    /// Whether any group with a copied member changes a filter.
+    /// Whether any group with a copied member is changing a filter.
     pub(super) fn has_filter_changes(&self) -> bool {
         self.groups.values().any(|group| group.is_changing_filter && !group.members.is_empty())
     }
@@ -102,7 +105,7 @@ impl CopiedGroups {
         }
     }
 
-    /// Ends the copies of silent members, and returns their groups.
+    /// Removes the copies of idle members, and returns their groups.
     pub(super) fn remove_idle(&mut self, now: Instant) -> Vec<String> {
         let changed = self.groups.iter_mut().filter_map(|(name, group)| {
             group.unknown_senders.retain(|_, at| now < *at + REQUEST_TIMEOUT);
@@ -140,7 +143,7 @@ impl CopiedGroups {
         });
         for (topic, data) in list.subscription_table {
             let known = group.subscriptions.get(topic.as_str());
-            // A peer returns to a lower version when a filter has ended with its last member.
+            // A peer's version can go down, when a filter's last member leaves.
             if known.is_none_or(|known| {
                 known.data.sub_version < data.sub_version
                     || filter_text_of(&known.data) != filter_text_of(&data)
@@ -178,7 +181,7 @@ impl CopiedGroups {
         group.members.len() < before
     }
 
-    /// Ends the copy of a member that has joined or unregistered here; returns whether there was one.
+    /// Removes the copy of a member that joined or unregistered here; returns whether there was one.
     pub(super) fn remove(&mut self, group: &str, client_id: &str) -> bool {
         if let Some(joined) = self.joined.as_mut().filter(|joined| joined.len() < JOINED_MAX) {
             joined.insert((group.to_owned(), client_id.to_owned()));

@@ -11,7 +11,7 @@ const GROUPS_MAX: usize = 4_096;
 /// The most memory of their subscriptions.
 const BYTES_MAX: usize = 8 << 20;
 
-/// A group when its last member left.
+/// A group as it was when its last member left.
 #[derive(Debug)]
 pub(super) struct DepartedGroup {
     pub(super) name: Box<str>,
@@ -20,7 +20,7 @@ pub(super) struct DepartedGroup {
     pub(super) bytes: usize,
 }
 
-/// The groups that left last, oldest first.
+/// The most recently departed groups, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct DepartedGroups {
     groups: VecDeque<DepartedGroup>,

@@ -1,4 +1,4 @@
-//! Requests of tools that the broker forwards to a client.
+//! Admin requests that the broker forwards to a client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Older clients do not know these requests. Source: RocketMQ `MQVersion.V3_1_8_SNAPSHOT`.
 const VERSION_MIN: i32 = 62;
 
-/// What forwarding to clients needs.
+/// The dependencies of the forwarding handlers.
 pub(crate) struct ForwardedRequests {
     pub(crate) clients: Arc<Clients>,
     pub(crate) replicas: Arc<ReplicaClient>,
@@ -62,7 +62,7 @@ async fn running_info(service: Arc<ForwardedRequests>, request: Request) -> Hand
     }
     let found = service.find(&header.consumer_group, &header.client_id);
     if let Err(BrokerError::ConsumerOffline { .. }) = &found {
-        // It may be connected to another replica.
+        // The client may be connected to another replica.
         let command = RemotingCommand::request_with(RequestCode::GetConsumerRunningInfo, &header);
         let responses = service.replicas.call_all(&request, command, RESPONSE_TIMEOUT).await;
         if let Some(response) = responses.into_iter().next() {
@@ -99,7 +99,7 @@ async fn consume_directly(service: Arc<ForwardedRequests>, request: Request) -> 
     forward(&client, command.with_body(body)).await
 }
 
-/// INVOKE_BROKER_TO_GET_CONSUMER_STATUS: asks every member of the group, or one, for its offsets.
+/// INVOKE_BROKER_TO_GET_CONSUMER_STATUS: fetches the offsets of one member, or of all.
 async fn consumer_status(service: Arc<ForwardedRequests>, request: Request) -> HandlerResult {
     let header: GetConsumerStatusRequestHeader = request.header()?;
     let members = service.requested_members(&header);
@@ -109,7 +109,7 @@ async fn consumer_status(service: Arc<ForwardedRequests>, request: Request) -> H
     let call_member = |member: &Client| {
         call_client(member, RemotingCommand::request_with(RequestCode::GetConsumerStatusFromClient, &header))
     };
-    // All requests are sent before the first answer is awaited.
+    // Send all requests before awaiting the first response.
     let calls: Vec<_> =
         members.iter().map(|member| (member.client_id.to_string(), call_member(member))).collect();
     let mut body = GetConsumerStatusBody::default();
@@ -154,7 +154,7 @@ impl ForwardedRequests {
     }
 }
 
-/// Sends a request to a client; the receiver gets the answer.
+/// Sends a request to a client; the receiver gets the response.
 fn call_client(
     client: &Client,
     command: RemotingCommand,
@@ -164,7 +164,7 @@ fn call_client(
     receiver
 }
 
-/// Forwards a request to a client, and converts the answer.
+/// Forwards a request to a client, and converts the response.
 async fn forward(client: &Client, command: RemotingCommand) -> HandlerResult {
     let unresponsive =
         |source| BrokerError::ClientUnresponsive { client: client.client_id.to_string(), source };

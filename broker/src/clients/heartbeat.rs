@@ -1,7 +1,7 @@
-//! Heartbeats, and their effects.
+//! Handlers for client heartbeats, unregistration and subscription checks.
 //!
-//! Always true: when a leader answers a heartbeat, the group and its retry topic exist, and the name servers know the topic.
-//! All members of a group are notified of each change of its members or subscriptions, new members included.
+//! Invariant: when a leader responds to a heartbeat, the group and its retry topic exist, and the name servers know the
+//! topic. All members of a group, new ones included, are notified of each change of its members or subscriptions.
 
 use std::sync::Arc;
 
@@ -26,10 +26,11 @@ use crate::metadata::topic::TopicWriter;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, success};
 use crate::stats::RefusalRecorder;
 
-/// In CHECK_CLIENT_CONFIG: a gRPC endpoint asks only whether the client passes the guard. In the response: this broker checks users.
+/// A CHECK_CLIENT_CONFIG field. In a request, a gRPC endpoint only checks its client's access. In a response, this
+/// broker requires authentication.
 pub(crate) const AUTHENTICATE: &str = "authenticate";
 
-/// What heartbeats and related requests need.
+/// The dependencies of the heartbeat handlers.
 pub(crate) struct HeartbeatRequests {
     pub(crate) clients: Arc<Clients>,
     pub(crate) initial_offsets: Arc<InitialOffsets>,
@@ -79,7 +80,8 @@ async fn heartbeat(service: Arc<HeartbeatRequests>, request: Request) -> Handler
 }
 
 impl HeartbeatRequests {
-    /// In a rolling deployment, old members may be assigned all queues of a topic that only new ones read. No pull would then begin it.
+    /// Sets initial offsets for topics that only some members subscribe to. In a rolling deployment, old members may be
+    /// assigned all queues of such a topic, so no pull would set them.
     fn start_added_topics(&self, group: &str, connection_id: u64) {
         if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
             && settings.relies_on_offsets()
@@ -104,11 +106,11 @@ impl HeartbeatRequests {
         self.refusals.record(refusal_key, request.caller.address(), &reason);
     }
 
-    /// Creates missing groups and their retry topics, with one change for each kind, because every change is written to the disk.
+    /// Creates missing groups and retry topics, batched into one change each because every change is a disk write.
     /// Groups that must not be created are removed from the heartbeat.
     pub(super) async fn create_missing(&self, data: &mut HeartbeatData) -> Result<(), BrokerError> {
         match self.try_create_missing(data).await {
-            // The client's other groups must be able to drain a full disk. Its next heartbeat tries again.
+            // The client's other groups must be able to drain a full disk. The next heartbeat retries.
             Err(BrokerError::Log(error @ LogError::Unfinished(_))) => {
                 tracing::warn!(client = data.client_id, %error, "cannot create a consumer group of a heartbeat");
                 Ok(())
@@ -137,7 +139,7 @@ impl HeartbeatRequests {
             }
             checked.is_ok()
         });
-        // A light group has neither a row nor a retry topic.
+        // A light group has no table entry and no retry topic.
         let is_light = |name: &str| self.groups.find(name).is_some_and(|group| group.is_light());
         let created: Vec<&ConsumerData> =
             data.consumer_data_set.iter().filter(|consumer| !is_light(&consumer.group_name)).collect();
@@ -162,7 +164,7 @@ impl HeartbeatRequests {
     }
 }
 
-/// Whether the group's name leaves room for the prefix of its retry topic.
+/// Whether the group's name is short enough to take the retry topic prefix.
 fn has_retry_topic(consumer: &&ConsumerData) -> bool {
     topic::RETRY_PREFIX.len() + consumer.group_name.len() <= topic::RETRY_OR_DLQ_LEN_MAX
 }
@@ -181,7 +183,7 @@ fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerRes
     Ok(success())
 }
 
-/// CHECK_CLIENT_CONFIG: whether a subscription can be served. Clients ask this for expressions that are not tags.
+/// CHECK_CLIENT_CONFIG: validates a subscription. Clients send it for non-tag expressions.
 fn check_subscription(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerResult {
     if request.command.ext_fields.contains(AUTHENTICATE)
         && service.config.get().auth.requires_authentication()

@@ -1,4 +1,4 @@
-//! The limits for the texts in clients' requests that the broker keeps for each group or queue.
+//! Length limits for the client-supplied strings that the broker stores per group or queue.
 
 use protocol::body::{HeartbeatData, SubscriptionData};
 use protocol::topic;
@@ -14,17 +14,16 @@ const SUBSCRIPTION_BYTES: usize = 512;
 /// The memory of a tag besides its text.
 const TAG_BYTES: usize = 64;
 
-/// Refuses an id that is too long.
 pub(crate) fn check_client_id(id: &str) -> Result<(), BrokerError> {
     check("clientID", id, CLIENT_ID_BYTES_MAX, "at most 1024 bytes")
 }
 
-/// Refuses the id of an ordered consumer's attempt if it is too long.
+/// Rejects an ordered consumer's attempt id if it is too long.
 pub(crate) fn check_attempt_id(id: &str) -> Result<(), BrokerError> {
     check("attemptId", id, CLIENT_ID_BYTES_MAX, "at most 1024 bytes")
 }
 
-/// Refuses a name that is longer than that of any topic, group or broker can be.
+/// Rejects a name that is too long for any topic, group or broker.
 pub(crate) fn check_name(what: &'static str, name: &str) -> Result<(), BrokerError> {
     check(what, name, topic::RETRY_OR_DLQ_LEN_MAX, "at most 255 bytes")
 }
@@ -38,7 +37,7 @@ fn too_long(name: &'static str, value: &str, allowed: &'static str) -> BrokerErr
     BrokerError::Parameter { name, value: value.chars().take(SHOWN_CHARS_MAX).collect(), allowed }
 }
 
-/// Refuses a heartbeat with texts that are too long.
+/// Rejects a heartbeat with oversized strings.
 pub(super) fn check_heartbeat(data: &HeartbeatData) -> Result<(), BrokerError> {
     check_client_id(&data.client_id)?;
     data.producer_data_set

@@ -1,4 +1,4 @@
-//! The lists of connected clients. Those for tools have the clients of all replicas, whichever is asked.
+//! Handlers that list connected clients. The lists for admin tools merge the clients of all replicas.
 //!
 //! A client that is connected to several replicas is listed once, with its connection to the leader.
 
@@ -27,7 +27,7 @@ use crate::request::{Access, HandlerResult, HandlerSpec, ReplicaClient, Request,
 /// How long another replica may take to list its clients.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the lists need.
+/// The dependencies of the list handlers.
 pub(crate) struct ClientLists {
     pub(crate) clients: Arc<Clients>,
     pub(crate) replicas: Arc<ReplicaClient>,
@@ -135,13 +135,12 @@ async fn all_producers(lists: Arc<ClientLists>, request: Request) -> HandlerResu
 }
 
 impl ClientLists {
-    /// The lists of the other replicas.
     async fn fetch_from_replicas<B: Body>(&self, request: &Request, command: RemotingCommand) -> Vec<B> {
         let responses = self.replicas.call_all(request, command, RESPONSE_TIMEOUT).await;
         responses.iter().filter_map(|response| B::decode(&response.body).ok()).collect()
     }
 
-    /// The members that are connected to this broker, and its copies. No member is in both lists.
+    /// The members connected to this broker, and those copied from peers. No member is in both lists.
     fn consumers_of(
         &self,
         group: &str,

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 
 use crate::request::ClientChannel;
 
-/// The most clients. Further ones learn of no eviction, and the broker still gives them no messages.
+/// The most clients. Further clients are not notified of an eviction, but still get no more messages.
 const CLIENTS_MAX: usize = 100_000;
-/// Clients repeat their sets every 30 s.
+/// Clients resend their subscriptions every 30 s.
 const CHANNEL_TTL: Duration = Duration::from_secs(180);
 
 /// The connection of each client's last LITE_SUBSCRIPTION_CTL.

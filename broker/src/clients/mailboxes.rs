@@ -1,6 +1,7 @@
-//! The leader's requests for relayed clients, until the endpoint with the client's telemetry stream has fetched and answered them.
+//! Queues the leader's requests to gRPC clients, until the endpoint with the client's telemetry stream fetches them and
+//! responds.
 //!
-//! Always true: every request gets a response, from its endpoint or, when that is late or gone, from here.
+//! Invariant: every request gets a response. If the endpoint is late or gone, this module responds with an error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,9 +20,8 @@ use crate::request::{OnResponse, fits_response};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// An endpoint that has not fetched for this long is gone.
 const ENDPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most endpoints.
 const ENDPOINTS_MAX: usize = 4_096;
-/// The most requests without a response, and the most bytes of those that were not fetched, of all endpoints together.
+/// Limits across all endpoints: pending requests, and bytes not yet fetched.
 const PENDING_MAX: usize = 100_000;
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// A fetch ends with the request that reaches one of these limits.
@@ -74,7 +74,7 @@ impl Mailboxes {
         Ok(())
     }
 
-    /// Whether this endpoint fetches its requests.
+    /// Whether this endpoint has fetched recently.
     pub(super) fn is_open(&self, endpoint: u128) -> bool {
         self.state.lock().mailboxes.get(&endpoint).is_some_and(|mailbox| mailbox.is_alive(self.runtime.now()))
     }
@@ -102,8 +102,8 @@ impl Mailboxes {
         mailbox.posted.notify_one();
     }
 
-    /// An endpoint's next requests as frames, after a short wait if there are none. `None` if the leader may not know all streams
-    /// of this endpoint.
+    /// An endpoint's next requests as frames, after a short wait if there are none. `None` if the endpoint must
+    /// announce its streams again.
     pub(super) async fn fetch(&self, endpoint: u128) -> Option<BytesMut> {
         let (frames, posted) = self.take(endpoint)?;
         if !frames.is_empty() {
@@ -133,7 +133,7 @@ impl Mailboxes {
         Some((frames, Arc::clone(&mailbox.posted)))
     }
 
-    /// Takes an endpoint's responses.
+    /// Completes pending requests with an endpoint's responses.
     pub(super) fn respond(&self, endpoint: u128, mut frames: BytesMut) {
         while let Ok(Some(response)) = frame::decode(&mut frames) {
             let pending = self.state.lock().pending.remove(&(endpoint, response.opaque));
@@ -165,7 +165,7 @@ impl Mailbox {
     }
 }
 
-/// Responds in place of a client that a request did not reach.
+/// Completes a request that did not reach its client with an error response.
 pub(super) fn fail(on_response: OnResponse, reason: &str) {
     on_response(Ok(RemotingCommand::response(ResponseCode::SystemError).with_remark(reason)));
 }

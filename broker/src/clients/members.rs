@@ -1,4 +1,4 @@
-//! What each member of a consumer group has said about itself.
+//! The settings and filters that each member of a consumer group reports in its heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ pub(crate) struct MemberInfo {
     pub(crate) filters: MemberFilters,
 }
 
-/// A member's filter for each topic. That for the group's retry topic lists the member's other topics. Clones share
-/// their memory.
+/// A member's filter text for each topic. The retry topic's entry lists the member's other topics. Clones share their
+/// memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MemberFilters(pub(super) Arc<BTreeMap<String, String>>);
 
@@ -31,20 +31,20 @@ impl MemberFilters {
         Self(Arc::new(subscriptions.iter().map(|data| (data.topic.clone(), filter_text_of(data))).collect()))
     }
 
-    /// The filters that the application has chosen.
+    /// The filters that the application set: all but the retry topic's.
     pub(crate) fn user_filters(&self) -> BTreeMap<String, String> {
         let user_filters = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
         user_filters.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
     }
 
-    /// Their approximate memory.
+    /// The approximate memory.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(|(topic, filter)| ENTRY_BYTES + topic.len() + filter.len()).sum()
     }
 }
 
-/// A member's subscriptions as they are compared. Clients subscribe to their retry topic with `*`, and pass each retry to whatever
-/// listener they have. So its filter names the member's topics in place of tags.
+/// Normalizes a member's subscriptions for comparison. Clients subscribe to their retry topic with `*` and pass each
+/// retry to whatever listener they have, so the retry filter lists the member's topics instead of tags.
 pub(super) fn comparable_subscriptions(
     group: &str,
     subscriptions: &[SubscriptionData],

@@ -45,7 +45,7 @@ use std::sync::Arc;
 use crate::request::HandlerSpec;
 pub use crate::request::{ClientChannel, OnResponse};
 
-/// The requests of clients about themselves, and those that the broker forwards to them.
+/// The handlers of all requests in this module.
 pub(crate) fn handlers(
     heartbeats: &Arc<HeartbeatRequests>,
     forwarded: &Arc<ForwardedRequests>,

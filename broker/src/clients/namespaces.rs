@@ -1,14 +1,14 @@
-//! Keeps the consumers of two namespaces out of one group. A namespace separates neither topics nor groups here, so each would take
-//! the other's messages.
+//! Keeps the consumers of two namespaces out of one group. A namespace isolates neither topics nor groups here, so each
+//! would take the other's messages.
 //!
-//! Always true: all members that share a group's messages and name a namespace name the same one. A client without a namespace is
-//! never refused and refuses no other, so that tools work, and a deployment can add or remove a namespace.
+//! Invariant: all members of a clustering group that have a namespace have the same one. A client without a namespace
+//! conflicts with none, so that tools work and a deployment can add or remove a namespace.
 
 use protocol::RemotingCommand;
 
 /// In any request: its client's namespace. Source: RocketMQ `MixAll.RPC_REQUEST_HEADER_NAMESPACE_FIELD`.
 pub(crate) const NAMESPACE: &str = "ns";
-/// So many bytes of a namespace are kept and compared.
+/// Longer namespaces are truncated before they are stored or compared.
 const NAMESPACE_BYTES_MAX: usize = 255;
 
 /// The namespace of a request's client; empty if it has none.
@@ -16,7 +16,6 @@ pub(super) fn namespace_of(command: &RemotingCommand) -> &str {
     truncate_namespace(command.ext_fields.get(NAMESPACE).unwrap_or_default())
 }
 
-/// The part of a namespace that is kept.
 pub(crate) fn truncate_namespace(namespace: &str) -> &str {
     &namespace[..namespace.floor_char_boundary(NAMESPACE_BYTES_MAX)]
 }

@@ -1,9 +1,10 @@
-//! A replica that starts copies the members and subscriptions of all consumer groups from its peers (docs/design/replication.md#requests-in-flight). A consumer
-//! may need a minute to find the replica in its route and send it a heartbeat. The same holds for a replica that was frozen or cut
-//! off, so a new leader copies those of the former one.
+//! Copies the members and subscriptions of all consumer groups from the peers when a replica starts
+//! (docs/design/replication.md#requests-in-flight). A consumer may need a minute to find the replica in its route and
+//! send it a heartbeat. A replica that was paused or partitioned has the same gap, so a new leader copies from the
+//! former leader.
 //!
-//! Always true: a peer that is down delays readiness by one timeout at most. All copies end `channelExpiredTimeout` after this
-//! replica has started or last become the leader.
+//! Invariant: a peer that is down delays readiness by at most one timeout. All copies expire `channelExpiredTimeout`
+//! after this replica started or last became the leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,9 +27,9 @@ use crate::request::ReplicaClient;
 
 /// In GET_CONSUMER_CONNECTION_LIST: the list is to include the receiver's copies, so that they outlast a quick rolling restart.
 pub(super) const WITH_COPIES: &str = "withCopies";
-/// In its response: the receiver waits for the members to agree on a filter.
+/// In a [`WITH_COPIES`] response: the members disagree on a filter, and the peer is waiting for them.
 pub(super) const FILTER_CHANGES: &str = "filterChanges";
-/// In its response: how many members at the end of the list are copies.
+/// In a [`WITH_COPIES`] response: how many members at the end of the list are copies.
 pub(super) const COPY_COUNT: &str = "copyCount";
 
 /// How often a replica that starts checks whether it has caught up.
@@ -37,24 +38,24 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a peer may take to list a group.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same while a consumer waits.
+/// The timeout for a peer's list while a consumer's request waits for it.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The most requests in flight to one peer.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// Keeps the copies of one replica.
+/// Keeps one replica's copied members in sync with its peers.
 pub(crate) struct PeerConsumers {
     pub(crate) clients: Arc<Clients>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) replicas: Arc<ReplicaClient>,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
-    /// The last other leader, until this replica leads and has asked it for all groups.
+    /// The previous leader, until this replica leads and has copied all groups from it.
     pub(crate) former_leader: Mutex<Option<String>>,
 }
 
 impl PeerConsumers {
-    /// Makes the copies, and follows the peers until none is left.
+    /// Copies the peers' members, and keeps the copies in sync until none is left.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return };
         self.clients.expect_copies();
@@ -80,7 +81,8 @@ impl PeerConsumers {
         }
     }
 
-    /// Waits until this replica replaces a leader, and asks that one once. If it answered later, its lists would be stale.
+    /// Waits until this replica replaces a leader, then copies from that leader. There is no retry, because a later
+    /// response would be stale.
     async fn copy_former_leader(&self) {
         let mut leadership = self.log.leadership();
         let former = loop {
@@ -108,7 +110,7 @@ impl PeerConsumers {
         join_all(peers.iter().map(|peer| self.copy_group(peer, group, REFRESH_TIMEOUT))).await;
     }
 
-    /// The names of the groups and the addresses of the peers come from the log.
+    /// Waits for the log to be applied, because it supplies the group names and peer addresses.
     async fn wait_until_caught_up(&self, replica: &RaftReplica) {
         while !self.log.is_leader() && replica.restart_blocker().await.is_some() {
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -121,7 +123,7 @@ impl PeerConsumers {
         }
     }
 
-    /// `unasked` has the peers that have yet to list all groups once.
+    /// `unsynced` has the peers that have yet to list all groups once.
     async fn sync_loop(&self, peers: Vec<String>, unsynced: &mut BTreeSet<String>) {
         let all = self.groups.read().names();
         let mut all_reachable_since = Instant::now();
@@ -133,7 +135,8 @@ impl PeerConsumers {
                 peers.iter().zip(&responded).any(|(peer, has_responded)| peer == unsynced && !has_responded)
             });
             self.clients.mark_copied();
-            // Only the leader sees the commits, and any peer may get the heartbeats. The followers' copies end with the leader's.
+            // Only the leader sees offset commits, and any peer may get the heartbeats. Followers drop their copies
+            // after the leader does.
             if !self.log.is_leader() || responded.contains(&false) {
                 all_reachable_since = Instant::now();
             } else if all_reachable_since.elapsed() >= HEARTBEAT_TIMEOUT {
@@ -148,7 +151,7 @@ impl PeerConsumers {
 
     /// Returns false as soon as the peer is unavailable.
     async fn copy(&self, peer: &str, groups: &[String]) -> bool {
-        // One request finds out whether the peer can be reached.
+        // Probe the peer with a single request first.
         let (first, rest) = groups.split_at(groups.len().min(1));
         for groups in std::iter::once(first).chain(rest.chunks(IN_FLIGHT_MAX)) {
             let requests = groups.iter().map(|group| self.copy_group(peer, group, RESPONSE_TIMEOUT));

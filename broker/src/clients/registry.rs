@@ -1,7 +1,7 @@
-//! The registry of clients: pure, generic over the connection; time is an argument.
+//! The registry of clients. It does no I/O, is generic over the connection, and takes the time as an argument.
 //!
-//! Always true: a connection that is closed or silent for too long is in no group, and a group without members does not exist.
-//! Everything that heartbeats can grow has a limit. Heartbeats write to it; pulls and sends read it.
+//! Invariant: a closed or timed-out connection is in no group, and a group without members does not exist. Everything
+//! that heartbeats can grow has a limit. Heartbeats write to the registry; pulls and sends read it.
 
 use super::consumers::{ConsumerGroup, ConsumerSettings};
 use super::copied_groups::CopiedGroups;
@@ -27,23 +27,23 @@ pub(crate) const CLIENT_INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 /// One client in one group.
 #[derive(Debug, Clone)]
 pub struct Client<C = Arc<dyn ClientChannel>> {
-    /// Its connection's number.
+    /// The connection's id.
     pub connection_id: u64,
-    /// The channel to it.
+    /// The channel to the client.
     pub channel: C,
     /// `ip@instance`.
     pub client_id: Arc<str>,
     /// The user who signed its heartbeat; empty without authentication.
     pub user: Arc<str>,
-    /// The namespace that it names; empty if it has none.
+    /// The client's namespace; empty if it has none.
     pub namespace: Arc<str>,
-    /// Its programming language.
+    /// The client's programming language.
     pub language: LanguageCode,
-    /// Its protocol version.
+    /// The client's protocol version.
     pub version: i32,
     /// When it last sent a heartbeat.
     pub last_heartbeat: Instant,
-    /// The same in milliseconds since 1970, for display.
+    /// The last heartbeat in Unix milliseconds, for display.
     pub last_heartbeat_ms: i64,
 }
 
@@ -87,15 +87,15 @@ pub enum RegisterResult {
     LimitReached {
         /// What the limit counts.
         what: &'static str,
-        /// Its value.
+        /// The limit's value.
         max: usize,
     },
 }
 
-/// The result of a scan for silent clients.
+/// The result of a scan for idle clients.
 #[derive(Debug)]
 pub struct ExpiredClients<C> {
-    /// Connections that were silent for too long, to be closed.
+    /// Timed-out connections, which the caller must close.
     pub connections: Vec<C>,
     /// Consumer groups that lost a member.
     pub changed_groups: BTreeSet<String>,
@@ -109,7 +109,7 @@ struct Memberships {
 }
 
 impl Memberships {
-    /// The connection's total if it has this many bytes for this group.
+    /// The connection's total if `group`'s subscriptions took `bytes`.
     fn bytes_with(&self, group: &str, bytes: usize) -> usize {
         let others = self.consumers.iter().filter(|(other, _)| ***other != *group);
         others.map(|(_, bytes)| bytes).sum::<usize>() + bytes
@@ -125,7 +125,7 @@ impl Memberships {
 pub struct ClientRegistry<C = Arc<dyn ClientChannel>> {
     producers: Producers<C>,
     consumers: HashMap<Box<str>, ConsumerGroup<C>>,
-    /// The consumers that only peers have heard from so far.
+    /// Members copied from peers, which have sent no heartbeat here yet.
     pub(super) copied: CopiedGroups,
     departed: DepartedGroups,
     /// The filters of the consumers, also of those that have lost their connections.
@@ -134,7 +134,7 @@ pub struct ClientRegistry<C = Arc<dyn ClientChannel>> {
     limits: RegistryLimits,
     /// Bytes of the subscriptions of all groups.
     bytes: usize,
-    /// Bytes of the members' own filters. Together with `filters` they may be half of the limit for subscriptions.
+    /// Bytes of the members' own filters. Together with `filters`, limited to half of `limits.bytes`.
     filter_bytes: usize,
 }
 
@@ -208,7 +208,7 @@ impl<C: Clone> ClientRegistry<C> {
         let is_new = members.join(client, settings);
         let is_changed = self.replace_subscriptions(group, subscriptions);
         match (is_new, is_changed) {
-            // The group has counted on this member already.
+            // The member was already listed as a copy, so no rebalance is needed.
             (true, _) if self.copied.remove(group, &client.client_id) => RegisterResult::Unchanged,
             (true, _) => RegisterResult::Joined,
             (false, true) => RegisterResult::Changed,
@@ -249,14 +249,14 @@ impl<C: Clone> ClientRegistry<C> {
         members.get(&connection_id).map(|client| Arc::clone(&client.client_id))
     }
 
-    /// Takes a group's subscriptions that a client reported outside a heartbeat.
+    /// Applies subscriptions that a client reported outside a heartbeat.
     pub fn subscribe(&mut self, group: &str, subscriptions: Vec<SubscriptionData>) {
         if self.exceeded_limit(group, &subscriptions).is_none() {
             self.replace_subscriptions(group, subscriptions);
         }
     }
 
-    /// Records a member's own filters. Beyond the limit they count as unknown.
+    /// Records a member's own filters. Beyond the memory limit they are treated as unknown.
     pub(super) fn set_member_filters(
         &mut self,
         group: &str,
@@ -301,7 +301,7 @@ impl<C: Clone> ClientRegistry<C> {
         group.is_some_and(|group| group.settings.message_model == MessageModel::Broadcasting)
     }
 
-    /// Takes back a member's own filters. `last_seen` is `None` if it has given them up.
+    /// Releases a member's filters. `last_seen` is `None` if the member unregistered or replaced them.
     fn release_filters(
         &mut self,
         group: &str,
@@ -347,7 +347,7 @@ impl<C: Clone> ClientRegistry<C> {
         left.map(String::from).collect()
     }
 
-    /// Removes the clients that were silent for longer than `silence_max`.
+    /// Removes the clients that sent no heartbeat for longer than `idle_timeout`.
     pub fn expire(&mut self, now: Instant, idle_timeout: Duration) -> ExpiredClients<C> {
         let is_idle =
             |client: &Client<C>| now.saturating_duration_since(client.last_heartbeat) > idle_timeout;
@@ -421,7 +421,7 @@ impl<C: Clone> ClientRegistry<C> {
         self.last_subscription(group, topic)?.1?.filter.clone().ok()
     }
 
-    /// A group's filters that read messages, by topic.
+    /// A group's filters that need message properties, by topic.
     pub fn message_filters(&self, group: &str) -> BTreeMap<Box<str>, Arc<SubscriptionFilter>> {
         let subscriptions = self.consumers.get(group).into_iter().flat_map(|group| &group.subscriptions);
         let filters = subscriptions.filter_map(|(topic, subscription)| {
@@ -480,7 +480,7 @@ impl<C: Clone> ClientRegistry<C> {
         (self.producers.groups.len(), self.consumers.len())
     }
 
-    /// `seen_at` is `None` if the member has said that it leaves.
+    /// `seen_at` is `None` if the member unregistered.
     fn leave(&mut self, group: &str, connection_id: u64, seen_at: Option<Instant>) -> bool {
         let Some(members) = self.consumers.get_mut(group) else { return false };
         let Some(client) = members.members.remove(&connection_id) else { return false };
@@ -518,7 +518,7 @@ impl<C: Clone> ClientRegistry<C> {
         }
     }
 
-    /// The filter that the heartbeats on a connection name.
+    /// The filter text from a connection's heartbeats.
     pub(super) fn own_filter(&self, group: &str, topic: &str, connection_id: u64) -> Option<&str> {
         self.consumer_group(group)?.member_info.get(&connection_id)?.filters.0.get(topic).map(String::as_str)
     }

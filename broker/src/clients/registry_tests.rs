@@ -1,4 +1,4 @@
-//! The promises of the registry, as tables.
+//! Tests of the registry's invariants and limits.
 
 use super::*;
 use protocol::body::{ConsumeFromWhere, ConsumeType, MessageModel};

@@ -1,8 +1,9 @@
-//! The requests between a gRPC endpoint and the leader of a broker name, about clients that have no connection to that leader.
+//! The relay protocol between a gRPC endpoint and a broker name's leader, for clients that have no connection to that
+//! leader.
 //!
-//! - RELAY_HEARTBEAT reports an event of one client. Its body is that of HEART_BEAT, with what this endpoint knows.
-//! - RELAY_COMMANDS without a body fetches the leader's requests for the endpoint's telemetry streams, as frames back to back. With
-//!   a body it returns the responses in the same way.
+//! - RELAY_HEARTBEAT reports an event of one client. Its body is a HEART_BEAT body with what the endpoint knows.
+//! - RELAY_COMMANDS without a body fetches the leader's requests for the endpoint's telemetry streams, as concatenated
+//!   frames. With a body, it returns the responses in the same format.
 
 use protocol::body::{Body, HeartbeatData};
 use protocol::{RemotingCommand, RequestCode};
@@ -14,11 +15,11 @@ use crate::error::BrokerError;
 pub(crate) const ENDPOINT: &str = "endpoint";
 /// In the response to RELAY_COMMANDS: the leader may not know the endpoint's streams, and the endpoint must announce them again.
 pub(crate) const ANNOUNCE: &str = "announce";
-/// In the response to RELAY_HEARTBEAT: the client has opened the reported stream, although its last one seems open.
+/// In the response to RELAY_HEARTBEAT: the reported stream replaces one that still seemed open.
 pub(crate) const RECONNECTED: &str = "reconnected";
-/// In a command: the id of the client that it is for. In a pop: that of the client that receives.
+/// In a command: the target client's id. In a pop: the receiving client's id.
 pub(crate) const CLIENT: &str = "relayClient";
-/// In a command: that client's user.
+/// In a command: the target client's user.
 pub(crate) const USER: &str = "relayUser";
 const EVENT: &str = "event";
 /// In a report: its [`ReceivedFilter`]s, as JSON.
@@ -29,13 +30,14 @@ pub(crate) const STREAM_OPENED: &str = "streamOpened";
 /// What happened to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClientEvent {
-    /// It has made a call, so it is alive.
+    /// The client made a call, so it is alive.
     Called,
-    /// Its telemetry stream is still open. That is no sign of life: a load balancer may keep the stream of a dead client.
+    /// The telemetry stream is still open. This does not prove liveness: a load balancer may keep a dead client's
+    /// stream open.
     StreamOpen,
-    /// Its telemetry stream has ended.
+    /// The telemetry stream has ended.
     StreamClosed,
-    /// It has shut down.
+    /// The client has shut down.
     Terminated,
 }
 
@@ -52,14 +54,14 @@ impl ClientEvent {
     }
 }
 
-/// Where a telemetry stream is. Of two streams of a client the newer one is greater.
+/// Identifies a telemetry stream and its endpoint. A newer stream compares greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamLocation {
     pub(crate) opened_ms: i64,
     pub(crate) endpoint: u128,
 }
 
-/// The filter of a receive on a connection that lacks its client's settings.
+/// The filter of a receive on a connection that does not have its client's settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReceivedFilter {
     pub(crate) group: String,

@@ -1,8 +1,8 @@
 //! The clients that gRPC endpoints report to this leader.
 //!
-//! Always true: such a client is its user and its client id, whichever endpoints and connections its calls use. It is in the
-//! registry from a call until it terminates, its telemetry stream ends, or it has been silent for `channelExpiredTimeout`
-//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Invariant: a relayed client is identified by user and client id, whichever endpoints and connections it uses. It
+//! stays registered from its first call until it terminates, its telemetry stream ends, or it is idle for
+//! `channelExpiredTimeout` (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,14 +22,13 @@ use super::relay::{self, ClientEvent, ClientReport, ReceivedFilter, StreamLocati
 use crate::error::BrokerError;
 use crate::request::{ClientChannel, OnResponse, Request};
 
-/// The most clients.
 const CLIENTS_MAX: usize = 500_000;
 /// The most topics for which one producer gets transaction checks.
 const TOPICS_MAX: usize = 1_000;
 /// How long a client and its topics are kept after its last report: Go and Python reopen a telemetry stream only after five minutes.
 const CLIENT_TTL: Duration = Duration::from_secs(600);
-/// Endpoints announce their streams every 30 s. One that was not announced for this long gives way to an older one: the report of
-/// its end may have been lost.
+/// Endpoints announce their streams every 30 s. After this long without that, an older stream may replace a newer one,
+/// whose close report may have been lost.
 const STREAM_TTL: Duration = Duration::from_secs(70);
 /// How long an endpoint may take to confirm a request that needs no response from the client.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +36,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A user and a client id.
 type ClientKey = (Arc<str>, Arc<str>);
 
-/// The relayed clients of one broker.
 #[derive(Debug)]
 pub(crate) struct RelayedClients {
     by_key: Mutex<BTreeMap<ClientKey, Arc<RelayedClient>>>,
@@ -50,7 +48,7 @@ pub(crate) struct RelayedClients {
 #[derive(Debug)]
 struct RelayedClient {
     key: ClientKey,
-    /// Stands for a connection in the registry.
+    /// A synthetic connection id for the registry.
     connection_id: u64,
     mailboxes: Arc<Mailboxes>,
     state: Mutex<RelayedClientState>,
@@ -60,7 +58,7 @@ struct RelayedClient {
 struct RelayedClientState {
     /// The address of its last call.
     peer: SocketAddr,
-    /// Its newest telemetry stream.
+    /// The client's newest telemetry stream.
     stream: Option<StreamLocation>,
     stream_reported_at: Instant,
     /// The topics that it produces, from the reports of all endpoints.
@@ -140,7 +138,8 @@ impl RelayedClients {
         let shares_topics = !state.topics.is_empty() && (has_new_topics || state.stream != had_stream);
         drop(state);
         if shares_topics {
-            // The endpoint with the stream announces them to the next leader, even if the producer never sent through it.
+            // The stream's endpoint announces these topics to the next leader, even if the producer never sent through
+            // it.
             let topics = HeartbeatData {
                 producer_data_set: data.producer_data_set.clone(),
                 ..HeartbeatData::default()
@@ -168,7 +167,7 @@ impl RelayedClients {
         Ok(has_reconnected)
     }
 
-    /// The guard has checked only the groups of `data`.
+    /// Ignores groups outside `data`, because authorization covered only its groups.
     fn record_received_filters(&self, data: &HeartbeatData, received: Vec<ReceivedFilter>) {
         for ReceivedFilter { group, topic, kind, expression } in received {
             if data.consumer_data_set.iter().any(|consumer| consumer.group_name == group) {
@@ -218,7 +217,7 @@ impl RelayedClients {
         self.clients.on_closed(client.connection_id);
     }
 
-    /// Forgets the clients that were not reported for long; all of them if this broker does not lead, because endpoints report only
+    /// Removes the clients not reported within [`CLIENT_TTL`]. A non-leader removes all, because endpoints report only
     /// to the leader.
     pub(crate) fn expire(&self, is_leader: bool) {
         self.mailboxes.expire();
@@ -275,7 +274,7 @@ impl ClientChannel for RelayedClient {
         self.mailboxes.post(stream.endpoint, command, timeout, done);
     }
 
-    /// The broker gives each message to any consumer that waits.
+    /// gRPC clients own no queues: the broker gives each message to any waiting consumer.
     fn rebalances(&self) -> bool {
         false
     }

@@ -23,7 +23,7 @@ use crate::request::{
     Access, HandlerResult, HandlerSpec, Reply, Request, Runner, queue_id, signed, success, unsigned,
 };
 
-/// What these requests need.
+/// The dependencies of the offset handlers.
 pub(crate) struct OffsetRequests {
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) groups: Arc<GroupWriter>,
@@ -52,7 +52,8 @@ pub(crate) fn handlers(service: &Arc<OffsetRequests>) -> Vec<HandlerSpec> {
     ]
 }
 
-/// QUERY_CONSUMER_OFFSET. A consumer whose group has not begun the topic here waits until the other broker names were asked.
+/// QUERY_CONSUMER_OFFSET. If the group has no initial offsets for the topic yet, the response waits until the other
+/// broker names were queried.
 fn query(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
     let header: QueryConsumerOffsetRequestHeader = match request.header() {
         Ok(header) => header,
@@ -73,7 +74,7 @@ fn query(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
     }));
 }
 
-/// Tools ask only for a stored offset.
+/// Tools query only the stored offset, without starting the group.
 fn may_start_group(header: &QueryConsumerOffsetRequestHeader) -> bool {
     header.set_zero_if_not_found != Some(false)
 }
@@ -104,10 +105,10 @@ fn query_response(
     Ok(success().with_header(&QueryConsumerOffsetResponseHeader { offset }))
 }
 
-/// UPDATE_CONSUMER_OFFSET. The last write wins, backwards too, unless it has waited on its way; it is ignored while a reset
-/// waits for the group. A client that expects an answer gets it when the log has the offset.
+/// UPDATE_CONSUMER_OFFSET. The last write wins, even backwards, unless it may be stale. It is ignored while a reset is
+/// pending for the group. A response is sent once the offset is in the log.
 fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
-    // The client may have sent a newer offset since, to the next leader. One that expects an answer can repeat its request.
+    // The client may have sent a newer offset to the next leader since. Unless the request is one-way, it can retry.
     let may_be_stale =
         request.may_be_stale() || service.log.replica().is_some_and(RaftReplica::may_read_stale);
     if may_be_stale && !reply.is_oneway() && service.moves_offset_back(&request) {
@@ -118,7 +119,8 @@ fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
     let buffer =
         |QueueConsumer { group, topic, queue, .. }: QueueConsumer<'_>, offset| match (is_slave, may_be_stale)
         {
-            // Tools commit an offset before they reset one queue. For a lite group it would stay behind, as a lag that never ends.
+            // Tools commit an offset before they reset a queue. A lite group never advances it, so it would show as
+            // permanent lag.
             _ if service.is_own_lite_topic(group, topic) => {}
             (true, _) => offsets.buffer_at_slave(store, group, topic, queue, offset),
             (false, true) => offsets.buffer_if_greater(group, topic, queue, offset),
@@ -127,14 +129,14 @@ fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
     if let Err(error) = service.validate_and_buffer(&request, buffer) {
         return reply.respond(Err(error));
     }
-    // While the master is away, a slave keeps the offsets that consumers send it, and gives them to the master later.
+    // While the master is down, a slave buffers offsets and passes them on later.
     if reply.is_oneway() || is_slave {
         return reply.respond(Ok(success()));
     }
-    // Noted offsets are proposed with the fence, in the order of their arrival.
+    // The fence proposes the buffered offsets, in arrival order.
     let log = Arc::clone(&service.log);
     service.log.fence(Box::new(move |result| {
-        // An offset that the log refuses stays noted, and is proposed again.
+        // An offset that the log refuses stays buffered, and is proposed again.
         let stays_buffered = |error: &LogError| {
             matches!(error, LogError::Busy | LogError::DiskFull) && !log.can_retry_elsewhere(error)
         };
@@ -146,7 +148,7 @@ fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
 }
 
 impl OffsetRequests {
-    /// A client that asks for its group's offset relies on it. If there is none, the client's next pull shows where the group begins.
+    /// A client that queries its group's offset relies on it. If there is none, its next pull gives the initial offset.
     fn expect_first_pull(&self, consumer: QueueConsumer<'_>, returned_offset: Option<i64>) {
         let QueueConsumer { group, topic, queue, .. } = consumer;
         if self.offsets.get(group, topic, queue).is_none()
@@ -157,7 +159,8 @@ impl OffsetRequests {
         }
     }
 
-    /// Called on a follower that forwards a query. If it served the next pull itself, the leader would take a later one for the first.
+    /// Called on a follower that forwards a query. It must forward the next pull too, or the leader would mistake a
+    /// later one for the first.
     fn forward_first_pull(&self, request: &Request) {
         if let Ok(header) = request.header::<QueryConsumerOffsetRequestHeader>()
             && let Ok(queue) = self.topics.resolve_queue(&request.command, &header.topic, header.queue_id)
@@ -181,7 +184,7 @@ impl OffsetRequests {
         })
     }
 
-    /// A slave creates no groups. There a group also counts if its members' heartbeats would have created it at the master.
+    /// A slave creates no groups, so it also accepts one that heartbeats would have created on the master.
     fn has_group(&self, group: &str) -> bool {
         self.groups.find(group).is_some()
             || (self.log.slave().is_some()
@@ -193,8 +196,8 @@ impl OffsetRequests {
         self.topics.get_or_light(name, &self.store, &self.config)
     }
 
-    /// Where a group continues in a light queue: at the first message if it has no offset, or one of an expired queue of that name.
-    /// A slave may lack the oldest and the newest messages.
+    /// Where a group resumes in a light queue: at the first message if it has no offset, or one from an expired queue
+    /// of that name. A slave cannot check, because it may be missing the oldest and newest messages.
     fn light_queue_offset(&self, topic: &str, queue: u32, stored: Option<i64>) -> i64 {
         if !self.log.is_leader() {
             return stored.unwrap_or(0);
@@ -218,7 +221,7 @@ impl OffsetRequests {
         })
     }
 
-    /// Notes an offset, if it is valid.
+    /// Buffers an offset, if it is valid.
     fn validate_and_buffer(
         &self,
         request: &Request,

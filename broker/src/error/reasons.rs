@@ -1,4 +1,4 @@
-//! The reasons that single errors name.
+//! Detailed reasons for rejected timers, recalls and redeliveries.
 
 /// Why a delivery time is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum TimerRejection {
     /// The producer determines the delivery of a transactional message with its commit.
     #[error("a transactional message must not have a delivery time")]
     InTransaction,
-    /// A message that recalls another one must be in time.
+    /// A recall arrived after its target became due.
     #[error("the message to delete is already due")]
     TargetAlreadyDue,
 }
@@ -25,7 +25,7 @@ pub enum TimerRejection {
 /// Why a message cannot be recalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecallRejection {
-    /// No broker has given out such a handle.
+    /// No broker has issued this handle.
     #[error("the recall handle is invalid")]
     HandleInvalid,
     /// The handle belongs to a message of another topic.
@@ -48,7 +48,7 @@ pub enum RedeliveryRejection {
     /// The message is no longer in its queue.
     #[error("retention has deleted the message")]
     Deleted,
-    /// A dead letter finds no deleted message to stand in for.
+    /// There is no deleted message whose offset the dead letter could take.
     #[error(
         "the original message is not found, and the topic has no deleted message whose offset the dead letter could take now; \
          repeat this when the resent messages are consumed, or send the message again as a new one"
@@ -57,7 +57,7 @@ pub enum RedeliveryRejection {
     /// The group has not popped since a reset.
     #[error("the group's offsets were reset; repeat this after its consumers have resumed")]
     Resetting,
-    /// The message is open, or was never delivered.
+    /// The message is unacknowledged, or was never delivered.
     #[error("the group has not acknowledged the message yet, and will get it without a redelivery")]
     Unacknowledged,
     /// An ordered group would get every later message again.

@@ -10,14 +10,14 @@ use tokio::sync::oneshot;
 
 /// Work that can tell whether anything is due.
 pub(crate) trait DueWork: Work {
-    /// The next step must not rely on what earlier ones have read from the clock.
+    /// Makes the next step discard times cached by earlier steps.
     fn refresh(&mut self, _now: Instant) {}
 
     /// Whether the step at `now` has left nothing that is due or in progress.
     fn has_caught_up(&self, now: Instant) -> bool;
 }
 
-/// The callers that wait for one piece of work. Dropping a sender releases its caller.
+/// The callers that wait for one worker to catch up. Dropping a sender releases its caller.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CatchUpWaiters(Arc<Mutex<Vec<oneshot::Sender<()>>>>);
 

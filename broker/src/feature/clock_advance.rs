@@ -1,6 +1,6 @@
 //! How far a unit test has advanced the clock of a [`TestBroker`](crate::TestBroker).
 //!
-//! Always true: only `TestBroker` creates an advance that can move. In every other broker it is zero.
+//! Invariant: only `TestBroker` creates an adjustable advance. In every other broker it is zero.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{RwLock, RwLockReadGuard};
 use runtime::{Clock, Runtime, SystemClock};
 
-/// The distance between the clock of messages and that of the machine. Clones share it.
+/// The offset of the message clock from the machine's clock. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClockAdvance(Option<Arc<AdvancedClock>>);
 
@@ -21,7 +21,7 @@ struct AdvancedClock {
 }
 
 impl ClockAdvance {
-    /// An advance that can move.
+    /// An adjustable advance.
     pub(crate) fn starting_at(ms: i64) -> Self {
         Self(Some(Arc::new(AdvancedClock { ms: AtomicI64::new(ms), jump_lock: RwLock::new(()) })))
     }
@@ -43,12 +43,13 @@ impl ClockAdvance {
         Duration::from_millis(self.ms().unsigned_abs())
     }
 
-    /// The clock does not jump while the result lives.
+    /// The clock cannot jump while the returned guard is held.
     pub(crate) fn block_jumps(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.0.as_ref().map(|clock| clock.jump_lock.read())
     }
 
-    /// Moves forwards to `ms`. `prepare` gets the size of the jump, and no holder runs between it and the jump.
+    /// Advances to `ms`. `prepare` gets the size of the jump; both run atomically with respect to
+    /// [`Self::block_jumps`].
     pub(crate) fn advance_to(&self, ms: i64, prepare: impl FnOnce(i64)) {
         let Some(clock) = &self.0 else { return };
         let _jump_guard = clock.jump_lock.write();

@@ -1,7 +1,7 @@
 //! The interface between the broker and its features, such as POP, transactions and timers.
 //!
-//! `parts.rs` has the list of features, and the broker calls them in that order when something happens that may concern them.
-//! A new feature implements what it needs of [`Feature`] in its own folder, and adds a line to the list.
+//! The broker calls each [`Feature`]'s hooks in the order of the list in `parts/base.rs`. A new feature implements the
+//! hooks that it needs in its own folder, and adds itself to that list.
 
 pub(crate) mod catch_up;
 pub(crate) mod clock_advance;
@@ -23,7 +23,7 @@ pub(crate) type Features = Arc<[Arc<dyn Feature>]>;
 /// Receives a message that became visible, on the thread that makes it visible.
 pub(crate) type OnArrival = Box<dyn Fn(&Arrival<'_>) + Send + Sync>;
 
-/// Notes each message of this topic for the service that reads it.
+/// A listener that signals `activity` for each message of `topic`.
 pub(crate) fn notify_on_arrival(topic: &'static str, activity: &Activity) -> OnArrival {
     let activity = activity.clone();
     Box::new(move |arrival| {
@@ -38,13 +38,13 @@ pub(crate) fn notify_on_arrival(topic: &'static str, activity: &Activity) -> OnA
 /// A feature is created before the log is opened. Its request handlers and background services need the log: `lifecycle` creates
 /// them later, and gives each the parts that it uses.
 pub(crate) trait Feature: Debug + Send + Sync {
-    /// Its tables. The log replicates and stores them.
+    /// The feature's tables, which the log replicates and persists.
     fn tables(&self) -> Vec<Arc<dyn Table>> {
         Vec::new()
     }
 
-    /// The function that receives every visible message, if this feature follows the log. Plain messages pass there too, so it
-    /// returns at once for a message that does not concern it.
+    /// An optional listener for every visible message. It is on the hot path, so it must return at once for irrelevant
+    /// messages.
     fn arrival_listener(&self) -> Option<OnArrival> {
         None
     }
@@ -57,8 +57,8 @@ pub(crate) trait Feature: Debug + Send + Sync {
         Ok(())
     }
 
-    /// The position of its first message that waits, from which on retention keeps the log; `u64::MAX` without any. Followers and
-    /// slaves answer too.
+    /// The log position of the feature's first pending message, which pins retention; `u64::MAX` if none. Also called
+    /// on followers and slaves.
     fn first_pending_position(&self, _queues: &dyn QueuePositions) -> u64 {
         u64::MAX
     }
@@ -68,8 +68,8 @@ pub(crate) trait Feature: Debug + Send + Sync {
         Vec::new()
     }
 
-    /// The changes that bring its tables back to the ends of the queues, after a crash took the end of the log. `end` returns the
-    /// end of a topic's queue. A slave applies those of the tables that it does not copy.
+    /// The changes that roll the feature's tables back to the queue ends after a crash truncated the log. `end` returns
+    /// a queue's max offset. A slave applies them only to tables that it does not copy.
     fn corrections(&self, _store: &MessageStore, _end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {
         Vec::new()
     }
@@ -84,20 +84,20 @@ pub(crate) trait Feature: Debug + Send + Sync {
         Vec::new()
     }
 
-    /// The changes that the leader noted since the last call, of limited size. The consumer offsets that this call notes reach the
-    /// log together with these changes.
+    /// Takes a bounded batch of the leader's buffered changes. Consumer offsets that this call buffers reach the log
+    /// with them.
     fn take_buffered_changes(&self) -> Vec<Change> {
         Vec::new()
     }
 
-    /// This leader is about to transfer the leadership: the next noted changes hold nothing back.
+    /// A leadership transfer is imminent: the next [`Self::take_buffered_changes`] must withhold nothing.
     fn before_leader_transfer(&self) {}
 
-    /// This broker became the leader, or stopped leading: drops the state that only a leader has, and answers waiting requests.
+    /// This broker gained or lost leadership: drops leader-only state, and responds to waiting requests.
     fn leadership_changed(&self) {}
 
-    /// This broker becomes the leader, and has not served a request yet. Its predecessor may not have answered the messages from
-    /// the position `answered` on.
+    /// Called before a new leader serves requests. Its predecessor may not have acknowledged messages from the given
+    /// log position on.
     fn before_leading(&self, _store: &MessageStore, _acknowledged: u64) {}
 
     /// A topic was deleted, or its consumer offsets were reset: requests that wait for its messages run again.
@@ -106,7 +106,7 @@ pub(crate) trait Feature: Debug + Send + Sync {
     /// The broker begins to stop. It still serves requests, and a replica still has to transfer its leadership.
     fn before_stop(&self) {}
 
-    /// Answers all waiting requests, and lets none wait from now on: the broker closes its connections next.
+    /// Responds to all waiting requests, and holds no new ones: the broker closes its connections next.
     fn close(&self) {}
 }
 

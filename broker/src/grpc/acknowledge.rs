@@ -1,4 +1,4 @@
-//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue: what a consumer answers for its messages.
+//! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue: how a consumer settles its messages.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use super::status::{
 use crate::consume::pop::{LEFT_OUT, SUSPEND, UNWRITTEN};
 use crate::request::{signed, signed_id};
 
-/// The longest time for which a message may be hidden. Source: RocketMQ 5.5.0 `ProxyConfig`.
+/// The maximum invisible time. Source: RocketMQ 5.5.0 `ProxyConfig`.
 const INVISIBLE_MS_MAX: i64 = 12 * 3_600_000;
 
-/// A receipt handle that an endpoint has made. Brokers take the same text.
+/// A receipt handle issued by an endpoint. Brokers accept the same text.
 struct ParsedHandle<'a> {
     text: &'a str,
     receipt: ReceiptHandle<'a>,
@@ -41,7 +41,8 @@ impl<'a> ParsedHandle<'a> {
     }
 }
 
-/// Refuses a time for which no message may be hidden. Programs look for these words. Source: RocketMQ 5.5.0 `GrpcValidator`.
+/// Rejects an invisible time that is out of range. Programs match on the error text. Source: RocketMQ 5.5.0
+/// `GrpcValidator`.
 pub(super) fn check_invisible(ms: i64, min: i64) -> CallResult<()> {
     let reason = match ms {
         _ if ms < min => format!("the invisibleTime is too small. min is {min}"),
@@ -51,7 +52,7 @@ pub(super) fn check_invisible(ms: i64, min: i64) -> CallResult<()> {
     refused(Code::IllegalInvisibleTime, reason)
 }
 
-/// AckMessage. Each message has an entry of its own in the answer.
+/// AckMessage. The response has one entry per message.
 pub(super) async fn acknowledge(
     confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
@@ -80,7 +81,7 @@ async fn acknowledge_one(
     let result = async {
         let handle = ParsedHandle::parse(&receipt_handle)?;
         send_ack(client, &handle, ack_command(RequestCode::AckMessage, group, topic, &handle)).await?;
-        // Only now: a message whose acknowledgement failed stays hidden until the client repeats it.
+        // Only after success: if the ack fails, the message must stay invisible until the client retries.
         confirmations.remove(client, handle.text);
         Ok(())
     };
@@ -104,7 +105,7 @@ pub(super) async fn change_invisible_duration(
         command.ext_fields.insert(SUSPEND, "true");
     }
     send_ack(client, &handle, command).await?;
-    // The client decides now how long the message is hidden.
+    // From here on the client controls the invisible time.
     confirmations.remove(client, handle.text);
     Ok(())
 }
@@ -124,7 +125,7 @@ pub(super) async fn forward_to_dead_letters(
     Ok(())
 }
 
-/// Sends a consumer's answer. It has no effect when the message's invisible time is over.
+/// Sends an ack or a similar request. Fails if the delivery's invisible time has expired.
 async fn send_ack(
     client: &Arc<GrpcClient>,
     handle: &ParsedHandle<'_>,
@@ -136,7 +137,7 @@ async fn send_ack(
     let had_no_effect = ResponseCode::NoMessage == response.code
         || response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT);
     if had_no_effect {
-        // Java's client puts only the words into its exception, and RocketMQ's are the name of the code.
+        // Java's exception carries only the text, so start it with the code's name, as RocketMQ does.
         return refused(
             Code::InvalidReceiptHandle,
             "INVALID_RECEIPT_HANDLE: the invisible time of this delivery is over",
@@ -175,16 +176,16 @@ fn with_lite_topic(command: RemotingCommand, handle: &ParsedHandle<'_>) -> Remot
     }
 }
 
-/// What the endpoint says of a message in place of its consumer.
+/// What the endpoint does with a popped message that its consumer does not get.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum UndeliveredAction {
-    /// It comes again after this time, as another attempt.
+    /// Redeliver after `ms`; counts as an attempt.
     ChangeInvisible { ms: i64 },
-    /// This one message of a lite topic's delivery comes again, and counts no attempt.
+    /// Redeliver only this message of a lite topic's delivery, without counting an attempt.
     Exclude,
 }
 
-/// Answers for a message that its client does not get, without waiting for the outcome.
+/// Returns an undelivered message to its broker, in the background.
 pub(super) fn spawn_return(
     client: &Arc<GrpcClient>,
     group: &str,

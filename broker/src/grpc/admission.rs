@@ -1,11 +1,11 @@
-//! Whether a call is served: its own headers have to prove its user, before its request is decoded (docs/adr/0043).
+//! Authenticates each call from its headers, before its request is decoded (docs/adr/0043).
 //!
-//! Always true:
-//! - A call is admitted only if a broker has accepted the same user, signature and signed time within the last second. Brokers
-//!   check each request of the call again.
-//! - Guesses wait for their turn, and so does the right password among them: the time of a response does not tell it apart. A turn
-//!   belongs to one user on one connection, and a client that has authenticated before has its own. So a client that guesses delays
-//!   no other user, no other connection, and no client that is running.
+//! Invariants:
+//! - A call is admitted only if a broker accepted the same user, signature and signed time within the last second.
+//!   Brokers check each request of the call again.
+//! - After failed logins, checks wait in an `AuthQueue`, even with the right password, so timing reveals nothing.
+//!   Queues are per user and connection, and a previously authenticated client has its own. So password guessing delays
+//!   no other user, connection or running client.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -22,19 +22,19 @@ use super::credentials::CallCredentials;
 use super::status::{CallResult, over_budget, refused};
 use crate::clients::CLIENT_ID_BYTES_MAX;
 
-/// How long a broker's acceptance counts for calls with the same headers. Most clients sign a new time each second.
+/// How long accepted credentials are cached. Most clients sign a new timestamp each second.
 const AUTH_CACHE_TTL: Duration = Duration::from_secs(1);
-/// The pause after a guess, once a host has failed too often under a user's name.
+/// The delay between checks once a host has too many failed logins for a user.
 const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
-/// How long a call waits for its turn. Clients give up after 3 s.
+/// How long a call waits in an [`AuthQueue`]. Clients time out after 3 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The memory of a turn beside its texts.
+/// The memory of an [`AuthQueue`], excluding its key.
 const QUEUE_OVERHEAD_BYTES: usize = 256;
 
 /// Admits the calls of one connection.
 #[derive(Debug)]
 pub(super) struct AdmissionControl {
-    /// `None` where clients need no user.
+    /// `None` if authentication is off.
     authenticator: Option<Arc<Authenticator>>,
     peer: SocketAddr,
     queues: Mutex<AuthQueues>,
@@ -42,15 +42,15 @@ pub(super) struct AdmissionControl {
 
 #[derive(Debug, Default)]
 struct AuthQueues {
-    /// For the calls that name the user who owns their client id, by client id.
+    /// For calls whose user and client id have authenticated before, by client id.
     by_client: HashMap<Box<str>, Arc<AuthQueue>>,
     /// For all other calls, by user.
     by_user: HashMap<Box<str>, Arc<AuthQueue>>,
-    /// When those that are idle are dropped.
+    /// When idle queues are next removed.
     prune_at: Option<Instant>,
 }
 
-/// Lets signatures be checked one after the other.
+/// Serializes signature checks.
 #[derive(Debug)]
 struct AuthQueue {
     check_lock: tokio::sync::Mutex<()>,
@@ -60,9 +60,10 @@ struct AuthQueue {
 
 #[derive(Debug, Default)]
 struct AuthQueueState {
-    /// Set from the start of a check until one succeeds. A client that cancels its call does not get its next turn earlier.
+    /// The earliest time of the next check. Set when a check starts and cleared on success, so cancelling a call does
+    /// not skip the delay.
     next_check_at: Option<Instant>,
-    /// The call that was accepted last, and until when that counts.
+    /// The last accepted call, and when its acceptance expires.
     verified: Option<(CallContext, Instant, MemoryReservation)>,
 }
 
@@ -95,6 +96,7 @@ impl AdmissionControl {
         if credentials.access_key.is_empty() && authenticator.is_exempt(call) {
             return Admission::Now(authenticator.clients.insert(id, "", now));
         }
+        // A known client gets its own queue, so that failed logins under its user name do not delay it.
         let queue = if authenticator.clients.contains(&credentials.access_key, id) {
             AuthQueue::find_or_add(&mut queues.by_client, id, call)
         } else {
@@ -142,7 +144,8 @@ impl AuthQueue {
         Ok(queue)
     }
 
-    /// Whether a call need not wait. While guesses wait it has to: they could be compared with the proven signature at any rate.
+    /// Whether cached credentials let a call bypass the queue. Never while throttled: guesses could be compared with
+    /// the cached signature at any rate.
     fn can_skip(&self, call: &CallContext, now: Instant) -> bool {
         let state = self.state.lock();
         state.next_check_at.is_none() && state.is_verified(call, now)
@@ -173,10 +176,12 @@ impl AuthQueue {
         }
         {
             let mut state = self.state.lock();
+            // A call ahead in the queue may have verified the same credentials.
             if state.is_verified(&call, now()) {
                 state.next_check_at = None;
                 return Ok(());
             }
+            // Assume failure before awaiting: if the client cancels the call, the delay still applies.
             state.next_check_at = Some(now() + FAILED_LOGIN_DELAY);
         }
         let result = authenticator.authenticate(&credentials, peer).await;

@@ -1,8 +1,8 @@
-//! Asks the brokers whether a signature is that of one of their users.
+//! Verifies a client's signature at the brokers.
 //!
-//! The endpoint has no users of its own, and each broker name has its own table. It sends CHECK_CLIENT_CONFIG in the client's name,
-//! which needs a signature and no permission, and which every replica serves. So brokers in this process and in others decide by the
-//! same rules as for any request, and write the audit log.
+//! The endpoint has no user table; each broker name has its own. The endpoint sends CHECK_CLIENT_CONFIG on the client's
+//! behalf, which needs a signature but no permission, and which every replica serves. So local and remote brokers apply
+//! their usual rules, and write the audit log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::clients::AUTHENTICATE;
 use crate::config::Config;
 use crate::request::{ClientChannel, OnResponse};
 
-/// How long a broker in another process may take.
+/// The timeout of a check at a remote broker.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The request code under which `authenticationWhitelist` exempts each method.
@@ -55,7 +55,8 @@ pub(super) struct Authenticator {
     cluster: Arc<ClusterView>,
     /// The broker names of this process.
     local: Vec<Arc<str>>,
-    /// Whether the endpoint's own configuration asks for users. A broker that accepts everyone does not count then.
+    /// Whether the endpoint's own configuration requires authentication. If so, a broker that accepts everyone does not
+    /// count.
     requires_user: bool,
     exempt_methods: Vec<&'static str>,
     throttle: LoginThrottle,
@@ -64,13 +65,14 @@ pub(super) struct Authenticator {
 }
 
 impl Authenticator {
-    /// `None` if clients need no user: a broker of this process has no authentication, or a proxy has no setting for it.
+    /// `None` if authentication is off: a local broker has it disabled, or a proxy is not configured for it.
     pub(super) fn new(cluster: &Arc<ClusterView>, config: &Config, runtime: &Runtime) -> Option<Arc<Self>> {
         let local: Vec<_> =
             cluster.local_brokers().map(|broker| Arc::clone(&broker.parts.identity.broker)).collect();
         let requires_user = config.auth.requires_authentication()
             && cluster.local_brokers().all(|broker| broker.parts.config.get().auth.requires_authentication());
-        // With the brokers' credentials a proxy can reach brokers that ask for users, whatever else its configuration says.
+        // A proxy with the brokers' credentials can reach brokers that require authentication, whatever its own setting
+        // is.
         let follows_brokers = local.is_empty() && config.auth.credentials().is_some();
         let is_listed = |code: RequestCode| {
             config
@@ -96,19 +98,19 @@ impl Authenticator {
         })
     }
 
-    /// Whether the method of a call needs no user.
+    /// Whether the call's method is exempt from authentication.
     pub(super) fn is_exempt(&self, call: &CallContext) -> bool {
         call.method().is_some_and(|method| self.exempt_methods.contains(&method))
     }
 
-    /// Counts a wrong user or signature. Returns whether the host has failed too often under this name.
+    /// Records a failed login. Returns whether the host is throttled for this user.
     pub(super) fn record_failure(&self, credentials: &CallCredentials, peer: SocketAddr) -> bool {
         self.throttle
             .record_failure(peer.ip().to_canonical(), &credentials.access_key, self.runtime.now())
             .is_some()
     }
 
-    /// Succeeds if a broker accepts the claim. Usually the first one does, and only then are the others not asked.
+    /// Succeeds if any broker accepts the credentials. Tries one broker first, then all others concurrently.
     pub(super) async fn authenticate(
         &self,
         credentials: &CallCredentials,
@@ -132,7 +134,7 @@ impl Authenticator {
         }
         while let Some(result) = results.next().await {
             let Err(status) = result else { return Ok(()) };
-            // A broker's verdict says more than the failure to reach another.
+            // Prefer a broker's rejection to a connection error.
             if refusal.code != Code::Unauthorized as i32 {
                 refusal = status;
             }
@@ -140,7 +142,7 @@ impl Authenticator {
         Err(refusal)
     }
 
-    /// The broker names that are not down, those that are ready first.
+    /// The reachable broker names, ready ones first.
     async fn brokers(&self) -> Vec<Arc<str>> {
         let mut brokers = self.cluster.reachable_brokers().await;
         brokers.sort_by_cached_key(|broker| !broker.is_ready());
@@ -172,7 +174,7 @@ impl Authenticator {
     }
 }
 
-/// Has the brokers forget an [`CheckChannel`] when its check has ended.
+/// Disconnects a [`CheckChannel`] from the brokers when its check ends.
 struct CheckGuard<'a> {
     cluster: &'a ClusterView,
     connection_id: u64,
@@ -184,7 +186,7 @@ impl Drop for CheckGuard<'_> {
     }
 }
 
-/// A client for the time of one check. A broker that slows it down after a failure slows down no other call.
+/// A temporary client for one check, so that a broker that throttles it after a failure delays no other call.
 #[derive(Debug)]
 struct CheckChannel {
     connection_id: u64,

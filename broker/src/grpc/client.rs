@@ -1,5 +1,5 @@
-//! One client as one connection sees it: the caller of its requests, and what it has said there. Leaders join what all connections
-//! report, by client id (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! The state of one gRPC client on one connection, and the requests sent on its behalf. Leaders merge the reports of
+//! all connections by client id (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -30,13 +30,13 @@ use crate::clients::relay::{ClientEvent, ClientReport, RECONNECTED, StreamLocati
 use crate::clients::{NAMESPACE, truncate_namespace};
 use crate::request::{ClientChannel, OnResponse};
 
-/// The most topics for which a producer is asked about its transactions, and the most groups of a consumer.
+/// The most transactional topics of a producer, and the most groups of a consumer.
 const NAMES_MAX: usize = 1_000;
-/// How long a request to all broker names waits for one of them. Clients give up after 3 s.
+/// The timeout per broker name of a broadcast. Clients time out after 3 s.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a first transactional send, or a receive with a new filter, waits for its registration at all broker names.
 pub(super) const REGISTRATION_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The memory of a name in a list, beside its bytes.
+/// The memory overhead of a name in a set.
 const NAME_OVERHEAD_BYTES: usize = 64;
 
 /// A client with the signature of one call. Each request carries the signature of the call that causes it.
@@ -61,45 +61,45 @@ impl Deref for GrpcClient {
 pub(super) struct ClientState {
     pub(super) id: Arc<str>,
     pub(super) language: LanguageCode,
-    /// The version of its library.
+    /// The client library's version.
     pub(super) version: String,
     /// The namespace of its consumer group, once a call has named one.
     pub(super) namespace: OnceLock<Box<str>>,
     pub(super) addrs: ConnectionAddrs,
     pub(super) is_behind_nginx: bool,
-    /// Its number among the connections of all protocols.
+    /// Unique among the connections of all protocols.
     pub(super) connection_id: u64,
     pub(super) shared: Arc<EndpointState>,
-    /// That of its connection.
+    /// Shared by all clients of the connection.
     pub(super) activity: Arc<ConnectionActivity>,
-    /// Takes what the broker asks of the client.
+    /// Delivers the broker's requests to the client.
     pub(super) commands: ClientCommands,
     pub(super) roles: Mutex<ClientRoles>,
     pub(super) lite_changes: OnceLock<Box<RecentLiteChanges>>,
-    /// The memory of all this but the roles.
+    /// Covers this struct, except `roles`.
     pub(super) reservation: MemoryReservation,
-    /// Until when it has to wait, because it guesses passwords.
+    /// When the throttling after failed logins ends.
     pub(super) throttled_until: Mutex<Option<Instant>>,
 }
 
 /// What a client produces and consumes.
 #[derive(Debug)]
 pub(super) struct ClientRoles {
-    /// What its last settings say that it is.
+    /// The client type in its latest settings.
     pub(super) kind: Option<ClientType>,
-    /// What these say that it produces or consumes, with the filters of its later receives.
+    /// The topics or subscriptions in its settings, updated with the filters of later receives.
     pub_sub: Option<settings::PubSub>,
-    /// How long these say that it waits for an answer, beside any polling time.
+    /// The request timeout in its settings, excluding any polling time.
     pub(super) request_timeout: Option<Duration>,
-    /// Whether its group was an ordered one when it got these.
+    /// Whether its group was ordered when the client got its settings.
     pub(super) is_ordered: bool,
-    /// When it said that it shuts down.
+    /// When the client sent NotifyClientTermination.
     pub(super) terminated_at: Option<Instant>,
     /// The topics that it sent transactional messages to.
     topics: BTreeSet<String>,
     /// The groups that it consumes for.
     groups: BTreeSet<String>,
-    /// The filters of its receives, while this connection lacks its settings.
+    /// The filters of its receives, until its settings arrive on this connection.
     pub(super) receive_filters: ReceiveFilters,
     /// The memory of `pub_sub`, and of the names.
     settings_reservation: MemoryReservation,
@@ -107,7 +107,7 @@ pub(super) struct ClientRoles {
 }
 
 impl ClientRoles {
-    /// No roles yet. Their memory is charged to the connection of `share`.
+    /// Empty roles, charged to the same connection as `reservation`.
     pub(super) fn new(reservation: &MemoryReservation) -> Self {
         Self {
             kind: None,
@@ -123,7 +123,7 @@ impl ClientRoles {
         }
     }
 
-    /// Keeps what a client's settings say that it produces or consumes, if the budget allows it.
+    /// Stores the topics or subscriptions of a client's settings, if the memory budget allows.
     pub(super) fn set_pub_sub(&mut self, pub_sub: Option<&settings::PubSub>) -> Result<(), GrpcError> {
         let entries = match pub_sub {
             Some(settings::PubSub::Publishing(publishing)) => size_of_val(&publishing.topics[..]),
@@ -165,7 +165,7 @@ impl ClientRoles {
         self.set_pub_sub(pub_sub.as_ref())
     }
 
-    /// Takes back a name that the brokers have refused.
+    /// Removes a topic or group that the brokers rejected.
     fn remove_name(&mut self, names: impl FnOnce(&mut Self) -> &mut BTreeSet<String>, name: &str) {
         if names(self).remove(name) {
             self.names_reservation.resize(self.names_reservation.bytes() - NAME_OVERHEAD_BYTES - name.len());
@@ -178,8 +178,8 @@ impl ClientRoles {
 }
 
 impl GrpcClient {
-    /// Sends a request to the broker of this name, and returns its answer, whatever that says. A caller that drops this future gives
-    /// the request up.
+    /// Sends a request to a broker name and returns the response, whatever its code. Dropping the future cancels the
+    /// request.
     pub(super) fn call<'a>(
         self: &'a Arc<Self>,
         broker: &str,
@@ -202,7 +202,7 @@ impl GrpcClient {
         })
     }
 
-    /// Sends a request that has no result but its success.
+    /// Like [`Self::call`], but a response other than SUCCESS is an error.
     pub(super) fn call_checked<'a>(
         self: &'a Arc<Self>,
         broker: &str,
@@ -218,14 +218,14 @@ impl GrpcClient {
         })
     }
 
-    /// Sends a request without waiting for its answer.
+    /// Sends a request without waiting for the response.
     pub(super) fn spawn_call(self: &Arc<Self>, broker: &str, command: RemotingCommand) {
         let (client, broker) = (Arc::clone(self), broker.to_owned());
         tokio::spawn(in_current_process(async move { client.call(&broker, command).await.map(drop) }));
     }
 
-    /// Does something at every broker name that is not down, and succeeds if it does at one. One that hangs delays this by
-    /// [`BROADCAST_TIMEOUT`].
+    /// Runs `operation` for every reachable broker name, and succeeds if any run does. An unresponsive broker delays
+    /// this by [`BROADCAST_TIMEOUT`].
     pub(super) async fn broadcast<F: Future<Output = CallResult<()>>>(
         &self,
         operation: impl Fn(Arc<str>) -> F,
@@ -242,12 +242,13 @@ impl GrpcClient {
         result.unwrap_or_else(|| refused(Code::InternalServerError, "no broker can be reached"))
     }
 
-    /// The user that it names; empty if there is none.
+    /// The user name; empty if there is none.
     pub(super) fn user(&self) -> String {
         self.credentials.access_key.clone()
     }
 
-    /// Its name in leases. With the user in it, another user cannot renew or end them through another endpoint.
+    /// The client's name in leases. It includes the user, so another user cannot renew or end them through another
+    /// endpoint.
     pub(super) fn lease_owner(&self) -> String {
         match self.credentials.access_key.as_str() {
             "" => self.id.to_string(),
@@ -255,8 +256,8 @@ impl GrpcClient {
         }
     }
 
-    /// Registers the client as a producer of a topic, so that it is asked about its open transactions. Clients name a topic in their
-    /// settings only minutes after they first sent to it.
+    /// Registers the client as a producer of a topic, so that it gets transaction checks. Clients list a topic in their
+    /// settings only minutes after the first send.
     pub(super) async fn register_producer(self: &Arc<Self>, topic: &str) -> CallResult<()> {
         if !self.add_topic(topic) {
             return Ok(());
@@ -266,7 +267,7 @@ impl GrpcClient {
             let reported = client.report(ClientEvent::Called, None).await;
             reported.inspect_err(|_| client.roles.lock().remove_name(|roles| &mut roles.topics, &topic))
         }));
-        // A broker name that is slower learns of the producer from this report or a heartbeat, and keeps its checks until then.
+        // A slower broker name holds its transaction checks until this report or a heartbeat arrives.
         tokio::time::timeout(REGISTRATION_WAIT_MAX, reporting)
             .await
             .ok()
@@ -274,7 +275,7 @@ impl GrpcClient {
             .unwrap_or(Ok(()))
     }
 
-    /// Records a topic that the client produces; false if it is known, or one too many.
+    /// Records a topic that the client produces; false if it is known or the limit is reached.
     pub(super) fn add_topic(&self, topic: &str) -> bool {
         let mut roles = self.roles.lock();
         let is_new = roles.topics.len() < NAMES_MAX && roles.topics.insert(topic.to_owned());
@@ -300,7 +301,7 @@ impl GrpcClient {
         Ok(())
     }
 
-    /// Takes back a group that the brokers have refused: every later report would name it, and be refused as well.
+    /// Removes a group that the brokers rejected; otherwise every later report would be rejected too.
     pub(super) fn remove_group(&self, group: &str) {
         self.roles.lock().remove_name(|roles| &mut roles.groups, group);
     }
@@ -320,15 +321,15 @@ impl GrpcClient {
         self.broadcast(|broker| async move { self.report_to(&broker, event, stream).await.map(drop) }).await
     }
 
-    /// Reports an event to the leader of one broker name, with what the client produces and consumes. Returns whether the stream
-    /// replaces one that the leader took for open.
+    /// Reports an event and the client's roles to the leader of one broker name. Returns whether the stream replaces
+    /// one that the leader considered open.
     pub(super) async fn report_to(
         self: &Arc<Self>,
         broker: &str,
         event: ClientEvent,
         stream: Option<StreamLocation>,
     ) -> CallResult<bool> {
-        // A short heartbeat causes a copy of all roles, and its JSON.
+        // Even a small heartbeat allocates a copy of all roles, and their JSON.
         let (mut reservation, bytes) = (self.reservation.new_empty(), 3 * self.roles.lock().bytes());
         reservation.try_grow(bytes, MemoryClass::Urgent).map_err(over_budget)?;
         let receive_filters = self.roles.lock().receive_filters.recent(self.shared.parts.runtime.now());
@@ -412,7 +413,7 @@ impl ClientState {
     }
 }
 
-/// Waits for one of several broker names that a call goes to.
+/// Applies [`BROADCAST_TIMEOUT`] to one broker name's part of a broadcast.
 pub(super) fn with_broadcast_timeout(
     broker: Arc<str>,
     attempt: impl Future<Output = CallResult<()>>,
@@ -421,7 +422,7 @@ pub(super) fn with_broadcast_timeout(
     tokio::time::timeout(BROADCAST_TIMEOUT, attempt).map(|result| result.unwrap_or_else(timed_out))
 }
 
-/// Whether a consumer of this type asks for its messages itself, and has no leases.
+/// Whether the application fetches messages explicitly with this client type, which has no leases.
 pub(super) fn is_pull_style(kind: ClientType) -> bool {
     matches!(kind, ClientType::SimpleConsumer | ClientType::PullConsumer | ClientType::LiteSimpleConsumer)
 }
@@ -435,7 +436,8 @@ impl ClientChannel for ClientState {
         self.addrs.peer
     }
 
-    /// A client outlives its connection: requests on its behalf may follow, and each call is cancelled by itself.
+    /// Always false: requests on the client's behalf may outlive its connection, and each call is cancelled
+    /// individually.
     fn is_closed(&self) -> bool {
         false
     }
@@ -446,7 +448,7 @@ impl ClientChannel for ClientState {
         self.commands.has_stream()
     }
 
-    /// Requests other than checks concern consumers that rebalance.
+    /// Drops all but transaction checks: the other requests concern consumers that rebalance.
     fn send_oneway(&self, command: RemotingCommand) -> Result<(), RemotingError> {
         let is_check = command.request_code() == Some(RequestCode::CheckTransactionState);
         if is_check && !self.commands.check_transaction(&command, self.language) {
@@ -468,7 +470,8 @@ impl ClientChannel for ClientState {
         false
     }
 
-    /// An admitted client has guessed no password. Broker names that lack its user refuse its heartbeats, which go to all of them.
+    /// Ignored if the endpoint authenticates: the client's password is right, and only broker names without its user
+    /// reject its heartbeats.
     fn throttle(&self, duration: Duration) {
         if self.shared.authenticator.is_none() {
             *self.throttled_until.lock() = Some(Instant::now() + duration);

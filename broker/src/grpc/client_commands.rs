@@ -1,7 +1,7 @@
-//! What the broker asks of a client: requests of the remoting protocol become commands on the client's telemetry stream.
+//! Translates the broker's remoting requests to a client into commands on its telemetry stream.
 //!
-//! Always true: a request that needs an answer gets one, at the latest when its time is over. A client without a stream is asked
-//! nothing.
+//! Invariant: a request that expects a response gets one, at the latest at its timeout. A client without a stream gets
+//! no commands.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -24,20 +24,20 @@ use super::stored_message::StoredMessage;
 use super::transaction_id::TransactionId;
 use crate::request::{OnResponse, success};
 
-/// The clients that do not say in all their releases that they answer a check. Their checkers never see the transaction id. Rust's
-/// does, so it must get the id that the send has returned.
+/// Clients that, in some releases, do not mark an EndTransaction as the response to a check. Their checkers never see
+/// the transaction id, so it can carry that flag. Rust's checker sees it, and must get the id that the send returned.
 const CLIENTS_WITHOUT_CHECK_SOURCE: [LanguageCode; 5] =
     [LanguageCode::Go, LanguageCode::Dotnet, LanguageCode::Cpp, LanguageCode::Java, LanguageCode::Http];
 
-/// The way of the broker's requests to one client.
+/// Delivers the broker's requests to one client.
 #[derive(Debug, Default)]
 pub(super) struct ClientCommands {
-    /// The queue of the newest telemetry stream, which ends with that.
+    /// The queue of the newest telemetry stream; dropped with the stream.
     stream: Mutex<Weak<CommandQueue>>,
     pending: Arc<PendingRequests>,
 }
 
-/// Requests that the client answers on its stream.
+/// Requests that await the client's response on its stream.
 #[derive(Default)]
 struct PendingRequests {
     callbacks: Mutex<BTreeMap<u64, OnResponse>>,
@@ -74,18 +74,17 @@ impl ClientCommands {
         stream.is_some_and(|stream| stream.push(command))
     }
 
-    /// Ends the client's stream, with a command without content.
+    /// Ends the client's stream by queueing an empty command.
     pub(super) fn end_stream(&self) {
         let stream = self.stream.lock().upgrade();
         stream.into_iter().for_each(|stream| _ = stream.push(TelemetryCommand::default()));
     }
 
-    /// Whether the client has a stream.
     pub(super) fn has_stream(&self) -> bool {
         self.stream.lock().strong_count() > 0
     }
 
-    /// Takes CHECK_TRANSACTION_STATE; false if the client will not get it.
+    /// Forwards CHECK_TRANSACTION_STATE; false if the client will not get it.
     pub(super) fn check_transaction(&self, request: &RemotingCommand, language: LanguageCode) -> bool {
         let half = match StoredMessage::parse(&request.body) {
             Ok(half) => half,
@@ -107,13 +106,13 @@ impl ClientCommands {
         self.push(Command::RecoverOrphanedTransactionCommand(command))
     }
 
-    /// Takes NOTIFY_UNSUBSCRIBE_LITE; false if the client will not get it.
+    /// Forwards NOTIFY_UNSUBSCRIBE_LITE; false if the client will not get it.
     pub(super) fn unsubscribe_lite(&self, request: &RemotingCommand) -> bool {
         let lite_topic = request.ext_fields.get(light_queue::LITE_TOPIC_FIELD).unwrap_or_default().to_owned();
         self.push(Command::NotifyUnsubscribeLiteCommand(NotifyUnsubscribeLiteCommand { lite_topic }))
     }
 
-    /// Takes a request that needs an answer. `info` is what the broker knows of the client.
+    /// Handles a request that expects a response. `info` is what the broker knows of the client.
     pub(super) fn call(
         &self,
         request: &RemotingCommand,
@@ -158,13 +157,13 @@ impl ClientCommands {
         }));
     }
 
-    /// Takes the client's answer to `print_thread_stack_trace`.
+    /// Handles the response to `print_thread_stack_trace`.
     pub(super) fn on_stack_trace(&self, nonce: &str, text: Option<String>) {
         let info = ConsumerRunningInfo { jstack: text, ..ConsumerRunningInfo::default() };
         self.complete(nonce, success().with_body(info.encode()));
     }
 
-    /// Takes the client's answer to `verify_message`. Source: RocketMQ 5.5.0 `ProxyClientRemotingProcessor`.
+    /// Handles the response to `verify_message`. Source: RocketMQ 5.5.0 `ProxyClientRemotingProcessor`.
     pub(super) fn on_verify_result(&self, nonce: &str, status: Option<&Status>) {
         let result = match status.and_then(|status| Code::try_from(status.code).ok()) {
             Some(Code::Ok) => CMResult::CrSuccess,
@@ -185,7 +184,7 @@ impl ClientCommands {
     }
 }
 
-/// The response in place of a client that a request did not reach.
+/// The response to a request that did not reach the client.
 pub(super) fn failure_response(reason: &str) -> RemotingCommand {
     RemotingCommand::response(ResponseCode::SystemError).with_remark(reason)
 }

@@ -1,5 +1,5 @@
-//! A process that is cut off asks clients to reconnect (docs/adr/0091). Many balancers keep the connections of a target that fails
-//! its checks.
+//! Makes clients reconnect when the process is cut off from its leaders (docs/adr/0091). Many load balancers keep the
+//! connections of an unhealthy target.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use super::client::GrpcClient;
 use super::connection_activity::CHECK_INTERVAL;
 use super::endpoint_state::EndpointState;
 
-/// How much longer a process must be cut off before it ends a telemetry stream that its client would not open again at once.
+/// The extra time before ending a telemetry stream that its client would not reopen at once.
 const STREAM_GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// The clients that open a new telemetry stream within seconds. Node.js names itself HTTP.
+/// Clients that reopen a telemetry stream within seconds. Node.js identifies as HTTP.
 const REOPENING_CLIENTS: [LanguageCode; 4] =
     [LanguageCode::Java, LanguageCode::Cpp, LanguageCode::Http, LanguageCode::NodeJs];
 /// The clients that never read another stream. C# keeps its ended session, and Rust drops the reader of each new stream at once.
 const SINGLE_STREAM_CLIENTS: [LanguageCode; 2] = [LanguageCode::Dotnet, LanguageCode::Rust];
 
-/// Ends the calls that would keep a dismissed connection open.
+/// Ends the calls that would keep a shed connection open.
 ///
-/// The clients for Python and Go open a telemetry stream again only after five minutes, and get no transaction checks until then. If
-/// the group has only lost its majority, their old streams will work again sooner. The streams of C# and Rust never end here, because
-/// they are the only way on which these clients can get a check.
+/// Python and Go clients reopen a telemetry stream only after five minutes, and get no transaction checks until then.
+/// If the group has only lost its quorum, their old streams will work again sooner. C# and Rust streams are never
+/// ended: those clients could get no more checks.
 pub(super) async fn end_calls(shared: &EndpointState, clients: impl Fn() -> Vec<Arc<GrpcClient>>) {
     shared.refuses_receives.send_modify(|_| {});
     let end_streams = |should_end: fn(&LanguageCode) -> bool| {

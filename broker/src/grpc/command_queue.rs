@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use grpc::messages::TelemetryCommand;
 use parking_lot::Mutex;
 
-/// Commands that a client has not read yet.
+/// The most commands queued for one client.
 const COMMANDS_MAX: usize = 256;
 
 /// The commands of one stream.
@@ -23,7 +23,7 @@ struct Inner {
 }
 
 impl CommandQueue {
-    /// Adds a command; false if the client does not read them.
+    /// Adds a command; false if the queue is full.
     pub(super) fn push(&self, command: TelemetryCommand) -> bool {
         let mut inner = self.0.lock();
         if inner.commands.len() >= COMMANDS_MAX {

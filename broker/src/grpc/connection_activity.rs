@@ -1,6 +1,7 @@
-//! What the clients of one connection want and get, which decides whether a process that is cut off dismisses them (docs/adr/0091).
+//! Tracks whether a connection's clients are being served, so that a process that is cut off can shed them
+//! (docs/adr/0091).
 //!
-//! Always true: a connection stays while it is served, and while it carries only heartbeats and queries of routes.
+//! Invariant: a connection is not shed while it is served, or while it carries only heartbeats and route queries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,10 +14,10 @@ use tokio::time::{Instant, sleep};
 use super::endpoint_state::EndpointState;
 use crate::request::health::UNSERVED_TIMEOUT;
 
-/// How often the process, and then each of its connections, is looked at.
+/// How often the process and its connections are checked for shedding.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the clients of one connection have wanted and got since it was last looked at.
+/// The activity on one connection since the last check.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionActivity {
     has_called: AtomicBool,
@@ -37,16 +38,17 @@ impl ConnectionActivity {
         self.was_served.store(true, Relaxed);
     }
 
-    /// A receive keeps this while it is open. One that a lost leader holds fails only after its polling time.
+    /// Returns a guard to hold while a receive is open. A receive held by a lost leader fails only after its polling
+    /// time.
     pub(super) fn track_receive(&self) -> Arc<()> {
         Arc::clone(&self.receives)
     }
 
-    /// Returns when the connection has wanted a leader in vain for too long, while the process is cut off.
+    /// Returns once the connection's calls have gone unserved for too long while the process is cut off.
     pub(super) async fn wait_until_unserved(&self, shared: &EndpointState) {
         let mut is_cut_off = shared.is_cut_off.subscribe();
         loop {
-            // `shared` has the sender.
+            // Cannot fail: `shared` holds the sender.
             drop(is_cut_off.wait_for(|cut_off| *cut_off).await);
             self.has_called.store(false, Relaxed);
             self.was_served.store(false, Relaxed);

@@ -1,7 +1,7 @@
-//! Who a client is: it signs the time of each call.
+//! Parses the credentials of a call: a user name, and a signature of the call's timestamp.
 //!
-//! Always true: this module decides nothing. `admission.rs` has the signature of each call checked, and each broker checks it with
-//! each request. Source of the form: RocketMQ 5.5.0 `AuthenticationHeader`.
+//! Nothing is verified here: `admission.rs` has each call checked, and brokers check each request. Source of the
+//! format: RocketMQ 5.5.0 `AuthenticationHeader`.
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use grpc::CallContext;
@@ -19,7 +19,6 @@ pub(super) struct CallCredentials {
 }
 
 impl CallCredentials {
-    /// The user of a call.
     pub(super) fn from_call(call: &CallContext) -> Self {
         let Some((access_key, mac)) = call.authorization().and_then(parse_authorization) else {
             return Self::default();
@@ -39,7 +38,7 @@ impl CallCredentials {
     }
 }
 
-/// The name and the signature. Clients write the digits in either case.
+/// Returns the user name and the signature. Clients send upper or lower case hex.
 fn parse_authorization(header: &str) -> Option<(&str, Vec<u8>)> {
     let (_, fields) = header.split_once(' ')?;
     let field =

@@ -1,9 +1,9 @@
-//! The messages of one response to ReceiveMessage, while they are written.
+//! Streams the messages of one ReceiveMessage response.
 //!
-//! Always true:
+//! Invariants:
 //! - A message that was not completely written is visible again at once, and its delivery does not count as an attempt.
-//! - A push consumer's messages are renewed only if the whole response was written: clients discard a response that fails.
-//! - A message that exceeds gRPC's default limit is the only one in its response, so that a client with this limit loses no other.
+//! - A push consumer's leases are renewed only if the whole response was written: clients discard a failed response.
+//! - A message over gRPC's default size limit is sent alone, so that a client with this limit loses no other message.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,13 +25,14 @@ use crate::request::signed;
 
 /// With a longer body, a message may exceed the 4 MiB that gRPC's libraries accept by default.
 const BODY_BYTES_SAFE: usize = (4 << 20) - (64 << 10);
-/// The clients that keep this default. Node.js names itself HTTP.
+/// Clients that keep gRPC's default size limit. Node.js identifies as HTTP.
 const SIZE_LIMITED_CLIENTS: [LanguageCode; 3] =
     [LanguageCode::Http, LanguageCode::Dotnet, LanguageCode::Rust];
-/// When such a message comes again after its client has cancelled the call. That counts as an attempt, or it would come for ever.
+/// The redelivery delay of an oversized message whose client cancelled the call. It counts as an attempt, or redelivery
+/// would never end.
 const REFUSED_INVISIBLE_MS: i64 = 10_000;
 
-/// The messages that one pop has returned for a client. The connection asks for the next piece only when it has written the last one.
+/// The messages of one pop. The connection polls for the next stream item only after writing the previous one.
 pub(super) struct Delivery {
     context: Arc<DeliveryContext>,
     invisible_ms: i64,
@@ -45,7 +46,7 @@ pub(super) struct Delivery {
     is_oversized: bool,
 }
 
-/// The piece that the connection is writing.
+/// The stream item being written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DeliveryPhase {
     Status,
@@ -72,7 +73,7 @@ impl Delivery {
         }
     }
 
-    /// The pieces after the status: the messages, and the time of their delivery.
+    /// The stream items after the status: the messages, then the delivery timestamp.
     pub(super) fn into_stream(self, now_ms: i64) -> MessageStream<Content> {
         let next = move |mut delivery: Self| async move {
             if delivery.phase == DeliveryPhase::Timestamp {
@@ -111,8 +112,8 @@ impl Delivery {
         Some(message)
     }
 
-    /// Returns the unwritten messages, from this index on, to their broker. Where the client gets other messages of a lite topic, each
-    /// goes back by itself: a return takes back the lite topic's whole delivery.
+    /// Returns the unwritten messages from index `first` on to their broker. If the client gets other messages of the
+    /// same lite topic, each is excluded individually, because a return undoes the lite topic's whole delivery.
     fn return_from(&mut self, first: usize) {
         let rest: Vec<String> = self.unwritten.drain(first..).map(|popped| popped.handle).collect();
         let retained = || self.written.iter().chain(self.unwritten.iter().map(|popped| &popped.handle));
@@ -140,7 +141,7 @@ impl Delivery {
         spawn_return(client, group, topic, handle, action);
     }
 
-    /// The whole response is written.
+    /// Called once the whole response is written.
     fn complete(&mut self) {
         // A proxy may have buffered a message that its client then refuses.
         let is_refused = self.is_oversized && SIZE_LIMITED_CLIENTS.contains(&self.context.client.language);

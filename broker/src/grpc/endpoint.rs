@@ -23,11 +23,12 @@ use crate::config::Config;
 
 /// How long a stop waits for the endpoint's own tasks.
 const TASKS_STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Beyond the longest body: names, properties, and the other fields of a message.
+/// Allowance for a message's names, properties and other fields besides the body.
 const MESSAGE_OVERHEAD_BYTES: usize = 1 << 20;
-/// The shortest limit for a message. Source: gRPC's clients, which send up to 4 MiB whatever the server's limit is.
+/// The lower bound of the message size limit. Source: gRPC's clients, which send up to 4 MiB whatever the server's
+/// limit is.
 const MESSAGE_BYTES_MIN: usize = 8 << 20;
-/// The memory budget holds at least so many of the longest messages.
+/// The memory budget fits at least this many maximum-size messages.
 const MESSAGES_IN_BUDGET_MIN: usize = 16;
 
 impl Endpoint for EndpointServices {
@@ -49,7 +50,7 @@ impl Endpoint for EndpointServices {
 #[derive(Debug)]
 pub(crate) struct GrpcEndpoint {
     connections: ConnectionHandler,
-    /// Those that could be opened.
+    /// The ports that were bound successfully.
     ports: Vec<Server>,
     shared: Arc<EndpointState>,
     tasks: Tasks,
@@ -95,8 +96,8 @@ impl GrpcEndpoint {
         self.connections.drain();
     }
 
-    /// Stops delivering messages if no broker of the process is ready, so that its virtual IP is about to leave. A later response would
-    /// go into a dead connection, and hide its messages. Sends and acknowledgements continue.
+    /// Stops deliveries if no local broker is ready, because the virtual IP is about to move. A later response would go
+    /// to a dead connection and leave its messages invisible. Sends and acks continue.
     pub(crate) fn refuse_receives_unless_ready(&self) {
         if !self.shared.parts.health.is_ready() {
             self.shared.refuses_receives.send_replace(true);
@@ -127,7 +128,7 @@ impl GrpcEndpoint {
         Ok(Some(address))
     }
 
-    /// Answers what waits, and sends clients to other endpoints.
+    /// Completes waiting calls, and sends clients to other endpoints.
     pub(crate) async fn stop(self) {
         self.stopping.send_replace(true);
         self.shared.refuses_receives.send_modify(|_| {});
@@ -141,7 +142,7 @@ impl GrpcEndpoint {
 /// The port that a configuration names.
 fn server_config(config: &Config) -> Option<ServerConfig> {
     let keys = &config.broker;
-    // A broker on a free port is one of several on this machine, such as those of a test.
+    // A broker on an ephemeral port shares its machine with others, as in tests.
     let port = match (keys.grpc_server_port, keys.listen_port) {
         (0, _) => return None,
         (_, 0) => 0,

@@ -16,13 +16,13 @@ use crate::config::LiveConfig;
 use crate::request::health::ProcessHealth;
 use crate::stats::RefusalRecorder;
 
-/// The number of counters for turns. Groups that share one still take turns.
+/// The number of round-robin counters. Groups that share one still rotate.
 const COUNTERS: usize = 1_024;
 
 /// What an endpoint needs of its process.
 #[derive(Debug)]
 pub(crate) struct GrpcParts {
-    /// That of the first broker, or of `mqproxy`.
+    /// The configuration of the first broker, or of `mqproxy`.
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
     pub(crate) network: Network,
@@ -35,10 +35,9 @@ pub(crate) struct GrpcParts {
 #[derive(Debug)]
 pub(super) struct EndpointState {
     pub(super) parts: GrpcParts,
-    /// The brokers, and the way to each.
     pub(super) cluster: Arc<ClusterView>,
     pub(super) allowed_hosts: AllowedHosts,
-    /// `None` where clients need no user.
+    /// `None` if authentication is off.
     pub(super) authenticator: Option<Arc<Authenticator>>,
     /// Which broker name a group's next receive begins with.
     pub(super) round_robin: RoundRobinCounters,
@@ -48,7 +47,7 @@ pub(super) struct EndpointState {
     pub(super) stopping: watch::Receiver<bool>,
     /// True once new receives are refused. Each notification ends the receives that wait.
     pub(super) refuses_receives: watch::Sender<bool>,
-    /// Whether the process is cut off, and a balancer would give its clients another one.
+    /// Whether the process is cut off from its leaders, so its clients should move to another endpoint.
     pub(super) is_cut_off: watch::Sender<bool>,
 }
 
@@ -76,24 +75,25 @@ impl EndpointState {
         self.cluster.local_brokers().next().map_or(&self.own_refusals, |broker| broker.dispatcher.refusals())
     }
 
-    /// Returns when a receive must end, so that its client asks another endpoint.
+    /// Returns when a receive must end, so that its client tries another endpoint.
     pub(super) async fn receives_interrupted(&self) {
         let mut refuses = self.refuses_receives.subscribe();
         let has_ended = *refuses.borrow() || *self.stopping.borrow();
         if !has_ended {
-            // This holds the sender.
+            // Cannot fail: `self` holds the sender.
             let _ = refuses.changed().await;
         }
     }
 
-    /// Comes when the endpoint stops.
+    /// Returns when the endpoint stops.
     pub(super) async fn wait_for_stop(&self) {
-        // The sender goes when everything has ended.
+        // An error also means that the endpoint has stopped.
         let _ = self.stopping.clone().wait_for(|stopping| *stopping).await;
     }
 }
 
-/// The machines that every broker of the process serves. Each port of the endpoint reaches all of them, so the weakest TLS counts.
+/// The hosts that every local broker allows. Each port of the endpoint reaches all brokers, so the weakest TLS setting
+/// counts.
 fn strictest_allowed_hosts(parts: &GrpcParts, brokers: &[LocalBroker]) -> AllowedHosts {
     let first = parts.config.get();
     let mut configs = Vec::from_iter(brokers.iter().map(|broker| broker.parts.config.get()));

@@ -7,16 +7,16 @@ use protocol::tags::TagExpression;
 use super::status::{CallResult, refused};
 use crate::consume::pop::TagSet;
 
-/// Which messages a consumer wants.
+/// A consumer's parsed filter expression.
 pub(super) struct SubscriptionFilter {
-    /// The language of the expression, in the remoting protocol's words.
+    /// The expression type, as named in the remoting protocol.
     pub(super) kind: &'static str,
     pub(super) expression: String,
     pub(super) tags: TagSet,
 }
 
 impl SubscriptionFilter {
-    /// Reads the expression of a request; without one the consumer wants all.
+    /// Parses a request's expression; `None` matches all messages.
     pub(super) fn from_expression(filter: Option<FilterExpression>) -> CallResult<Self> {
         let FilterExpression { r#type, expression } = filter.unwrap_or_default();
         if r#type == FilterType::Sql as i32 {
@@ -28,13 +28,12 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether settings with this expression have the same filter.
+    /// Whether `other` is the same filter.
     pub(super) fn equals(&self, other: &FilterExpression) -> bool {
         let is_sql = other.r#type == FilterType::Sql as i32;
         is_sql == (self.kind == EXPRESSION_SQL92) && other.expression == self.expression
     }
 
-    /// The filter as settings have it.
     pub(super) fn to_expression(&self) -> FilterExpression {
         let kind = if self.kind == EXPRESSION_SQL92 { FilterType::Sql } else { FilterType::Tag };
         FilterExpression { r#type: kind as i32, expression: self.expression.clone() }
@@ -46,7 +45,7 @@ pub(super) fn is_for_topic(entry: &SubscriptionEntry, topic: &str) -> bool {
     entry.topic.as_ref().is_some_and(|own| own.name == topic)
 }
 
-/// The subscriptions of a consumer. One that cannot be read is left out here; its receives are refused.
+/// The subscriptions of a consumer. An invalid one is omitted; its receives are refused.
 pub(super) fn subscriptions(subscription: &Subscription) -> Vec<SubscriptionData> {
     let entries = subscription.subscriptions.iter().filter_map(|entry| {
         let topic = entry.topic.clone().unwrap_or_default().name;

@@ -1,5 +1,5 @@
-//! The pairs of user and client id that have authenticated lately. Such a client does not queue behind wrong passwords that others
-//! try for its user (`admission.rs`).
+//! The recently authenticated pairs of user and client id. These clients do not queue behind failed logins for their
+//! user (`admission.rs`).
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 
 use super::status::{CallResult, refused};
 
-/// An id is forgotten after two of these without a call. Clients send a heartbeat every 10 to 30 s.
+/// An id is evicted after two intervals without a call. Clients send a heartbeat every 10 to 30 s.
 const GENERATION_INTERVAL: Duration = Duration::from_secs(120);
 /// The most ids that one user may use in a generation.
 const IDS_MAX: usize = 100_000;
 
-/// The authenticated clients of one endpoint. It keeps hashes, whose key clients do not know, so that long names take no memory.
+/// The authenticated clients of one endpoint. Stores keyed hashes, so that long names take no memory.
 #[derive(Debug, Default)]
 pub(super) struct KnownClients {
     hasher: RandomState,
@@ -47,12 +47,12 @@ impl Generations {
 }
 
 impl KnownClients {
-    /// Whether the id is known as one of this user.
+    /// Whether this user has recently authenticated with this client id.
     pub(super) fn contains(&self, user: &str, id: &str) -> bool {
         self.generations.lock().contains(self.hasher.hash_one((user, id)))
     }
 
-    /// Notes that an authenticated user uses an id. A call without an id is ignored.
+    /// Records an authenticated user's client id. An empty id is ignored.
     pub(super) fn insert(&self, id: &str, user: &str, now: Instant) -> CallResult<()> {
         if id.is_empty() {
             return Ok(());

@@ -1,7 +1,8 @@
-//! Confirms the deliveries that have reached their push consumer, so that its heartbeats renew them (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Confirms to the leader that a delivery has reached its push consumer, so that heartbeats renew its lease
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
-//! Always true: a delivery is confirmed only after the other end of the connection has read its whole response. Most are acknowledged
-//! within a second, and cost no request.
+//! Invariant: a delivery is confirmed only after the peer has read the whole response. Most are acknowledged within a
+//! second, and need no confirmation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use super::lite::ConsumeSource;
 use super::status::CallResult;
 use crate::consume::pop::LeaseAction;
 
-/// The invisible time of a push consumer's message until it is renewed. It outlasts the 30 s between two heartbeats of Rust's client.
-/// A long poll of a dead connection may take a message 20 s after the break, and that returns within a minute of the break too.
+/// The invisible time of a push consumer's message until its first renewal. It exceeds the Rust client's 30 s heartbeat
+/// interval. A dead connection's long poll may pop a message 20 s after the break, which is still redelivered within a
+/// minute of the break.
 pub(super) const FIRST_LEASE: Duration = Duration::from_secs(37);
 /// How long a delivery waits for its acknowledgement before it is confirmed, and how often that is checked.
 const CONFIRM_DELAY: Duration = Duration::from_secs(1);
@@ -31,7 +33,7 @@ const IN_FLIGHT_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct LeaseConfirmations(Mutex<BTreeMap<Arc<str>, ContextsByHandle>>);
 
-/// A handle is in the response to each copy of a receive, and one of them may be on a dead connection.
+/// A retried receive gets the same handles, so a handle can be in several responses, some on dead connections.
 type ContextsByHandle = BTreeMap<String, Vec<Arc<DeliveryContext>>>;
 
 /// What the messages of one response have in common.
@@ -44,7 +46,7 @@ pub(super) struct DeliveryContext {
     pub(super) source: ConsumeSource,
     /// When the broker's response came.
     pub(super) popped_at: Instant,
-    /// `None` behind nginx, where a response that is written counts as arrived. Also for a simple consumer.
+    /// `None` for a simple consumer, and behind nginx, where a written response counts as read.
     pub(super) read_receipt: Option<ReadReceipt>,
 }
 
@@ -108,7 +110,8 @@ impl LeaseConfirmations {
         self.0.lock().retain(|_, pending| {
             let first = due.len();
             pending.retain(|handle, contexts| {
-                // A proxy has read the copies for all connections of the client, and any of those may be the live one.
+                // A proxy has read the duplicate responses for all of the client's connections, and any of them may be
+                // the live one.
                 while let Some(context) = contexts.iter().find(|context| context.is_due(now)).cloned() {
                     contexts.retain(|other| other.client.proxy_connection != context.client.proxy_connection);
                     match due[first..].iter_mut().find(|other| Arc::ptr_eq(&other.context, &context)) {
@@ -124,7 +127,7 @@ impl LeaseConfirmations {
         due
     }
 
-    /// A confirmation that fails is repeated for as long as the first lease lasts.
+    /// Sends a confirmation; on failure it is retried until the first lease expires.
     async fn confirm(&self, confirmation: Confirmation, runtime: &Runtime) {
         let Confirmation { context, handles } = confirmation;
         let has_failed = context.report(LeaseAction::Confirm, &handles).await.is_err();

@@ -1,4 +1,5 @@
-//! Tells leaders what they need for the leases of push consumers (`pop/leases.rs`), and returns messages that reached no client.
+//! Reports lease actions of push consumers to the leaders (`pop/leases.rs`), and returns messages that reached no
+//! client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +14,15 @@ use super::lite::ConsumeSource;
 use super::status::CallResult;
 use crate::consume::pop::{DeliveredMessage, LeaseAction, VIA};
 
-/// The clients that repeat their attempt id after any failure, and so get a lost response again. Node.js names itself HTTP.
+/// Clients that reuse their attempt id after any failure, and so get a lost response again. Node.js identifies as HTTP.
 const ATTEMPT_REUSING_CLIENTS: [LanguageCode; 3] =
     [LanguageCode::Python, LanguageCode::Http, LanguageCode::Cpp];
-/// By then every endpoint has confirmed what it wrote before the break.
+/// Time for every endpoint to confirm what it wrote before the connection broke.
 const REVOKE_DELAY: Duration = Duration::from_secs(3);
 
-/// The client as the holder of what a receive gets, which names so many addresses of the endpoint. Its leases are tied to its
-/// connection to a proxy only if it needs that, and if its heartbeats are sure to use that connection. Those of Node.js do not, nor
-/// those of Go and Rust with several addresses.
+/// The client as lease owner for a receive that lists `addresses` endpoint addresses. Leases are tied to the client's
+/// connection to a proxy only if the client needs that and its heartbeats are sure to use that connection. Node.js
+/// heartbeats do not, nor do Go's and Rust's with several addresses.
 pub(super) fn client_for_receive(client: Arc<GrpcClient>, addresses: usize) -> Arc<GrpcClient> {
     if client.proxy_connection.is_none()
         || (addresses <= 1 && !ATTEMPT_REUSING_CLIENTS.contains(&client.language))
@@ -35,8 +36,8 @@ pub(super) fn client_for_receive(client: Arc<GrpcClient>, addresses: usize) -> A
     })
 }
 
-/// Takes the end of a telemetry stream, or its replacement. Behind nginx these are signs that the client's own connection
-/// has broken, and with it perhaps a response that nginx had read.
+/// Revokes the latest leases after a telemetry stream ends or is replaced. Behind nginx, this suggests that the
+/// client's connection broke, perhaps losing a response that nginx had read.
 pub(super) fn revoke_latest(client: &Arc<GrpcClient>) {
     let Some(kind) = client.roles.lock().kind.filter(|kind| !is_pull_style(*kind)) else { return };
     if !client.is_behind_nginx
@@ -60,7 +61,7 @@ pub(super) fn revoke_latest(client: &Arc<GrpcClient>) {
     }));
 }
 
-/// Reports a consumer to every broker name. Where that fails, its messages keep their invisible time.
+/// Reports a lease action to every broker name. Where that fails, messages keep their invisible time.
 pub(super) async fn report_to_all(
     client: &Arc<GrpcClient>,
     group: &str,
@@ -72,7 +73,7 @@ pub(super) async fn report_to_all(
     let _ = client.broadcast(report_one).await;
 }
 
-/// Reports to one broker name. Some actions concern the messages of a topic that have these handles.
+/// Reports a lease action to one broker name. Some actions apply to `handles` in `topic`.
 pub(super) async fn report(
     client: &Arc<GrpcClient>,
     broker: &str,

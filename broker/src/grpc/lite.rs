@@ -1,6 +1,6 @@
-//! Which calls are those of lite consumers.
+//! Distinguishes the calls of lite consumers from ordinary ones.
 //!
-//! Always true: a receive is lite if its group is, and an acknowledgement is lite if its handle is. So neither needs the client's
+//! Invariant: a receive is lite if its group is, and an ack is lite if its handle is. So neither needs the client's
 //! settings.
 
 use grpc::messages::{ClientType, Code, Subscription};
@@ -10,7 +10,7 @@ use super::cluster::TopicRoute;
 use super::status::{CallResult, refused};
 use crate::metadata::consumer_group::Group;
 
-/// What a consumer gets its messages from. Brokers have other requests for each.
+/// What a consumer reads from. Each source has its own broker requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConsumeSource {
     /// The queues of a topic.
@@ -20,7 +20,6 @@ pub(super) enum ConsumeSource {
 }
 
 impl ConsumeSource {
-    /// That of a client of this type.
     pub(super) fn for_client_type(kind: ClientType) -> Self {
         match kind {
             ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer => Self::LiteTopics,
@@ -28,8 +27,8 @@ impl ConsumeSource {
         }
     }
 
-    /// That of a receive, given its group if that is at hand. An ordinary group reads all messages of a parent, and a parent that
-    /// has got another type keeps its lite topics.
+    /// The source of a receive; `cached` is its group, if known. The group decides: an ordinary group reads all
+    /// messages of a parent topic, and a parent whose type changed keeps its lite topics.
     pub(super) async fn for_receive(
         client: &GrpcClient,
         name: &str,
@@ -72,12 +71,12 @@ pub(super) fn check_settings(
     other.map_or(Ok(()), |topic| Err(wrong_parent_error(name, &lite.parent, &topic.name)))
 }
 
-/// The words for a lite consumer in an ordinary group.
+/// The error text for a lite consumer in an ordinary group.
 pub(super) fn not_lite_group_error(group: &str) -> String {
     format!("{group} is no lite group; create it on every broker with the attribute lite.bind.topic")
 }
 
-/// The words for a topic that is not the parent of a lite group.
+/// The error text for a topic that is not the lite group's parent.
 pub(super) fn wrong_parent_error(group: &str, parent: &str, topic: &str) -> String {
     format!("the lite group {group} is bound to the topic {parent}, not to {topic}")
 }

@@ -1,12 +1,13 @@
-//! SyncLiteSubscription, and the end of a lite consumer.
+//! SyncLiteSubscription, and the termination of a lite consumer.
 //!
-//! Always true:
-//! - Every broker name of the parent gets every call: a lite topic has older messages elsewhere if the parent's queues have changed.
-//! - A call succeeds without a broker name only if the client's next COMPLETE_ADD, 30 s later at most, makes up for all of it. That
-//!   call neither evicts nor moves an offset.
-//! - A client hears of an eviction only from the broker name that gets the lite topic's messages. The others may have seen two
-//!   subscriptions in the other order, and follow with the clients' next COMPLETE_ADD.
-//! - Only the client ends its set. Its telemetry stream also breaks when an endpoint dies.
+//! Invariants:
+//! - Every broker name of the parent topic gets every call: after the parent's queues change, a lite topic has older
+//!   messages elsewhere.
+//! - A call succeeds despite a failed broker name only if the client's next COMPLETE_ADD, within 30 s, fully repairs
+//!   it. COMPLETE_ADD neither evicts nor moves an offset.
+//! - Only the broker name that gets a lite topic's messages may notify a client of an eviction. The others may have
+//!   seen two subscriptions in reverse order, and converge at the next COMPLETE_ADD.
+//! - Only the client ends its subscription set; its telemetry stream also breaks when an endpoint dies.
 
 use std::sync::Arc;
 
@@ -68,7 +69,8 @@ fn is_sent_to(route: &TopicRoute, lite_topic: &str, broker: &str) -> bool {
     route.select_queue(Some(lite_topic), "").is_none_or(|(target, _)| **target == *broker)
 }
 
-/// Whether a client is to get this NOTIFY_UNSUBSCRIBE_LITE of a broker name. In doubt it is not: its next COMPLETE_ADD causes another.
+/// Whether to forward this NOTIFY_UNSUBSCRIBE_LITE to the client. False if unsure: the next COMPLETE_ADD triggers
+/// another.
 pub(super) async fn decides_eviction(
     client: &GrpcClient,
     broker: &str,
@@ -83,8 +85,8 @@ pub(super) async fn decides_eviction(
     route.is_ok_and(|route| is_sent_to(&route, field(light_queue::LITE_TOPIC_FIELD), broker))
 }
 
-/// Ends the set of a client that terminates, and releases its messages, if the group is a lite one. A broker name that misses this
-/// ends the set when the client has been silent for long enough.
+/// Removes a terminating lite consumer's subscriptions and releases its messages. A broker name that misses this
+/// removes them after an idle timeout.
 pub(super) async fn terminate(client: &Arc<GrpcClient>, name: &str) {
     let kind = client.roles.lock().kind;
     if kind.is_some_and(|kind| {
@@ -103,7 +105,7 @@ pub(super) async fn terminate(client: &Arc<GrpcClient>, name: &str) {
         ..LiteSubscription::default()
     });
     let end = |broker: Arc<str>| async move {
-        // In this order, or a receive of the client that still waits would take the messages again.
+        // Unsubscribe first, or a pending receive of the client would pop the messages again.
         call_broker(client, &broker, remove).await?;
         leases::report(client, &broker, name, ConsumeSource::LiteTopics, LeaseAction::Release, "", &[]).await
     };

@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use super::settings::POLLING_MAX;
 
-/// The answer leaves so long before the client gives up. Rust's client gives up when its polling time is over.
+/// How long before the client's deadline the response is sent. The Rust client's deadline equals its polling time.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
-/// How long a call may wait for messages: as long as its client asks, and not until the client gives up.
+/// How long a call may wait for messages: the requested time, capped to end before the client's deadline.
 pub(super) fn polling_time(requested: Duration, timeout: Option<Duration>) -> Duration {
     let polling = requested.min(to_std_duration(POLLING_MAX));
     timeout.map_or(polling, |timeout| polling.min(timeout.saturating_sub(DEADLINE_MARGIN)))
 }
 
-/// The polling time of a client that names none. Its deadline is its polling time and its time for a request together, and half of the
-/// latter is left for the answer. Source: RocketMQ 5.5.0 `ReceiveMessageActivity`.
+/// The polling time of a client that specifies none. Its deadline is its polling time plus its request timeout; half of
+/// the latter is left for the response. Source: RocketMQ 5.5.0 `ReceiveMessageActivity`.
 pub(super) fn default_polling_time(timeout: Option<Duration>, request_timeout: Option<Duration>) -> Duration {
     let response_margin = request_timeout.unwrap_or_default() / 2;
     timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(response_margin).max(timeout / 2))
 }
 
-/// A negative time is none.
+/// A negative duration becomes zero.
 pub(super) fn to_std_duration(time: grpc::messages::Duration) -> Duration {
     Duration::from_millis(u64::try_from(time.ms()).unwrap_or(0))
 }

@@ -1,12 +1,12 @@
-//! The endpoint of RocketMQ's 5.x clients, which speak gRPC.
+//! The gRPC endpoint for RocketMQ 5.x clients.
 //!
-//! Always true:
-//! - A process has one endpoint, and it serves every topic of the cluster.
-//! - A call becomes the requests that a client of the remoting protocol would send, each for one broker name, and they pass that
-//!   broker's gate. So permissions, forwarding to the leader, limits and statistics are the same.
-//! - No call needs an earlier one. A client may use any endpoint, and another one for its next call: everything that a call needs
-//!   is in it, or in the tables of topics and groups.
-//! - A client's commands and registration come from its telemetry stream and its heartbeats. Both may be missing.
+//! Invariants:
+//! - A process has one endpoint, which serves every topic of the cluster.
+//! - A call is translated into remoting requests, each for one broker name, which go through that broker's dispatcher.
+//!   So permissions, forwarding to the leader, limits and statistics are the same as for remoting clients.
+//! - Calls are independent, so a client may switch endpoints between them. All that a call needs is in the call, or in
+//!   the topic and group metadata.
+//! - A client's commands and registration depend on its telemetry stream and its heartbeats. Both may be missing.
 
 mod acknowledge;
 mod admission;

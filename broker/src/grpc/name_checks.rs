@@ -1,11 +1,11 @@
-//! Checks the names in a request, before anything is kept or copied under them.
+//! Validates the names in a request before they are stored or copied.
 
 use grpc::messages::{Code, Resource};
 use protocol::topic;
 
 use super::status::{CallResult, refused};
 
-/// Refuses a name that no topic can have, and the broker's own topics.
+/// Rejects invalid topic names and system topics.
 pub(super) fn check_topic(name: &str) -> CallResult<()> {
     if let Err(error) = topic::validate(name) {
         return refused(Code::IllegalTopic, error.to_string());
@@ -16,7 +16,7 @@ pub(super) fn check_topic(name: &str) -> CallResult<()> {
     Ok(())
 }
 
-/// Refuses a name that no group can have.
+/// Rejects invalid group names.
 pub(super) fn check_group(name: &str) -> CallResult<()> {
     topic::validate_group(name).or_else(|error| refused(Code::IllegalConsumerGroup, error.to_string()))
 }

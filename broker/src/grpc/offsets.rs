@@ -1,4 +1,4 @@
-//! PullMessage, UpdateOffset, GetOffset and QueryOffset: for consumers that keep their own place in each queue.
+//! PullMessage, UpdateOffset, GetOffset and QueryOffset: for consumers that manage their own offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::settings::BATCH_MAX;
 use super::status::{CallResult, refused, response_header, status_from_response};
 use super::stored_message::convert_record;
 
-/// The broker name, the topic and the number of a queue. A topic on one broker name needs no name.
+/// Returns a queue's broker name, topic and id. The broker name is optional if the topic has only one.
 async fn resolve_queue(
     client: &GrpcClient,
     queue: Option<MessageQueue>,
@@ -111,7 +111,7 @@ pub(super) async fn query(client: &Arc<GrpcClient>, request: QueryOffsetRequest)
         }
     };
     let response = client.call_checked(&broker, command).await?;
-    // All three answers have the offset under the same name.
+    // All three responses name the offset field alike.
     Ok(response_header::<GetMaxOffsetResponseHeader>(&response)?.offset)
 }
 

@@ -1,12 +1,12 @@
-//! The broker names that one receive takes its messages from.
+//! Pops the messages of one receive from the broker names of its topic.
 //!
-//! Always true:
-//! - A receive covers every broker name of its topic, whichever one the client has named: a client's route may be old.
-//! - Only one pop of a receive is in flight, so no message is taken that the client will not get. With several broker names it does
-//!   not wait: the receive waits with NOTIFICATION, which takes nothing, at all of them at once.
-//! - An attempt id has one delivery among all broker names: before a pop, a push consumer's receive asks whether another copy of it has
-//!   got messages.
-//! - A group's receives begin at each broker name in turn, so that a backlog on one does not starve the others.
+//! Invariants:
+//! - A receive covers every broker name of its topic, whichever one the client named: its route may be stale.
+//! - A receive has at most one pop in flight, so it pops no message that the client will not get. With several broker
+//!   names, pops do not wait; the receive long-polls all of them with NOTIFICATION, which pops nothing.
+//! - An attempt id has one delivery across all broker names: before a pop, a push consumer's receive checks whether a
+//!   duplicate of it got messages.
+//! - A group's receives start at each broker name in turn, so that a backlog on one does not starve the others.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,9 +26,9 @@ use super::cluster::{TopicRoute, Upstream};
 use super::pop_request::PopRequest;
 use super::status::{CallResult, is_transient, refused, response_header};
 
-/// The pause before a broker name that has failed is asked again.
+/// The delay before retrying a failed broker name.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
-/// The longest pause before a broker name is asked again that announces messages and has none for this receive.
+/// The longest backoff after a broker name announces messages but has none for this receive.
 const SPURIOUS_WAKEUP_BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// How long a broker name may take to say whether it has served an attempt id.
 const REPLAY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -36,8 +36,8 @@ const REPLAY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The response that ends a receive, and the broker name that gave it.
 pub(super) type PopResponse = (Arc<str>, RemotingCommand);
 
-/// Pops from the broker names of a topic; `None` if none has a message until `until`. A receive that names no broker is not made
-/// from a route: it is for the brokers of this process if they have the topic, as with RocketMQ's proxy in local mode.
+/// Pops from the broker names of a topic; `None` if no message arrives by `deadline`. A receive that names no broker
+/// uses only the local brokers if they have the topic, like RocketMQ's proxy in local mode.
 pub(super) async fn pop(
     client: &Arc<GrpcClient>,
     route: &TopicRoute,
@@ -75,7 +75,7 @@ fn rotated_brokers<'a>(
     let readable = route.entries.iter().filter(|entry| entry.read_queues > 0);
     let mut brokers: Vec<_> = readable.map(|entry| &entry.broker).collect();
     if brokers.is_empty() {
-        // Its refusal has the reason.
+        // Let a broker refuse the pop, with its reason.
         return vec![&route.entries[0].broker];
     }
     if !names_broker && brokers.iter().any(|broker| broker.replica().is_some()) {
@@ -94,8 +94,8 @@ fn rotated_brokers<'a>(
     brokers
 }
 
-/// Long-polls a topic's only broker name. A pop whose link breaks is repeated once over the next link: after an error, clients pause
-/// for a second.
+/// Long-polls a topic's only broker name. If the link breaks, the pop is retried once, because clients pause for a
+/// second after an error.
 async fn pop_from_only(
     client: &Arc<GrpcClient>,
     broker: &Upstream,
@@ -148,7 +148,7 @@ async fn pop_from_any(
     let remaining = || deadline.saturating_duration_since(client.shared.parts.runtime.now());
     while !remaining().is_zero()
         && let Ok(Some((broker, misses))) = timeout(remaining(), watched.next()).await
-        // After a pause of this process the client may have given the call up.
+        // After a pause of this process, the client may have timed out.
         && !remaining().is_zero()
     {
         if let Some(earlier) = find_earlier_delivery(client, &brokers, pop_request).await {
@@ -169,7 +169,7 @@ async fn pop_from_any(
     }
 }
 
-/// The broker name at which another copy of the receive has got messages.
+/// The broker name that has already served this receive's attempt id.
 async fn find_earlier_delivery<'a>(
     client: &Arc<GrpcClient>,
     brokers: &[&'a Arc<Upstream>],

@@ -1,4 +1,4 @@
-//! The requests that a receive becomes, and their responses.
+//! The remoting requests that a receive is translated into, and their responses.
 
 use protocol::header::{NotificationRequestHeader, PopLiteMessageRequestHeader, PopMessageRequestHeader};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
@@ -11,7 +11,7 @@ use crate::clients::relay;
 use crate::consume::lite;
 use crate::consume::pop::ProxiedCall;
 
-/// What a receive asks of each broker name.
+/// The pop that a receive sends to each broker name.
 #[derive(Debug, Clone)]
 pub(super) struct PopRequest {
     pub(super) header: PopMessageRequestHeader,
@@ -21,7 +21,7 @@ pub(super) struct PopRequest {
 }
 
 impl PopRequest {
-    /// The request that takes messages.
+    /// The request that pops messages.
     pub(super) fn request(&self, client: &GrpcClient) -> RemotingCommand {
         let pop = &self.header;
         let request = match self.source {
@@ -51,14 +51,15 @@ impl PopRequest {
         }
     }
 
-    /// The request that asks what its attempt id has got before, and takes nothing else; `None` unless it is a push consumer's, and has one.
+    /// A request that only replays the attempt id's earlier delivery; `None` except for a push consumer with an attempt
+    /// id.
     pub(super) fn replay_request(&self, client: &GrpcClient) -> Option<RemotingCommand> {
         self.header.held_by.as_ref().and(self.header.attempt_id.as_ref()).filter(|id| !id.is_empty())?;
         let header = PopMessageRequestHeader { max_msg_nums: 0, poll_time: 0, ..self.header.clone() };
         Some(Self { header, source: self.source, proxied: self.proxied }.request(client))
     }
 
-    /// The request that waits for messages, and takes none.
+    /// The NOTIFICATION request, which waits for messages without popping them.
     pub(super) fn notification(&self, client: &GrpcClient, poll_time: i64) -> RemotingCommand {
         let pop = &self.header;
         let header = NotificationRequestHeader {
@@ -80,7 +81,8 @@ impl PopRequest {
         }
     }
 
-    /// A response that ends the receive: it has messages, or says that the attempt id has had them. `None` if the broker has none.
+    /// Returns the response if it ends the receive: it has messages, or its attempt id is finished. `None` if the
+    /// broker has no messages.
     pub(super) fn final_response(
         &self,
         response: RemotingCommand,
@@ -97,7 +99,7 @@ impl PopRequest {
         }
     }
 
-    /// The messages of such a response.
+    /// The messages in a pop response.
     pub(super) fn messages(&self, response: &RemotingCommand, broker: &str) -> Vec<PoppedMessage> {
         match self.source {
             ConsumeSource::Queues => PoppedMessage::from_pop_response(response, broker),

@@ -6,14 +6,14 @@ use protocol::header::{PopLiteMessageResponseHeader, PopMessageResponseHeader};
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, properties};
 
-/// A message on its way to a consumer.
+/// A message being delivered to a consumer.
 #[derive(Debug)]
 pub(super) struct PoppedMessage {
     pub(super) record: Bytes,
     pub(super) handle: String,
     /// Its offset in its queue or its lite topic.
     pub(super) offset: u64,
-    /// The number of the delivery, where the record does not have it.
+    /// The delivery attempt, if the record does not carry it.
     pub(super) attempt: Option<i32>,
 }
 

@@ -1,6 +1,6 @@
 //! ReceiveMessage.
 //!
-//! Always true: a client gets a status first, and only messages that pass its filter, which the brokers apply.
+//! Invariant: a client gets a status first, then only messages that match its filter, which the brokers apply.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,17 +32,17 @@ use super::{leases, pop_fan_out};
 use crate::clients::relay::ClientEvent;
 use crate::consume::pop::{ProxiedCall, SUPERSEDED};
 
-/// The shortest time for which a receive hides its messages. Source: RocketMQ 5.5.0 `ProxyConfig`.
+/// The minimum invisible time of a receive. Source: RocketMQ 5.5.0 `ProxyConfig`.
 const INVISIBLE_MS_MIN: i64 = 10_000;
-/// How long an empty response waits that another receive with its attempt id would get at once.
+/// Delays an empty response that a retry with the same attempt id would get again immediately.
 const SAME_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
-/// How long the empty response to a simple consumer waits while receives are refused. The consumer asks again at once.
+/// Delays the empty response to a simple consumer while receives are refused, because it retries immediately.
 const REFUSED_DELAY: Duration = Duration::from_millis(500);
-/// How long a push consumer may still begin receives after it has said that it shuts down.
+/// How long after NotifyClientTermination a push consumer's new receives count as abandoned.
 const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// A request, checked.
+/// A validated ReceiveMessage request.
 struct ReceiveCall {
     pop: PopRequest,
     filter: SubscriptionFilter,
@@ -51,12 +51,12 @@ struct ReceiveCall {
     read_receipt: Option<ReadReceipt>,
     started_at: Instant,
     polling: Duration,
-    /// Whether it was made from a route or an assignment.
+    /// Whether the request names a broker, from a route or an assignment.
     names_broker: bool,
     _activity_guard: Arc<()>,
 }
 
-/// ReceiveMessage. Most calls wait for a long time: their future has only what they need meanwhile.
+/// ReceiveMessage. Most calls are long polls, so the future is kept small.
 pub(super) fn receive(
     confirmations: &Arc<LeaseConfirmations>,
     client: Arc<GrpcClient>,
@@ -129,7 +129,7 @@ fn parse_request(
     let header = PopMessageRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),
-        // All queues: a client has a call for each of them, and messages of one must not wait for its turn.
+        // All queues: a client has one call per queue, and messages must not wait for their queue's call.
         queue_id: -1,
         max_msg_nums: request.batch_size.clamp(1, BATCH_MAX),
         invisible_time: invisible_ms,
@@ -172,7 +172,7 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
     loop {
         if *shared.refuses_receives.borrow() {
             if receive.confirmations.is_some() {
-                // After an error, a push consumer asks again in a second, and so notices that the address has moved.
+                // After an error, a push consumer retries in a second, and so notices that the address has moved.
                 return refused(Code::InternalServerError, "the endpoint is shutting down; receive again");
             }
             let delay = REFUSED_DELAY.min(receive.polling);
@@ -197,7 +197,7 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
             };
             let confirmations = receive.confirmations.filter(|_| !response.ext_fields.contains(SUPERSEDED));
             let delivery = Delivery::new(context, messages, receive.pop.header.invisible_time, confirmations);
-            // A delivery that is dropped goes back to the broker, and is no attempt.
+            // Dropping a delivery returns its messages without counting an attempt.
             return if is_abandoned {
                 refused(Code::MessageNotFound, "the client has shut down")
             } else {
@@ -215,8 +215,8 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
     refused(Code::MessageNotFound, "no new message")
 }
 
-/// Whether a push consumer has shut down and left this receive open, as Python's does. The receive would take the messages that the
-/// consumer has just handed back.
+/// Whether a push consumer has shut down and left this receive open, as Python's does. The receive would pop the
+/// messages that the consumer just released.
 fn is_abandoned(client: &GrpcClient, receive: &ReceiveCall) -> bool {
     receive.confirmations.is_some()
         && client
@@ -226,8 +226,8 @@ fn is_abandoned(client: &GrpcClient, receive: &ReceiveCall) -> bool {
             .is_some_and(|at| receive.started_at < at + TERMINATION_GRACE_PERIOD)
 }
 
-/// Makes a receive's filter that of its client, and reports it to all broker names; `None` if nothing changes. A client that
-/// subscribes after its start names the filter in its settings only minutes later. Without the settings, the heartbeats report it.
+/// Stores a receive's filter and reports it to all broker names; `None` if no report is sent. A client that subscribes
+/// after startup updates its settings only minutes later. If the settings are missing, heartbeats report the filter.
 fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<JoinHandle<()>> {
     let topic = receive.pop.header.topic.as_str();
     let mut roles = client.roles.lock();
@@ -257,7 +257,7 @@ fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<
     })))
 }
 
-/// Fits a receive to its group.
+/// Sets a receive's source and ordering from its group.
 async fn choose_source(client: &GrpcClient, route: &TopicRoute, receive: &mut ReceiveCall) -> CallResult<()> {
     let name = receive.pop.header.consumer_group.as_str();
     let group = client.shared.cluster.cached_group_for_route(name, route);

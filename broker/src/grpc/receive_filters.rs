@@ -1,5 +1,6 @@
-//! The filters of a client's receives on a connection that lacks its settings. Python's and Go's clients send those only minutes
-//! after a reconnect. Its heartbeats report these filters to all broker names, however seldom it receives from each.
+//! The filters of a client's receives on a connection without its settings, which Python and Go clients send only
+//! minutes after a reconnect. Heartbeats report these filters to all broker names, however rarely the client receives
+//! from each.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,9 +12,9 @@ use crate::clients::relay::ReceivedFilter;
 
 /// How long a filter is reported after its last receive. No client says that it unsubscribes, and settings come every five minutes.
 const FILTER_TTL: Duration = Duration::from_secs(360);
-/// The most memory of all. They travel in a field of each heartbeat.
+/// The limit for all filters together, which every heartbeat carries.
 const BYTES_MAX: usize = 256 << 10;
-/// The memory of a filter beside its texts.
+/// The memory of a filter, excluding its strings.
 const FILTER_OVERHEAD_BYTES: usize = 192;
 
 /// The filters of one client on one connection.
@@ -25,7 +26,7 @@ pub(super) struct ReceiveFilters {
 }
 
 impl ReceiveFilters {
-    /// Their memory is charged to the connection of `share`.
+    /// No filters, charged to the same connection as `reservation`.
     pub(super) fn new(reservation: &MemoryReservation) -> Self {
         Self { filters: BTreeMap::new(), reservation: reservation.new_empty() }
     }
@@ -57,7 +58,7 @@ impl ReceiveFilters {
         }
     }
 
-    /// Those that a heartbeat reports.
+    /// The unexpired filters.
     pub(super) fn recent(&self, now: Instant) -> Vec<ReceivedFilter> {
         let recent = self.filters.values().filter(|(_, at)| now < *at + FILTER_TTL);
         recent.map(|(filter, _)| filter.clone()).collect()

@@ -1,4 +1,4 @@
-//! Keeps a client's whole set of lite topics from undoing its last partial changes.
+//! Prevents a lite consumer's periodic COMPLETE_ADD from undoing its latest partial changes.
 
 use std::collections::VecDeque;
 
@@ -10,8 +10,8 @@ use super::status::CallResult;
 /// The most names of partial changes that are kept for one client.
 const RECENT_MAX: usize = 256;
 
-/// The last partial changes of a client on one connection. A client changes its own set only when it has the response, and sends
-/// COMPLETE_ADD from a timer. One that arrives before that response would undo the change for 30 s.
+/// A client's latest partial changes on one connection. A client updates its own set only after the response, and sends
+/// COMPLETE_ADD from a timer. A COMPLETE_ADD sent before that response would undo the change for 30 s.
 #[derive(Debug, Default)]
 pub(super) struct RecentLiteChanges {
     /// Makes COMPLETE_ADD wait for earlier changes, and later ones for it.

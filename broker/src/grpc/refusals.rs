@@ -18,7 +18,7 @@ use crate::stats::RequestNames;
 /// How often `mqproxy` reports its refusals, while it has any.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// What a call asks for.
+/// The method, topic and group of a call.
 pub(super) struct CallInfo {
     method: &'static str,
     names: RequestNames,
@@ -31,7 +31,7 @@ impl CallInfo {
         Self { method, names: RequestNames::new(topic, group, b"") }
     }
 
-    /// Passes an outcome on, and records it if it is a refusal.
+    /// Records `result` if it is a refusal, and returns it.
     pub(super) fn record_if_refused<T>(&self, client: &GrpcClient, result: CallResult<T>) -> CallResult<T> {
         result.inspect_err(|status| self.record_status(client, status))
     }
@@ -45,7 +45,6 @@ impl CallInfo {
         }
     }
 
-    /// Records a refusal.
     pub(super) fn record_refusal(
         &self,
         client: &GrpcClient,
@@ -72,7 +71,7 @@ pub(super) fn record_unreadable(shared: &EndpointState, client: SocketAddr, erro
     shared.refusals().record(key, client, error);
 }
 
-/// Passes the refusals of `mqproxy` on to one broker: the doctor knows no proxies.
+/// Forwards the refusals of `mqproxy` to one broker, because the doctor does not query proxies.
 pub(super) async fn report_refusals(shared: Arc<EndpointState>) {
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! QueryRoute and QueryAssignment.
 //!
-//! Always true: every broker name has the addresses that the client itself was configured with. So a route never changes with a
-//! leader, and works through mapped ports and load balancers: every endpoint serves every call.
+//! Invariant: every broker name is listed with the addresses that the client was configured with, since every endpoint
+//! serves every call. So a route survives leader changes, and works through mapped ports and load balancers.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn queues(reads: u32, writes: u32) -> impl Iterator<Item = (i32, Permission)> {
     })
 }
 
-/// The kinds of messages that a topic with this attribute takes.
+/// The message types that a topic with this attribute accepts.
 pub(super) fn accepted_types(attribute: Option<&str>, config: &Config) -> &'static [MessageType] {
     use MessageType::{Delay, Fifo, Lite, Normal, Priority, Transaction, Unspecified};
     match (attribute, config.broker.default_message_type) {
@@ -122,7 +122,7 @@ fn broker(entry: &RouteEntry, endpoints: &Endpoints) -> Broker {
     Broker { name: entry.broker.name().to_string(), id: 0, endpoints: Some(endpoints.clone()) }
 }
 
-/// The client's own addresses. For one that names none: this process's, with the port that the client has connected to.
+/// The addresses in the client's request; if none, this process's address with the port that the client connected to.
 fn endpoints(client: &GrpcClient, requested: Option<Endpoints>) -> Endpoints {
     requested.filter(|endpoints| !endpoints.addresses.is_empty()).unwrap_or_else(|| {
         let broker = client.shared.cluster.local_brokers().next();

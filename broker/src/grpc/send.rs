@@ -1,7 +1,7 @@
 //! SendMessage and RecallMessage.
 //!
-//! Always true: the endpoint chooses the broker name and the queue. Clients of different languages would choose different ones for the same message group,
-//! and its messages would lose their order.
+//! Invariant: the endpoint chooses the broker name and the queue. Clients in different languages would choose
+//! differently for the same message group, and break its order.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use super::transaction_id::TransactionId;
 use crate::produce::ClientHash;
 use crate::request::RECORD_BYTES_MAX;
 
-/// SendMessage. Each message has an entry of its own in the answer.
+/// SendMessage. The response has one entry per message.
 pub(super) async fn send(
     client: &Arc<GrpcClient>,
     mut request: SendMessageRequest,
@@ -58,12 +58,12 @@ pub(super) async fn send(
         Box::pin(join_all(route.entries.iter().map(|entry| entry.broker.await_link()))).await;
     }
     let call = (request.messages.len() > 1).then(remoting::next_connection_id);
-    // Those for one broker name reach its log in this order.
+    // Messages for the same broker name reach its log in this order.
     let mut sends =
         request.messages.iter_mut().map(|message| send_one(client, &route, message, &registered, call));
     // Almost every send has one message. It needs no list of futures.
     let (first, others): (_, Vec<_>) = (sends.next(), sends.collect());
-    // The allocator gets the memory back while the processor's cache still holds it.
+    // Free the request while it is still in the CPU cache.
     drop(request);
     let entries = match first {
         Some(only) if others.is_empty() => vec![only.await],
@@ -72,7 +72,7 @@ pub(super) async fn send(
     Ok(SendMessageResponse { status: common_status(entries.iter().map(|entry| &entry.status)), entries })
 }
 
-/// Passes a message on at once. The future keeps only its id. `call` is a number for a call with several messages.
+/// Sends a message immediately; the future keeps only its id. `call` identifies a call with several messages.
 fn send_one<'c>(
     client: &'c Arc<GrpcClient>,
     route: &'c TopicRoute,
@@ -115,7 +115,8 @@ fn has_id_per_send(language: LanguageCode) -> bool {
     matches!(language, LanguageCode::Java | LanguageCode::Go | LanguageCode::Dotnet)
 }
 
-/// Checks a message, and moves its body into the request that stores it. Returns that with the broker name that it is for.
+/// Validates a message and moves its body into a send request. Also returns the target broker name and the message
+/// type.
 fn build_send_command<'r>(
     client: &GrpcClient,
     route: &'r TopicRoute,
@@ -169,7 +170,7 @@ fn build_send_command<'r>(
     };
     let (mut ext_fields, body) = (header.to_fields(), std::mem::take(&mut message.body));
     if queue_id >= 0 {
-        // Of a static topic the endpoint knows the physical queues, not the logical ones.
+        // For a static topic, the endpoint knows only the physical queues.
         ext_fields.insert("lo", "false");
     }
     let command =
@@ -177,7 +178,7 @@ fn build_send_command<'r>(
     Ok((command, broker, kind))
 }
 
-/// The entry for the successful answer to a send. Most answers have no field but the offset.
+/// The result entry for a successful send. Most responses have only the offset.
 fn result_entry(
     response: &RemotingCommand,
     broker: &str,
@@ -222,7 +223,7 @@ pub(super) async fn recall(client: &Arc<GrpcClient>, request: RecallMessageReque
     let is_named = |entry: &&RouteEntry| {
         handle.as_ref().is_some_and(|handle| *handle.broker_name == **entry.broker.name())
     };
-    // Any other broker says what is wrong with the handle.
+    // If no broker name matches, any broker reports what is wrong with the handle.
     let broker = route.entries.iter().find(is_named).unwrap_or(&route.entries[0]).broker.name();
     let header = RecallMessageRequestHeader {
         producer_group: Some(topic.as_str().into()),

@@ -1,4 +1,4 @@
-//! Checks a message of a producer, and writes its properties as the store keeps them.
+//! Validates a producer's message, and encodes its properties in the stored format.
 //!
 //! Source of limits and codes: RocketMQ 5.5.0 `GrpcValidator`, `SendMessageActivity`, `ProxyConfig`.
 
@@ -16,7 +16,7 @@ const PROPERTIES_MAX: usize = 128;
 const PROPERTIES_BYTES_MAX: usize = 16 << 10;
 /// A message group is shorter than this.
 const GROUP_BYTES: usize = 64;
-/// The latest first check of a transaction.
+/// The longest delay of a transaction's first check.
 const RECOVERY_MAX_MS: i64 = 3_600_000;
 
 /// The limits of this broker.
@@ -125,7 +125,7 @@ pub(super) fn check(topic: &str, message: &Message, limits: SendLimits) -> CallR
         sys_flag |= sys_flag::TRANSACTION_PREPARED;
         kind = MessageType::Transaction;
     }
-    // Producers of this protocol have no group. The broker asks those that send to the topic about open transactions.
+    // gRPC producers have no group, so transaction checks go to the topic's producers.
     add(names::PRODUCER_GROUP, topic);
     Ok(CheckedMessage { properties, sys_flag, kind })
 }
@@ -172,7 +172,7 @@ fn check_text(what: &str, text: &str, code: Code) -> CallResult<()> {
 }
 
 fn has_control(text: &str) -> bool {
-    // Most texts are printable ASCII, which a search without branches sees fastest.
+    // Fast path: a branchless scan for printable ASCII.
     let is_plain = text.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'));
     !is_plain && text.chars().any(char::is_control)
 }

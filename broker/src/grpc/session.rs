@@ -1,7 +1,7 @@
-//! The calls of one connection.
+//! Implements `MessagingService` for one connection: finds each call's client and dispatches the call.
 //!
-//! Always true: only calls that were admitted get here, and each acts with its own signature. A call without a client id is
-//! served as well: some clients leave it out now and then.
+//! Invariant: only admitted calls are dispatched, each with its own signature. A call without a client id is served
+//! too, because some clients occasionally omit it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use super::{
 
 /// The most clients of one connection; a load balancer may send many over one.
 const CLIENTS_MAX: usize = 10_000;
-/// The memory of a client, beside the texts of its headers.
+/// The memory of a client, excluding its header values.
 const CLIENT_OVERHEAD_BYTES: usize = 1024;
 
 /// What the sessions of an endpoint share.
@@ -56,7 +56,7 @@ impl EndpointServices {
     }
 }
 
-/// One connection.
+/// The service of one connection.
 #[derive(Debug)]
 pub(super) struct GrpcSession {
     services: EndpointServices,
@@ -68,7 +68,6 @@ pub(super) struct GrpcSession {
     activity: Arc<ConnectionActivity>,
 }
 
-/// The clients of a connection.
 #[derive(Debug, Default)]
 struct SessionClients {
     /// The client of the last call: most connections have no other.
@@ -76,7 +75,6 @@ struct SessionClients {
     others: HashMap<ClientKey, Arc<GrpcClient>>,
 }
 
-/// Who a client is.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ClientKey {
     client_id: Arc<str>,
@@ -93,7 +91,8 @@ impl SessionClients {
         last.map(|(_, client)| client).or_else(|| self.others.remove(key))
     }
 
-    /// Adds the client of a new call. The others are forgotten when they are too many for the limit or the budget: the leaders know them.
+    /// Adds the client of a new call. Evicts all others when they exceed the limit or the memory budget; the leaders
+    /// still know them.
     fn insert(&mut self, key: ClientKey, client: Arc<GrpcClient>) {
         if let Some((key, client)) = self.last.replace((key, client)) {
             if self.others.len() >= CLIENTS_MAX
@@ -177,7 +176,7 @@ impl Drop for GrpcSession {
     }
 }
 
-/// An answer that has a status and one result.
+/// Builds a response with a status and one result field.
 macro_rules! response_with {
     ($response:ident, $outcome:expr, $field:ident) => {{
         let outcome: CallResult<_> = $outcome;
@@ -246,7 +245,7 @@ impl MessagingService for GrpcSession {
         .boxed()
     }
 
-    /// Always succeeds: a client that the broker does not know yet is registered by it.
+    /// A heartbeat from an unknown client is no error: it registers the client.
     fn heartbeat(
         self: Arc<Self>,
         call: CallContext,
@@ -358,7 +357,7 @@ impl MessagingService for GrpcSession {
         .boxed()
     }
 
-    /// The answer always has the handle: clients take it over before they look at the status.
+    /// The response always carries the handle: clients store it before they check the status.
     fn change_invisible_duration(
         self: Arc<Self>,
         call: CallContext,

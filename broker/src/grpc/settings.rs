@@ -1,7 +1,7 @@
-//! The settings that a client gets: its own, with what it needs to know filled in.
+//! Completes a client's settings with the values that the server decides.
 //!
-//! Always true: a producer gets pauses that grow by a factor, and a consumer those of its group. Clients refuse to start with
-//! anything else, and take over missing limits as 0. Source: RocketMQ 5.5.0 `GrpcClientSettingsManager`.
+//! Invariant: a producer gets an exponential backoff, and a consumer its group's retry policy. Clients refuse to start
+//! with anything else, and read missing limits as 0. Source: RocketMQ 5.5.0 `GrpcClientSettingsManager`.
 
 use grpc::messages::{
     CustomizedBackoff, Duration, ExponentialBackoff, Metric, Publishing, RetryPolicy, Settings, Subscription,
@@ -14,7 +14,7 @@ use protocol::light_queue::LITE_TOPIC_BYTES_MAX;
 use crate::config::Config;
 use crate::metadata::consumer_group::Group;
 
-/// How often a producer tries, and its pauses.
+/// A producer's attempts and backoff.
 const SEND_ATTEMPTS_MAX: i32 = 3;
 const SEND_BACKOFF: ExponentialBackoff = ExponentialBackoff {
     initial: Some(Duration { seconds: 0, nanos: 10_000_000 }),
@@ -26,10 +26,10 @@ pub(super) const BATCH_MAX: i32 = 32;
 pub(super) const POLLING_MAX: Duration = Duration { seconds: 20, nanos: 0 };
 /// The quota of lite topics in the settings of an ordinary consumer, as RocketMQ sends it.
 const LITE_SUBSCRIPTIONS_MAX: i32 = 2_000;
-/// The pauses before a message is delivered again, in seconds. Source: RocketMQ `CustomizedRetryPolicy`.
+/// The redelivery delays. Source: RocketMQ `CustomizedRetryPolicy`.
 const RETRY_SECONDS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
-/// The same by a factor, when the group says no more. Source: RocketMQ `ExponentialRetryPolicy`.
+/// The default exponential backoff: initial ms, maximum ms, multiplier. Source: RocketMQ `ExponentialRetryPolicy`.
 const RETRY_BACKOFF: (i64, i64, f32) = (5_000, 7_200_000, 2.0);
 
 /// Fills in what the server decides. `group` is the configuration of a consumer's group.
@@ -66,7 +66,6 @@ pub(super) fn complete_settings(settings: Settings, config: &Config, group: Opti
     Settings { backoff_policy, pub_sub, metric: Some(Metric::default()), ..settings }
 }
 
-/// How a group's messages are delivered again.
 fn retry_policy_of(group: &SubscriptionGroupConfig) -> RetryPolicy {
     let policy = &group.group_retry_policy;
     let strategy = if policy.kind == GroupRetryPolicyType::Exponential {

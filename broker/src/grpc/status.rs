@@ -1,4 +1,4 @@
-//! Outcomes in the words of this protocol.
+//! Maps errors and remoting response codes to the `Status` of RocketMQ's gRPC protocol.
 
 use grpc::GrpcError;
 use grpc::messages::{Code, Status};
@@ -9,7 +9,7 @@ use crate::request::RefusalCause;
 /// The result of a call, or the status that says why there is none.
 pub(super) type CallResult<T> = Result<T, Status>;
 
-/// A status with a text.
+/// An error with this code and message.
 pub(super) fn refused<T>(code: Code, message: impl Into<String>) -> CallResult<T> {
     Err(Status::new(code, message))
 }
@@ -17,18 +17,18 @@ pub(super) fn refused<T>(code: Code, message: impl Into<String>) -> CallResult<T
 /// The code of a request for a broker name that the cluster does not have.
 pub(super) const UNKNOWN_BROKER: Code = Code::NotFound;
 
-/// Blames the part of a call that has named an unknown broker.
+/// Replaces [`UNKNOWN_BROKER`] with `code`, which blames the field that named the broker.
 pub(super) fn map_unknown_broker(code: Code, status: Status) -> Status {
     if status.code == UNKNOWN_BROKER as i32 { Status { code: code as i32, ..status } } else { status }
 }
 
-/// The status for what the memory budget does not allow.
+/// The status for an exhausted memory budget.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(super) fn over_budget(error: GrpcError) -> Status {
     Status::new(Code::TooManyRequests, error.to_string())
 }
 
-/// The header of a successful answer.
+/// The header of a successful response.
 pub(super) fn response_header<H: Header>(response: &RemotingCommand) -> CallResult<H> {
     response.header().map_err(|error| Status::new(Code::InternalServerError, error.to_string()))
 }
@@ -48,7 +48,7 @@ pub(super) fn common_status<'a>(mut entries: impl Iterator<Item = &'a Option<Sta
     Some(Status::new(Code::MultipleResults, "the entries have different results"))
 }
 
-/// The status for an answer of the remoting protocol that is no success.
+/// The status for a failed remoting response.
 pub(super) fn status_from_response(response: &RemotingCommand) -> Status {
     let code = match RefusalCause::from_response(response) {
         Some(RefusalCause::Unauthenticated) => Code::Unauthorized,
@@ -61,7 +61,8 @@ pub(super) fn status_from_response(response: &RemotingCommand) -> Status {
     Status::new(code, response.remark.clone().unwrap_or_default())
 }
 
-/// The same for a lite request, which a broker name refuses if it has the topic or the group without the lite attributes.
+/// Like [`status_from_response`], for a lite request, which a broker refuses if its topic or group is missing the lite
+/// attributes.
 pub(super) fn status_from_lite_response(response: &RemotingCommand, broker: &str) -> Status {
     let status = status_from_response(response);
     let is_refused =
@@ -70,14 +71,14 @@ pub(super) fn status_from_lite_response(response: &RemotingCommand, broker: &str
     Status { code, message: format!("broker {broker}: {}", status.message) }
 }
 
-/// Whether a failure may pass without an operator's help. A topic that a broker name has lost leaves the route soon.
+/// Whether a failure may clear without an operator. TopicNotFound does: that broker name soon leaves the route.
 pub(super) fn is_transient(status: &Status) -> bool {
     let transient =
         [Code::InternalServerError, Code::ProxyTimeout, Code::TooManyRequests, Code::TopicNotFound];
     transient.iter().any(|code| *code as i32 == status.code)
 }
 
-/// Source: RocketMQ 5.5.0 `ResponseBuilder`, but for codes that the requests of this endpoint do not get.
+/// Source: RocketMQ 5.5.0 `ResponseBuilder`, without the codes that this endpoint never gets.
 fn to_grpc_code(code: ResponseCode) -> Code {
     match code {
         ResponseCode::Success => Code::Ok,

@@ -1,7 +1,7 @@
-//! Stored messages as clients of this protocol see them.
+//! Converts stored records to gRPC messages.
 //!
-//! Always true: a body is delivered as its producer wrote it, because most clients cannot expand a compressed one, and its digest
-//! is that of the delivered bytes. System properties become fields, and applications see only those in [`EXPOSED_PROPERTIES`].
+//! Invariant: a body is delivered uncompressed, because most clients cannot decompress it, and its digest covers the
+//! delivered bytes. System properties become fields; only [`EXPOSED_PROPERTIES`] also appear as user properties.
 
 use bytes::Bytes;
 use data_encoding::HEXUPPER;
@@ -26,7 +26,7 @@ pub(super) fn is_system(name: &str) -> bool {
         || [names::PRIORITY, names::LITE_TOPIC, light_queue::POSITION_PROPERTY].contains(&name)
 }
 
-/// A larger message, or a compressed one, is converted on another thread than those of the network.
+/// Larger or compressed messages are converted off the network threads.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The limit for a message whose digest is a CRC32.
 const CRC_INLINE_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ const HEX_CRC_CLIENTS: [LanguageCode; 6] = {
     [Java, Go, Dotnet, Rust, Cpp, Python]
 };
 
-/// The message of a record, which was read before, for a client of this language.
+/// Converts a stored record for a client of this language.
 pub(super) async fn convert_record(
     runtime: &Runtime,
     record: Bytes,
@@ -52,7 +52,6 @@ pub(super) async fn convert_record(
     convert(&record)
 }
 
-/// A stored message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StoredMessage<'a> {
     record: &'a Bytes,
@@ -131,7 +130,7 @@ impl<'a> StoredMessage<'a> {
     }
 }
 
-/// The body as its producer wrote it. One that cannot be expanded is delivered as it is, and says so.
+/// The decompressed body. If decompression fails, the stored bytes, marked as gzip.
 fn plain_body(record: &Bytes, view: &MessageView<'_>) -> (Bytes, Encoding) {
     if view.sys_flag & sys_flag::COMPRESSED == 0 {
         return (record.slice_ref(view.body), Encoding::Identity);
@@ -158,7 +157,7 @@ fn digest(body: &[u8], language: LanguageCode) -> Digest {
     Digest { r#type: DigestType::Md5 as i32, checksum: HEXUPPER.encode(&md5::Md5::digest(body)) }
 }
 
-/// What the properties of a message say about its kind.
+/// The properties that determine a message's type.
 #[derive(Debug, Clone, Copy, Default)]
 struct MessageTypeFlags {
     is_transaction: bool,

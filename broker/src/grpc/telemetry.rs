@@ -1,10 +1,10 @@
 //! Telemetry: the stream on which a client gets its settings and the broker's commands.
 //!
-//! Always true:
-//! - A client gets its settings again a second later. Some clients begin to wait for them only after they were sent, and
-//!   would wait forever.
-//! - A stream gets commands even if it sends no settings. The client for Python reopens its stream without them.
-//! - A broker that stops asks its clients to connect again, and ends their streams.
+//! Invariants:
+//! - Settings are resent after a second. Some clients start waiting for them only after they were sent, and would wait
+//!   forever.
+//! - A stream gets commands even if it sends no settings: Python's client reopens its stream without them.
+//! - A stopping broker asks its clients to reconnect, and ends their streams.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -35,8 +35,8 @@ use crate::metadata::consumer_group::Group;
 
 /// When the settings are sent again, and when a stream without settings is announced.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// The client for Node.js ignores settings until it has fetched all its routes, one after the other. It gets them after pauses
-/// that double, up to this one.
+/// The Node.js client ignores settings until it has fetched all its routes, one by one. So they are resent with a
+/// doubling delay, up to this limit.
 const NODE_JS_RESEND_DELAY_MAX: Duration = Duration::from_secs(16);
 /// The most topics of a consumer that are looked up to find its group.
 const TOPICS_TRIED_MAX: usize = 4;
@@ -46,17 +46,17 @@ struct TelemetrySession {
     streams: Arc<TelemetryStreams>,
     client: Arc<GrpcClient>,
     incoming: CommandStream,
-    /// What the broker asks of the client.
+    /// The broker's commands for the client.
     commands: Arc<CommandQueue>,
     /// Makes the stream known to the leaders.
     registration: Option<Box<StreamRegistration>>,
-    /// What is due if the client says nothing.
+    /// The next resend of the settings, or the announcement of a stream without any.
     resend: Option<Box<SettingsResend>>,
-    /// Whether the client was asked to connect again, because the broker stops.
+    /// Whether the client was asked to reconnect because the broker stops.
     is_reconnect_sent: bool,
 }
 
-/// Settings, and when they are due. The stream is open for as long as its client, and has them for seconds only.
+/// A scheduled resend. Boxed by its owner: a stream lives as long as its client, but needs this only for seconds.
 struct SettingsResend {
     due: Pin<Box<Sleep>>,
     delay: Duration,
@@ -99,7 +99,7 @@ pub(super) fn serve(
 }
 
 impl TelemetrySession {
-    /// What the client gets next; `None` when it has ended its half, or its signature no longer counts.
+    /// The next command for the client; `None` once the client closes its side or the broker ends the stream.
     async fn next(&mut self) -> Option<Result<TelemetryCommand, String>> {
         if self.is_reconnect_sent {
             return None;
@@ -199,8 +199,8 @@ impl TelemetrySession {
     }
 }
 
-/// A consumer's group on the broker names of its topics, or on any while it has no topic that exists. With the defaults instead, a
-/// client would consume an ordered group's messages in parallel for as long as it runs.
+/// Looks up a consumer's group on the broker names of its topics, or on all if none of its topics exists. Falling back
+/// to defaults would make the client consume an ordered group in parallel until it restarts.
 async fn find_group(
     shared: &EndpointState,
     subscription: &Subscription,

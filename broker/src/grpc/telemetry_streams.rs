@@ -1,7 +1,7 @@
-//! The telemetry streams of this endpoint. It announces them to the leader of every broker name, and fetches the commands for them
-//! (`client/relay.rs`).
+//! The telemetry streams of this endpoint, which it announces to every broker name's leader and fetches commands for
+//! (`clients/relay.rs`).
 //!
-//! Always true: a new leader learns of all streams within seconds, whichever endpoints the clients' other calls reach.
+//! Invariant: a new leader learns of all streams within seconds, whichever endpoints the clients' other calls reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Once, Weak};
@@ -29,16 +29,16 @@ use crate::request::{ClientChannel, success};
 
 /// How often the endpoint looks for new broker names, and how long it pauses after a fetch has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a leader has asked for the streams: it keeps asking until the first one has arrived.
+/// The pause after a leader requests the streams; it repeats the request until the first announcement arrives.
 const ANNOUNCE_BACKOFF: Duration = Duration::from_millis(500);
-/// How often the streams are announced unasked, in case an announcement was lost.
+/// How often streams are re-announced, in case an announcement was lost.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(30);
 /// The most announcements in flight to one broker name.
 const IN_FLIGHT_MAX: usize = 64;
 /// How long a client may take to respond to a command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A user, a client id, and the number of a stream. A client's newest stream is its last.
+/// A user, a client id, and a stream number. A client's newest stream sorts last.
 type StreamKey = (Box<str>, Arc<str>, u64);
 /// A stream's client, its location, and the queue of its commands.
 type StreamEntry = (Arc<GrpcClient>, StreamLocation, Weak<CommandQueue>);
@@ -115,8 +115,8 @@ impl TelemetryStreams {
         self.inner.lock().streams.values().next().map(|(client, ..)| Arc::clone(client))
     }
 
-    /// The client that a command is for. Only the stream that the leader has accepted counts: another one may name the same user and
-    /// id with a signature that this leader refuses.
+    /// The client that a command is for. Matches only the stream that the leader accepted: another may claim the same
+    /// user and id with a signature that this leader rejects.
     fn target_client(&self, command: &RemotingCommand) -> Option<Arc<GrpcClient>> {
         let user = command.ext_fields.get(relay::USER).unwrap_or_default();
         let id = command.ext_fields.get(relay::CLIENT)?;
@@ -239,7 +239,7 @@ impl TelemetryStreams {
     }
 }
 
-/// The response to a command that the client does not answer.
+/// The response to a one-way command.
 fn push_response(is_sent: bool) -> RemotingCommand {
     if is_sent { success() } else { failure_response("the client does not read its telemetry stream") }
 }
@@ -248,8 +248,8 @@ fn is_unauthorized(status: Status) -> bool {
     status.code == Code::Unauthorized as i32
 }
 
-/// A stream keeps the signature that it was opened with. Once no broker accepts that, after a change of the password or the user, no
-/// leader can learn of the stream. Its client opens the next one with the credentials that it has then.
+/// Ends a stream whose signature no broker accepts, as after a password change, because no leader could learn of it.
+/// The client reopens it with its current credentials.
 async fn end_if_signature_is_rejected(client: &GrpcClient, commands: &Weak<CommandQueue>) {
     let Some(authenticator) = &client.shared.authenticator else { return };
     if client.credentials.access_key.is_empty() {

@@ -1,7 +1,7 @@
-//! Ends transactions.
+//! EndTransaction.
 //!
-//! Always true: a transaction's id names its broker, its message and the position of its half message. So a producer can end it
-//! late, more than once, and through any endpoint, and no other transaction is ended in its place.
+//! Invariant: a transaction id contains the broker name, the message id and the half message's position. So a producer
+//! can end it late, repeatedly and through any endpoint, without ending another transaction.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(super) async fn end(client: &Arc<GrpcClient>, request: EndTransactionRequest
     };
     let header = EndTransactionRequestHeader {
         topic: Some(topic.into()),
-        // Producers of this protocol have no group; their half messages have the topic's name.
+        // gRPC producers have no group; their half messages use the topic's name.
         producer_group: topic.into(),
         tran_state_table_offset: id.queue_offset,
         commit_log_offset: id.physical_offset,

@@ -10,8 +10,8 @@ pub(super) struct TransactionId<'a> {
     pub(super) queue_offset: i64,
     pub(super) broker: &'a str,
     pub(super) message_id: &'a str,
-    /// Whether a check has carried it to a client that does not say itself that it answers one. The length then has a plus
-    /// sign.
+    /// Set in ids that a transaction check sends to a client that does not mark its response as one. Encoded as a plus
+    /// sign before the length.
     pub(super) is_from_check: bool,
 }
 

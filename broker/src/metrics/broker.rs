@@ -1,4 +1,4 @@
-//! The broker as a whole: its permission, its tables, and its waiting requests.
+//! Broker-wide metrics: permission, table sizes, and queued requests.
 
 use std::fmt;
 

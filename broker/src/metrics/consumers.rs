@@ -35,7 +35,7 @@ pub(super) fn write_lag(parts: &BrokerParts, lite: &LiteLags, page: &mut Metrics
     series.write(page)
 }
 
-/// The open dead letters of each group that has a dead-letter topic.
+/// The unhandled dead letters of each group that has a dead-letter topic.
 pub(super) fn write_dead_letters(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {
     let lines = parts.store.topics().into_iter().filter_map(|name| {
         let group = name.strip_prefix(topic::DLQ_PREFIX)?;
@@ -92,7 +92,7 @@ pub(super) fn write_connections(parts: &BrokerParts, page: &mut MetricsPage<'_>)
     page.gauge("rocketmq_consumer_connections", "consumer connections", consumers.collect())
 }
 
-/// Only gRPC clients leave the sharing of queues to the broker.
+/// Only gRPC clients do not rebalance.
 fn protocol_of(client: &Client) -> &'static str {
     if client.channel.rebalances() { "remoting" } else { "grpc" }
 }
@@ -176,7 +176,7 @@ impl LagSeries {
         let mut count =
             |from| self.samples.count(&parts.store, topic, queue, unsigned(from), tags).map(signed);
         let ready = count(lag.next)?.min(lag.messages - lag.in_flight);
-        // A pop has left only matching messages open.
+        // With POP, only matching messages are in flight.
         let in_flight =
             if lag.in_flight == 0 || parts.consume.pop.table.progress(group, topic, queue).is_some() {
                 lag.in_flight

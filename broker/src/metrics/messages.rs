@@ -64,7 +64,7 @@ fn size_buckets(traffic: &Traffic) -> HistogramBuckets {
     (bounds.zip(traffic.sizes()).collect(), traffic.bytes() as f64)
 }
 
-/// The line of a statistic whose key is `topic@group`.
+/// The series of a statistic whose key is `topic@group`.
 fn series_for_key(key: &str, total: u64) -> Option<Series<u64>> {
     let (topic, group) = key.split_once('@')?;
     let line_labels = [("topic", topic), ("consumer_group", group), ("is_system", is_system(topic, group))];

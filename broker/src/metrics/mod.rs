@@ -1,9 +1,10 @@
-//! The page for Prometheus, with RocketMQ's names, units and labels. Its values are kept anyway. Source of
-//! the names: the page of a RocketMQ 5.3.3 broker.
+//! The Prometheus metrics page, with RocketMQ's names, units and labels, built from values that the broker tracks
+//! anyway. Source of the names: the page of a RocketMQ 5.3.3 broker.
 //!
-//! Always true: the page is written on other threads than those that serve clients, because a consumer's delay may have to be read
-//! from the disk. No metric has more lines than `metricsOtelCardinalityLimit`. Values that all replicas of a group have are shown
-//! only by its leader, so that a sum over the group counts them once.
+//! Invariants:
+//! - The page is not rendered on network threads, because consumer latency may need disk reads.
+//! - No metric has more series than `metricsOtelCardinalityLimit`.
+//! - Only the leader exports replicated values, so that a sum over the group counts them once.
 
 mod broker;
 mod consumers;
@@ -66,14 +67,14 @@ pub(crate) fn address(config: &Config) -> Option<SocketAddr> {
                 "" => settings.bind_address.trim(),
                 host => host,
             };
-            // A name that has no address any more must not open the page to other machines.
+            // A name that no longer resolves must not expose the page to other machines.
             let ip = resolve_ip(host).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
             Some(SocketAddr::new(ip, settings.metrics_port))
         }
     }
 }
 
-/// Collects the values for each request of the page.
+/// Collects the values on each scrape.
 #[derive(Debug)]
 struct BrokerCollector {
     parts: Weak<BrokerParts>,

@@ -1,14 +1,13 @@
-//! Writes metrics with the labels that all metrics of a broker have, and limits the lines of each.
+//! Writes metrics with the broker's common labels, and caps each metric's series.
 
 use std::fmt;
 
 use daemon::metrics::{DescriptorEncoder, Labels, write_counter, write_gauge, write_histogram};
 pub(super) use daemon::metrics::{HistogramBuckets, buckets_in};
 
-/// One line of a metric: its own labels, and its value.
+/// One series of a metric: its own labels and its value.
 pub(super) type Series<T> = (Labels, T);
 
-/// The page that is being written.
 pub(super) struct MetricsPage<'p> {
     page: DescriptorEncoder<'p>,
     common: Labels,
@@ -24,24 +23,22 @@ impl<'p> MetricsPage<'p> {
         Self { page, common: labels(common), series_max }
     }
 
-    /// A value that goes up and down.
     pub(super) fn gauge(&mut self, name: &str, help: &str, series: Vec<Series<f64>>) -> fmt::Result {
         let series = self.limit_and_label(series, |value| *value);
         write_gauge(&mut self.page, name, help, series)
     }
 
-    /// The same with one line.
+    /// Writes a gauge with a single series.
     pub(super) fn single_gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         self.gauge(name, help, vec![(Labels::new(), value)])
     }
 
-    /// A value that only grows; the page adds `_total` to its name.
+    /// Writes a counter; the encoder appends `_total` to its name.
     pub(super) fn counter(&mut self, name: &str, help: &str, series: Vec<Series<u64>>) -> fmt::Result {
         let series = self.limit_and_label(series, |value| *value as f64);
         write_counter(&mut self.page, name, help, series)
     }
 
-    /// Values by class.
     pub(super) fn histogram(
         &mut self,
         name: &str,
@@ -53,7 +50,7 @@ impl<'p> MetricsPage<'p> {
         write_histogram(&mut self.page, name, help, series)
     }
 
-    /// The lines with all their labels. If there are too many, those with the highest values are kept.
+    /// Adds the common labels. If there are too many series, keeps those with the highest values.
     fn limit_and_label<T>(&self, mut series: Vec<Series<T>>, value: impl Fn(&T) -> f64) -> Vec<Series<T>> {
         if series.len() > self.series_max {
             series.sort_by(|one, other| value(&other.1).total_cmp(&value(&one.1)));
@@ -66,12 +63,10 @@ impl<'p> MetricsPage<'p> {
     }
 }
 
-/// Labels from texts.
 pub(super) fn labels(labels: &[(&'static str, &str)]) -> Labels {
     labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect()
 }
 
-/// A boolean as a label.
 pub(super) fn bool_label(is_true: bool) -> &'static str {
     if is_true { "true" } else { "false" }
 }

@@ -9,7 +9,6 @@ use raft_rules::Quorum;
 use super::page::{MetricsPage, Series, buckets_in, labels};
 use crate::parts::BrokerParts;
 
-/// The roles of a replica.
 const ROLES: [&str; 6] = ["leader", "follower", "candidate", "learner", "standby", "stopped"];
 
 pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Result {

@@ -1,11 +1,11 @@
-//! Estimates how many of a queue's last messages have certain tags, from the hashes in its consume queue.
+//! Estimates how many messages of a queue's backlog have certain tags, from the hashes in its consume queue.
 //!
-//! A queue is divided into spans that grow with their distance from its end. Each span is sampled once for a page, and all groups
-//! share that sample. So the reads depend neither on the number of groups, nor much on their lag. The spans grow slowly, because
-//! tags come in bursts: a sample may miss all that its span has.
+//! A queue is divided into spans that grow with their distance from its end. Each span is sampled once per scrape and
+//! shared by all groups, so reads depend neither on the number of groups nor much on their lag. The spans grow slowly,
+//! because tags come in bursts that a sample may miss.
 //!
-//! Always true: an estimate is 0 only if no message matches, so that an autoscaler never stops the last consumer on a guess.
-//! Messages that cannot be sampled all count.
+//! Invariant: an estimate is 0 only if no message matches, so that an autoscaler never wrongly stops the last consumer.
+//! Messages that cannot be sampled count as matches.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -24,7 +24,7 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
     counter("rocketmq_tiered_store_provider_download_bytes", "bytes downloaded", tiered.download_bytes)?;
     let help = "requests to the object store that failed, or returned wrong bytes";
     counter("rocketmq_tiered_store_provider_rpc_failures", help, tiered.failed_requests)?;
-    // One class is enough for the `_sum` and `_count` of RocketMQ's histogram.
+    // One bucket is enough for the `_sum` and `_count` of RocketMQ's histogram.
     let latency = (vec![(f64::INFINITY, tiered.requests)], tiered.request_us as f64 / 1_000.0);
     page.histogram(
         "rocketmq_tiered_store_provider_rpc_latency_milliseconds",

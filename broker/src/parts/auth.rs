@@ -17,13 +17,11 @@ use crate::log::BrokerLog;
 /// Authentication and authorization.
 #[derive(Debug)]
 pub(crate) struct AuthParts {
-    /// Users, if authentication is on.
     pub(crate) users: Arc<UserTable>,
-    /// Their permissions.
     pub(crate) policies: Arc<PolicyTable>,
     /// Accounts of RocketMQ 4, if they are enabled.
     pub(crate) accounts: Option<Arc<AccountFiles>>,
-    /// The users that the files name.
+    /// The users defined in configuration and account files.
     pub(crate) configured_users: Arc<ConfiguredUsers>,
     /// Checks each request first.
     pub(crate) guard: Option<Arc<AuthGuard>>,

@@ -20,7 +20,8 @@ use crate::produce::SendRetryFeature;
 use crate::retention::tiered::TieredFeature;
 use crate::transaction::TransactionFeature;
 
-/// The parts that exist before the log is open. The newest come first, so that a failed start unlocks the store last.
+/// The parts that exist before the log is open. Fields are in reverse order of creation, so that a failed start unlocks
+/// the store last.
 pub(super) struct BaseParts {
     pub(super) features: Features,
     pub(super) tiered: Arc<TieredFeature>,

@@ -9,9 +9,8 @@ use crate::stats::Stats;
 /// Producers and consumers.
 #[derive(Debug)]
 pub(crate) struct ClientParts {
-    /// The connected clients.
     pub(crate) connected: Arc<Clients>,
-    /// Those that gRPC endpoints report.
+    /// The clients that gRPC endpoints report.
     pub(crate) relayed: Arc<RelayedClients>,
 }
 

@@ -18,9 +18,7 @@ pub(crate) struct ConsumeParts {
     pub(crate) locks: Arc<OrderLocks>,
     /// Waiting pulls, and what wakes them.
     pub(crate) long_polling: Arc<LongPolling>,
-    /// The state of POP.
     pub(crate) pop: Arc<PopFeature>,
-    /// The state of lite groups.
     pub(crate) lite: Arc<LiteFeature>,
     /// Delays consumers that replay a backlog.
     pub(crate) backlog_reads: Arc<BacklogReadThrottle>,

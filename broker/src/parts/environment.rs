@@ -8,17 +8,16 @@ use runtime::Runtime;
 
 use crate::feature::clock_advance::ClockAdvance;
 
-/// The clocks beside that of `BrokerParts::runtime`, and I/O.
+/// I/O, and the clocks other than that of `BrokerParts::runtime`.
 #[derive(Debug)]
 pub(crate) struct Environment {
     /// The runtime with the machine's wall clock, which a test does not advance: for clients, and the replica's health.
     pub(crate) machine_runtime: Runtime,
-    /// The same with the group's wall clock, not advanced: for the locks of orderly consumers, which the next leader judges.
+    /// The runtime with the group's wall clock, which a test does not advance: for order locks, whose expiry the next
+    /// leader evaluates.
     pub(crate) lock_runtime: Runtime,
-    /// How far the wall clock of `BrokerParts::runtime` is ahead of that.
+    /// How far the wall clock of `BrokerParts::runtime` is ahead of `lock_runtime`'s.
     pub(crate) clock_advance: ClockAdvance,
-    /// Connections.
     pub(crate) network: Network,
-    /// Files.
     pub(crate) disk: Arc<dyn Disk>,
 }

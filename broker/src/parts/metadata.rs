@@ -23,9 +23,7 @@ pub struct MetadataParts {
     pub offsets: Arc<OffsetTable>,
     /// Registration at the name servers.
     pub(crate) registration: Arc<RegistrationBarrier>,
-    /// Changes topics.
     pub(crate) topic_writer: Arc<TopicWriter>,
-    /// Changes consumer groups.
     pub(crate) group_writer: Arc<GroupWriter>,
     /// The settings that the replicas of a group share.
     pub(crate) shared_config: Arc<SharedConfig>,

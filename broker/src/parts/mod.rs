@@ -74,15 +74,14 @@ pub struct BrokerParts {
     pub store: Arc<MessageStore>,
     /// Appends messages and changes.
     pub(crate) log: Arc<dyn BrokerLog>,
-    /// All features.
     pub(crate) features: Features,
     /// Statistics.
     pub stats: Arc<Stats>,
-    /// What clients were refused.
+    /// The recent refusals of clients.
     pub(crate) refusals: Arc<RefusalRecorder>,
     /// The address of the metrics page, if it is served.
     pub(crate) metrics_address: OnceLock<SocketAddr>,
-    /// What balancers and probes are told.
+    /// The health reported to load balancers and probes.
     pub(crate) health: Arc<BrokerHealth>,
     /// The start time of the broker, in milliseconds since 1970.
     pub(crate) started_ms: i64,
@@ -91,15 +90,13 @@ pub struct BrokerParts {
     pub(crate) env: Environment,
     /// Transactional messages.
     pub transaction: TransactionParts,
-    /// Producers and consumers.
     pub(crate) clients: ClientParts,
-    /// Authentication and authorization.
     pub(crate) auth: AuthParts,
     /// The receive path.
     pub(crate) consume: ConsumeParts,
     /// Messages with a delay level or a delivery time.
     pub scheduled: ScheduledParts,
-    /// What keeps messages beyond their expiry.
+    /// Retention pins and tiered storage.
     pub(crate) retention: RetentionParts,
     /// Threads for blocking work.
     pub(crate) pools: ThreadPools,
@@ -196,7 +193,7 @@ impl BrokerParts {
         self.log.slave().map_or(0, crate::log::SlaveRole::masters_refused)
     }
 
-    /// How often this replica of a Raft group gave the lead away, by reason.
+    /// How often this replica has transferred its leadership, by reason.
     pub fn transfers_by_reason(&self) -> Vec<(&'static str, u64)> {
         self.log.replica().into_iter().flat_map(RaftReplica::transfers_by_reason).collect()
     }

@@ -12,11 +12,9 @@ use crate::produce::{MessageWriter, PurgeIndex, SendLimiter, SendRetryFeature, S
 /// The send path.
 #[derive(Debug)]
 pub(crate) struct ProduceParts {
-    /// Enforces the send limits.
     pub(crate) send_limiter: Arc<SendLimiter>,
-    /// Stores messages.
     pub(crate) writer: Arc<MessageWriter>,
-    /// Sends that a client may repeat.
+    /// Deduplicates send retries.
     pub(crate) repeated_sends: Arc<SendRetryFeature>,
 }
 

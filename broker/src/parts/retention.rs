@@ -7,10 +7,10 @@ use super::tables::TableParts;
 use crate::retention::pin::{RetentionPin, UnreadTracker};
 use crate::retention::tiered::TieredFeature;
 
-/// What keeps messages beyond their expiry.
+/// Retention pins and tiered storage.
 #[derive(Debug)]
 pub(crate) struct RetentionParts {
-    /// The pending messages of the features, which retention keeps.
+    /// Stops retention from deleting pending messages.
     pub(crate) pin: Arc<RetentionPin>,
     /// The objects of tiered storage.
     pub(crate) tiered: Arc<TieredFeature>,

@@ -12,11 +12,9 @@ use crate::scheduled::timer::{TimerFeature, TimerProgress};
 pub struct ScheduledParts {
     /// The progress of delayed messages.
     pub delay_progress: Arc<DelayProgress>,
-    /// The state of the delay levels.
     pub(crate) delay: Arc<DelayFeature>,
     /// The progress of messages with a delivery time.
     pub timer_progress: Arc<TimerProgress>,
-    /// The state of the timers.
     pub(crate) timer: Arc<TimerFeature>,
 }
 

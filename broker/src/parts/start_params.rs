@@ -1,4 +1,4 @@
-//! What a broker gets from its process, or from a test, and how it takes its store.
+//! A broker's start parameters, and the locking of its store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct StartParams {
 }
 
 impl StartParams {
-    /// A start on this machine.
+    /// Parameters with this machine's real disk, network and clock.
     pub fn new(config: Config) -> Self {
         Self {
             config,

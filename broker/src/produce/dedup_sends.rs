@@ -1,8 +1,8 @@
 //! Sends to a topic with `dedup.window`.
 //!
-//! Memory shows for almost every new key that it is new, and its send goes to the log at once. Any other send waits: for a message with
-//! its key that is in flight, and for a read from the disk. Always true: the later sends of its client wait behind it, so that they
-//! keep their order.
+//! An in-memory check proves almost every new key new, and its send is appended at once. Any other send waits for an
+//! in-flight message with its key, and for a disk read. Invariant: the client's later sends queue after it, to keep
+//! their order.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -22,12 +22,12 @@ use super::send_retries::ConnectionHash;
 use crate::log::LogError;
 use crate::request::Caller;
 
-/// How long a send waits for another one with its key: clients give up after 3 s.
+/// How long a send waits for another one with its key: clients time out after 3 s.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// The most bytes of waiting sends, of all clients and of one.
+/// The most bytes of queued sends, in total and per client.
 const QUEUED_BYTES_MAX: usize = 128 << 20;
 const CLIENT_BYTES_MAX: usize = QUEUED_BYTES_MAX / 4;
-/// What a waiting send costs beside its records, about.
+/// The approximate cost of a queued send besides its records.
 const SEND_OVERHEAD_BYTES: usize = 1_024;
 
 /// The sends that wait, by client.
@@ -36,7 +36,7 @@ pub(crate) struct DedupSendQueue(Mutex<ClientQueues>);
 
 #[derive(Default)]
 struct ClientQueues {
-    /// A client is here as long as a task serves its sends.
+    /// A client has an entry while a task drains its queue.
     by_client: HashMap<ConnectionHash, ClientQueue>,
     bytes: usize,
 }
@@ -60,16 +60,16 @@ struct ClientDrainer {
     client: Option<ConnectionHash>,
 }
 
-/// Where a message of a send lies.
+/// Where a message of a send is stored.
 #[derive(Clone, Copy)]
 enum MessageLocation {
     /// At this position of the log.
     Stored(u64),
-    /// At the position that the new message with this number will get.
+    /// At the position that the new message with this index will get.
     New(usize),
 }
 
-/// Stores the messages whose keys the window lacks, and answers with the positions of all.
+/// Stores the messages whose keys are not in the window, and responds with the positions of all.
 pub(super) fn send(
     sends: &Arc<SendRequests>,
     message: PreparedSend,
@@ -96,14 +96,14 @@ pub(super) fn send(
     }
 }
 
-/// The claim of a single message whose key is known to be new, or of a batch of such messages.
+/// Claims the keys of a send, if all are known to be new.
 fn claim_new(sender: &SendService, message: &PreparedSend) -> Option<KeyClaim> {
     let (topic, keys) = (message.topic(), message.unique_keys());
     let claim = sender.dedup_window.try_claim(topic, keys.iter().flatten().copied())?;
     are_new(sender, message, &keys).then_some(claim)
 }
 
-/// Whether memory shows that these claimed keys are new, and differ from each other.
+/// Whether these claimed keys are distinct, and new according to the in-memory check.
 fn are_new(sender: &SendService, message: &PreparedSend, keys: &[Option<&str>]) -> bool {
     let now_ms = sender.writer.runtime.unix_ms();
     let has_duplicates = keys.len() > 1 && {
@@ -122,7 +122,7 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
     let Ok(claim) = timeout_at(deadline, sender.dedup_window.claim(message.topic(), &keys)).await else {
         return responder.refuse(LogError::Busy.into());
     };
-    // What another leader stores during the search is not found.
+    // The search would miss what another leader stores meanwhile, so the term must not change.
     let term = || log.is_leader().then(|| log.registration().term);
     let (term_before, is_new) = (term(), are_new(sender, &message, &keys));
     drop(keys);
@@ -132,10 +132,12 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
         let search = move || (find_locations(&task_sender, &message), message);
         ((locations, first), message) = sender.writer.runtime.run_blocking(search).await;
     }
+    // Take the guard before checking the term, so that a leadership transfer waits for this send.
     let _request_guard = log.admit_request();
     if term_before.is_none() || term_before != term() {
         return responder.refuse(LogError::NotLeader { leader: None }.into());
     }
+    // Every message is a duplicate: append nothing, and respond with the stored positions.
     if let Some(mut first) =
         first.filter(|_| locations.iter().all(|location| matches!(location, MessageLocation::Stored(_))))
     {
@@ -150,6 +152,7 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
         return;
     }
     if !locations.is_empty() {
+        // Keep only the first occurrence of each new message; a batch may repeat a key.
         let mut new = 0;
         message.retain(|index| {
             let is_next = matches!(locations[index], MessageLocation::New(nth) if nth == new);
@@ -160,7 +163,7 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
     put(sender, message, claim, locations, responder);
 }
 
-/// The place of each message, and the response to the send of the first one that is stored already. May read from the disk.
+/// The location of each message, and the send result of the first one already stored. May read from the disk.
 fn find_locations(
     sender: &SendService,
     message: &PreparedSend,
@@ -199,7 +202,7 @@ fn positions(locations: &[MessageLocation], new: &[u64]) -> impl Iterator<Item =
     })
 }
 
-/// Passes the new messages of a send to the log. `places` is empty if all are new.
+/// Appends the new messages of a send. `locations` is empty if all are new.
 fn put(
     sender: &Arc<SendService>,
     message: PreparedSend,
@@ -231,7 +234,7 @@ fn put(
 
 impl QueuedSend {
     fn bytes(&self) -> usize {
-        // The response may keep the request for another leader.
+        // The responder may retain the request to forward it to another leader.
         2 * self.message.records().len() + SEND_OVERHEAD_BYTES
     }
 }
@@ -256,7 +259,7 @@ impl DedupSendQueue {
 }
 
 impl ClientDrainer {
-    /// The client's next send. After `None` its sends go to the log at once again.
+    /// The client's next queued send. After `None`, its sends bypass the queue again.
     fn pop(&mut self) -> Option<QueuedSend> {
         let client = self.client?;
         let mut queues = self.sends.dedup_queue.0.lock();

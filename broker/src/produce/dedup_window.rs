@@ -1,9 +1,9 @@
-//! Deduplication in topics with `dedup.window`: equal unique keys within the window are stored once, unless their light queues
-//! differ.
+//! Deduplication in topics with `dedup.window`: equal unique keys within the window are stored once, unless their light
+//! queues differ.
 //!
-//! The index of keys knows the stored messages, on every replica and after every restart. This file adds the keys that are on their
-//! way to the log. Always true: a key is claimed before the index is asked for it, and released only when the index has its message,
-//! or the log has refused it. A hash never decides: the stored record does.
+//! The key index covers stored messages, on every replica and across restarts. This file adds claims on in-flight keys.
+//! Invariant: a key is claimed before the index is queried, and released only when its message is indexed or rejected
+//! by the log. A hash match is always confirmed against the stored record.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended, on_appended};
 use crate::metadata::topic::Topic;
 
-/// How often a send that waits for a key looks whether the message with that key has become visible.
+/// How often a send that waits for a key checks whether that key's message has become visible.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type KeyHashes = SmallVec<KeyHash, 1>;
@@ -42,11 +42,11 @@ pub(crate) struct DedupWindow {
 #[derive(Debug, Default)]
 struct Claims {
     keys: HashSet<KeyHash>,
-    /// Keys whose sends were answered before the message at this position was flushed, and so before the index has it.
+    /// Keys whose sends were acknowledged before the message at this position was flushed and indexed.
     unflushed: VecDeque<(u64, KeyHashes)>,
 }
 
-/// Keys on their way to the log. Dropping it releases them.
+/// A claim on in-flight keys, released on drop.
 #[derive(Debug)]
 #[must_use]
 pub(crate) struct KeyClaim {
@@ -54,12 +54,12 @@ pub(crate) struct KeyClaim {
     keys: KeyHashes,
 }
 
-/// What becomes of the commit of a half message.
+/// How to handle the commit of a half message.
 #[derive(Debug)]
 pub(crate) enum CommitAction {
-    /// Its message is stored. The claim is that of its key, if its topic has a window.
+    /// Store the message. Holds the claim on its key if the topic has a window.
     Store(Option<KeyClaim>),
-    /// Its topic has the message already.
+    /// The topic already has the message.
     Duplicate,
 }
 
@@ -80,7 +80,7 @@ impl DedupWindow {
         Self { store, purges, claims: Mutex::default(), released: Notify::new() }
     }
 
-    /// Claims all of these keys; `None` if a message with one of them is on its way to the log.
+    /// Claims all of these keys; `None` if a message with one of them is in flight.
     pub(super) fn try_claim<'k>(
         self: &Arc<Self>,
         topic: &Topic,
@@ -116,8 +116,8 @@ impl DedupWindow {
         self.store.may_have_key(topic.name(), key, since)
     }
 
-    /// The response to the send that stored this key within the window around one of these times, if its message can still be
-    /// delivered. May read from the disk; what cannot be read is not found.
+    /// The result of the send that stored this key within the window around one of `times_ms`, if its message is still
+    /// deliverable. May read from the disk; a read error counts as not found.
     pub(super) fn find_first_copy(
         &self,
         topic: &Arc<Topic>,
@@ -161,8 +161,8 @@ impl DedupWindow {
         Ok(None)
     }
 
-    /// Begins the commit of a half message for this topic; `None` if no window applies. A half message itself is always stored: the
-    /// rollback of an earlier one with its key may still be on its way. Reads only memory.
+    /// Starts deduplication for the commit of a half message; `None` if no window applies. Half messages themselves are
+    /// always stored, because the rollback of an earlier one with that key may be in flight. Reads only memory.
     pub(crate) fn prepare_commit(
         self: &Arc<Self>,
         topic: Arc<Topic>,
@@ -200,7 +200,7 @@ impl KeyClaim {
         }
     }
 
-    /// Keeps the keys until the log knows an outcome that was not known in time.
+    /// Holds the keys until the log reports the outcome of a timed-out append.
     pub(crate) fn hold_until_late_outcome(self) -> OnAppended {
         on_appended(move |outcome| {
             if let Ok(put) = outcome {
@@ -226,12 +226,13 @@ fn may_collide(key: &str) -> bool {
     key.len() == 34 && key.starts_with("01") && key.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Where the messages lie that were sent to a topic. A delayed message comes before its delivered copy: its response has the recall handle.
+/// The topics that may store a message sent to `topic`. Delay topics come first, because only a delayed message's
+/// result has the recall handle.
 fn stored_topics(topic: &Topic) -> impl Iterator<Item = &str> {
     DELAY_TOPICS.into_iter().chain([topic.name()])
 }
 
-/// When the window of this record began; `None` for a recall, and for a copy of a message that waits.
+/// When this record's window started; `None` for a recall, and for a copy of a pending message.
 fn window_start_ms(message: &MessageView<'_>) -> Option<i64> {
     let has = |name| message.property(name).is_some();
     if message.topic == topic::TIMER {

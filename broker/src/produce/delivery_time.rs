@@ -1,9 +1,9 @@
-//! Delays of any length: the time at which a message with a delivery time is due.
+//! Computes when a timer message (one with an arbitrary delay) is due.
 //!
-//! A waiting message is stored in `rmq_sys_wheel_timer`, as RocketMQ 5 writes it: with its own topic and queue, and with
-//! TIMER_OUT_MS. RocketMQ delivers by the second, and its TIMER_OUT_MS is the second before the one in which the message is due.
-//! We deliver by the millisecond. A due time that is no whole second is stored as it is: RocketMQ never writes such a value, and
-//! reads it as the second that contains it. So both read what the other wrote, and neither delivers early.
+//! A pending timer is stored in `rmq_sys_wheel_timer` in RocketMQ 5's format: with its real topic and queue, and
+//! TIMER_OUT_MS. RocketMQ has second precision, and its TIMER_OUT_MS is the second before the due one. Trireme has
+//! millisecond precision, and stores a fractional due time as is: RocketMQ never writes such a value, and reads it as
+//! the containing second. So each reads the other's records, and neither delivers early.
 
 use super::send_properties::SendProperties;
 use crate::config::StoreKeys;

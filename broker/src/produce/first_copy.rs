@@ -1,6 +1,6 @@
-//! The stored copy that a later send of the same message is merged with.
+//! Finds the stored copy that a duplicate send is merged with.
 //!
-//! Always true: a copy counts only if consumers can get it from its topic now, or will when it is due.
+//! Invariant: a copy counts only if consumers can get it from its topic now, or will when it is due.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use super::writer::purges::PurgeIndex;
 use crate::error::BrokerError;
 use crate::metadata::topic::Topic;
 
-/// How many records with one key are looked at, as a rule.
+/// How many records with one key are normally examined.
 const COPIES_MAX: usize = 64;
-/// The same if none of those has it as its unique key: the index does not tell that from the keys in `KEYS`.
+/// The limit if none of the first [`COPIES_MAX`] has the key as its unique key: the index also matches `KEYS`.
 const KEY_MATCHES_MAX: usize = 4_096;
 
-/// The topics in which a message waits for its time.
+/// The topics that hold delayed messages until they are due.
 pub(super) const DELAY_TOPICS: [&str; 2] = [topic::SCHEDULE, topic::TIMER];
 
-/// Whether the record waits in an internal topic, for its time or for its commit.
+/// Whether the record is a delayed or half message in an internal topic.
 pub(super) fn is_in_pending_topic(message: &MessageView<'_>) -> bool {
     DELAY_TOPICS.contains(&message.topic) || message.topic == topic::TRANSACTION_HALF
 }
 
-/// The records of a topic with this key that were stored at or after `since`, newest first. With `destination_topic` it may omit those
-/// that cannot be delivered in that topic. May read from the disk.
+/// A topic's records with this key stored at or after `since`, newest first. With `sent_to`, records for other
+/// destinations may be omitted. May read from the disk.
 pub(super) fn records_with_key(
     store: &MessageStore,
     topic: &str,
@@ -54,8 +54,8 @@ pub(super) fn records_with_key(
     Ok(query(KEY_MATCHES_MAX)?.messages)
 }
 
-/// The response to the send of this record, if the message can still be delivered in this topic. The caller decides about the
-/// transaction of a half message. May read from the disk.
+/// The send result of this record, if the message is still deliverable in this topic. The caller checks a half
+/// message's transaction. May read from the disk.
 pub(super) fn result_if_deliverable(
     store: &MessageStore,
     purges: &PurgeIndex,
@@ -85,8 +85,8 @@ pub(super) fn result_if_deliverable(
     Ok(Some(SentMessage { queue, put, timer: due_ms.map(|due_ms| (Arc::clone(topic), due_ms)) }))
 }
 
-/// The queue offset of an undamaged record, while its queue has it. The log keeps the records of a deleted topic, its queues do not.
-/// The same holds for an expired lite topic.
+/// The queue offset of an intact record that is still in its queue. Records of deleted topics and expired lite topics
+/// remain only in the log.
 fn logical_offset_of(store: &MessageStore, message: &MessageView<'_>) -> Result<Option<u64>, BrokerError> {
     let position = message.physical_offset;
     let is_expired_from =
@@ -105,7 +105,7 @@ fn due_ms_of(message: &MessageView<'_>) -> Option<i64> {
     message.property(names::TIMER_OUT_MS)?.parse().ok().map(timer_out_to_due_ms)
 }
 
-/// Whether a delayed message still waits and was not recalled, or was delivered to a queue that still has it.
+/// Whether a delayed message is pending and not recalled, or was delivered to a queue that still has it.
 fn is_pending_or_delivered(
     store: &MessageStore,
     topic: &str,
@@ -114,7 +114,7 @@ fn is_pending_or_delivered(
 ) -> Result<bool, BrokerError> {
     let key = message.property(names::UNIQ_KEY).unwrap_or_default();
     let position = message.physical_offset;
-    // Store times are no guide to what came later: a clock may have been set back.
+    // Order by position, not by store time: the clock may have been set back.
     let mut is_indexed = false;
     for record in records_with_key(store, message.topic, key, i64::MIN, None)? {
         let other = MessageView::parse(&record)?;
@@ -124,7 +124,7 @@ fn is_pending_or_delivered(
             return Ok(false);
         }
     }
-    // Only an index that has the message has what became of it.
+    // An index that misses the message may also miss its recall or delivery.
     if !is_indexed {
         return Ok(false);
     }

@@ -1,8 +1,8 @@
 //! The light queues of a sent message (docs/design/storage.md#light-queues).
 //!
-//! A message gets what `light::reserve` appends when it is accepted. If it has to wait, for its time or its commit, other properties
-//! follow, so that it is in no light queue yet; its delivery moves them to the end. Always true: the decision is made once, at the
-//! send, and no text from a client ends a record.
+//! An accepted message gets the properties of `light_queue::reserve`. They take effect only at the end of a record, so
+//! a delayed or half message carries them earlier, and its delivery moves them to the end. Invariant: the queues are
+//! decided once, at the send, and no client-supplied text ends a record.
 
 use protocol::light_queue;
 use protocol::message::MessageView;
@@ -13,7 +13,7 @@ use crate::config::Config;
 
 /// The most light queues of a broker without `enableLmqQuota`.
 const QUEUES_MAX: usize = 10_000_000;
-/// The properties that `light::reserve` appends.
+/// The properties that `light_queue::reserve` appends.
 pub(super) const RESERVED_PROPERTIES: [&str; 3] =
     [INNER_MULTI_DISPATCH, INNER_MULTI_QUEUE_OFFSET, light_queue::POSITION_PROPERTY];
 
@@ -31,12 +31,13 @@ impl LightQueueNames {
         self.0.split(',')
     }
 
-    /// Adds them to the properties that the broker appends, for a message that goes straight to its topic.
+    /// Appends the queues to the broker's added properties, for a message that goes straight to its topic.
     pub(super) fn append_to(&self, added: &mut String) {
         light_queue::reserve(added, &self.iter().collect::<SmallVec<&str, 4>>());
     }
 
-    /// The same for a message that waits. It takes the room that it needs later, so its delivery cannot fail for lack of it.
+    /// Prepends the queues, for a pending message. That reserves their space, so its delivery cannot exceed the size
+    /// limit.
     pub(super) fn prepend_to(&self, added: &mut String) {
         let mut reserved = String::new();
         self.append_to(&mut reserved);

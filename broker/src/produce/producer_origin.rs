@@ -1,7 +1,8 @@
-//! Which client has sent a half message, so that the broker can check back with that client (docs/design/consumers.md#transactions).
+//! Identifies the sender of a half message, so that transaction checks go to that client
+//! (docs/design/consumers.md#transactions).
 //!
-//! A half message ends with a mark: a property that has a hash of the client id in its name, and no value. RocketMQ, earlier
-//! releases and all clients but Go's skip such a property, and the commit removes it.
+//! A half message ends with a marker: a property with a hash of the client id in its name, and no value. RocketMQ,
+//! earlier releases and all clients but Go's skip such a property, and the commit removes it.
 
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
@@ -14,9 +15,10 @@ use protocol::{RemotingCommand, properties as names, sys_flag};
 use crate::clients::{Client, Clients};
 use crate::request::Request;
 
-/// The hash of a client id: the sender's in the send of a half message or the answer to a check, the addressee's in a check that a follower fetches.
+/// A client id's hash: the sender's in a half message send or a check response, the recipient's in a check that a
+/// follower fetches.
 const SENDER_ID_FIELD: &str = "senderId";
-/// What stands before the hash in a mark, from the end of the previous property on, and what stands after it.
+/// The text around the hash in a marker, starting with the previous property's separator.
 const MARKER_PREFIX: &str = "\u{2}__SENDER=";
 const MARKER_SUFFIX: &str = "\u{1}\u{2}";
 
@@ -43,13 +45,14 @@ impl ClientHash {
         command.ext_fields.insert_i64(SENDER_ID_FIELD, self.0.into());
     }
 
-    /// The sender of a request; `None` for a remoting client whose connection has carried no heartbeat of this group yet.
+    /// The sender of a request; `None` for a remoting client that has sent no heartbeat for this group on this
+    /// connection yet.
     pub(crate) fn for_sender(clients: &Clients, request: &Request, group: &str) -> Option<Self> {
         let connected = || clients.read().producer_id(group, request.caller.connection_id()).map(Self::new);
         Self::from_command(&request.command).or_else(connected)
     }
 
-    /// Ends properties with this client's mark, unless they would exceed `bytes_max`.
+    /// Appends this client's marker, unless the properties would exceed `bytes_max`.
     pub(super) fn append_marker(self, properties: &mut String, bytes_max: usize) {
         let original_len = properties.len();
         names::append(properties, &format!("{}{self}", &MARKER_PREFIX[1..]), "");
@@ -58,7 +61,7 @@ impl ClientHash {
         }
     }
 
-    /// The properties of a half message without its mark, and the client that the mark names.
+    /// Splits a half message's properties from the client in its marker.
     pub(super) fn split_marker(properties: &str) -> (&str, Option<Self>) {
         match properties.strip_suffix(MARKER_SUFFIX).and_then(|text| text.rsplit_once(MARKER_PREFIX)) {
             Some((others, hash)) => (&properties[..=others.len()], Self::parse(hash)),

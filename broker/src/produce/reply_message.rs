@@ -1,8 +1,8 @@
-//! SEND_REPLY_MESSAGE: the answer of one client to the request of another.
+//! SEND_REPLY_MESSAGE: one client's reply to another's request message.
 //!
-//! Always true: the reply is pushed to the client that sent the request, and the replying client learns whether it arrived. With
-//! `storeReplyMessageEnable` it is stored in either case. A client that does not answer the push costs a timer, no thread.
-//! A client that is connected only to a follower, as through a group's address, gets its reply from that follower.
+//! Invariant: the reply is pushed to the requester, and the replier learns whether it arrived. With
+//! `storeReplyMessageEnable` it is stored either way. An unresponsive requester costs a timer, not a thread. A
+//! requester connected only to a follower, as through the group address, gets the reply from that follower.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +106,7 @@ fn to_push_result(
     }
 }
 
-/// Stores the reply, and answers its sender.
+/// Stores the reply, and responds to its sender.
 fn store_and_respond(
     sends: &Arc<SendRequests>,
     mut request: Request,
@@ -120,7 +120,7 @@ fn store_and_respond(
         Err(error) => {
             reply.respond(Err(error));
             if is_stored {
-                // The sender is answered already, so the outcome of the copy is not reported.
+                // The sender already has its response, so the store's outcome is not reported.
                 request.command.mark_oneway();
                 let discarded_reply = Reply::discard(&request);
                 send(sends, request, discarded_reply);
@@ -129,7 +129,7 @@ fn store_and_respond(
     }
 }
 
-/// The answer for a reply that is not stored. Source: RocketMQ `ReplyMessageProcessor.handlePushReplyResult`.
+/// The response for a reply that is not stored. Source: RocketMQ `ReplyMessageProcessor.handlePushReplyResult`.
 fn unstored_response(sends: &SendRequests, request: &Request) -> HandlerResult {
     let header: SendMessageRequestHeader = request.header()?;
     let config = sends.sender.config.get();

@@ -1,8 +1,8 @@
-//! CONSUMER_SEND_MSG_BACK: a message that a consumer failed to process goes to its group's retry topic with a growing delay,
-//! or, after too many attempts, to the dead letter queue.
+//! CONSUMER_SEND_MSG_BACK: a message that a consumer failed to process goes to its group's retry topic with a growing
+//! delay, or, after too many attempts, to the dead letter queue.
 //!
-//! Always true: the copy is stored before the consumer gets its answer and counts the original as consumed. Unlike RocketMQ, a broker
-//! or topic without the write permission stores it too: the Go client has no other way to have the message retried.
+//! Invariant: the copy is stored before the consumer gets the response and counts the original as consumed. Unlike in
+//! RocketMQ, this needs no write permission on the broker or topic: the Go client has no other way to retry a message.
 
 use std::sync::Arc;
 
@@ -29,12 +29,11 @@ use crate::stats::{StatName, Stats};
 const FIRST_RETRY_LEVEL: i32 = 3;
 /// Clients of this version or later may set the most attempts of a message.
 const MAX_RECONSUME_VERSION: i32 = 121;
-/// The dead letter queue of the groups that pop, and whose names allow none of their own.
+/// The dead letter queue of POP groups whose names yield no valid DLQ topic name.
 const SHARED_DLQ_TOPIC: &str = "%DLQ%CID_RMQ_SYS_SHARED";
-/// The property that names the group of a dead letter there.
+/// The property that names a dead letter's group in [`SHARED_DLQ_TOPIC`].
 const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
 
-/// What sending back needs.
 #[derive(Debug)]
 pub(crate) struct SendBackService {
     pub(crate) writer: Arc<MessageWriter>,
@@ -60,8 +59,7 @@ async fn send_back(service: Arc<SendBackService>, request: Request) -> HandlerRe
 }
 
 impl SendBackService {
-    /// Sends a message back that a consumer failed to process. The header names it by its position in the log; `may` checks the
-    /// message before anything is stored.
+    /// Sends back the message at the log position in `header`. `authorize` checks it before anything is stored.
     pub(crate) async fn send_back(
         &self,
         header: &ConsumerSendMsgBackRequestHeader,
@@ -84,7 +82,7 @@ impl SendBackService {
         };
         let mut record = read().await?;
         if record.is_none() {
-            // A follower may have shown the message before this leader has applied it.
+            // A follower may have served the message before this leader applied it.
             fence(&*self.writer.log).await?;
             record = read().await?;
         }
@@ -94,7 +92,8 @@ impl SendBackService {
         let retries_max = group.retry_limit(header.max_reconsume_times);
         let is_dead = original.reconsume_times >= retries_max || header.delay_level < 0;
         let target = self.topics.get_or_create(target_topic(header, &group, is_dead)?).await?;
-        // The consumer keeps its own offset. It would commit past the original again after a power cut had taken the copy.
+        // Wait for the flush: the consumer holds its own offset, and would commit past the original even if a power cut
+        // lost the copy.
         let returned = ReturnedMessage { service: self, header, original: &original, is_dead, wait: true };
         returned.store(&target, AdmissionClass::Delivery).await
     }
@@ -114,7 +113,7 @@ impl SendBackService {
         };
         let config = TopicConfig::new(dead_letter_topic(&header.group), 1, 1, perm::READ | perm::WRITE);
         let target = self.topics.get_or_create(config).await?;
-        // The broker keeps the original open, and its tables reach the disk only after the log.
+        // No need to wait: the original stays unacked, and the POP state reaches the disk only after the log.
         let returned = ReturnedMessage {
             service: self,
             header: &header,
@@ -132,7 +131,8 @@ pub(crate) fn dead_letter_topic(group: &str) -> String {
     if topic::validate(&own).is_ok() { own } else { SHARED_DLQ_TOPIC.to_owned() }
 }
 
-/// An error for a group whose name leaves no room for the topic's prefix: the consumer then keeps the message.
+/// The retry or dead letter topic. Fails if the group's name is too long for the prefix; the consumer then keeps the
+/// message.
 fn target_topic(
     header: &ConsumerSendMsgBackRequestHeader,
     group: &Group,
@@ -155,7 +155,7 @@ struct ReturnedMessage<'a> {
     header: &'a ConsumerSendMsgBackRequestHeader,
     original: &'a MessageView<'a>,
     is_dead: bool,
-    /// Whether the copy waits for the disk, and for a second for the slave.
+    /// Whether to wait for the flush, and up to a second for the slave.
     wait: bool,
 }
 
@@ -171,7 +171,8 @@ impl ReturnedMessage<'_> {
             ..writer.copy_fields(original, &properties, stored_topic, stored_queue)
         };
         let put = await_append(|done| writer.append_as(admission, &message, self.wait, done)).await?;
-        // After an error the consumer sends the message itself. A missing slave is none: each attempt would store another copy.
+        // After an error the consumer resends the message. So a missing slave is not an error: each attempt would store
+        // another copy.
         if put.status == PutStatus::FlushDiskTimeout {
             return Err(StoreError::Unconfirmed.into());
         }
@@ -186,8 +187,8 @@ impl ReturnedMessage<'_> {
         }
     }
 
-    /// Sets the properties as RocketMQ's `AbstractSendMessageProcessor.consumerSendMsgBack` does: a dead letter keeps the traces
-    /// of its last retry.
+    /// Sets the properties as RocketMQ's `AbstractSendMessageProcessor.consumerSendMsgBack` does: a dead letter keeps
+    /// those of its last retry.
     fn properties(&self, target: &Topic, queue: u32, level: Option<u32>) -> Properties {
         let original = self.original;
         let mut properties = Properties::parse(&original.all_properties());

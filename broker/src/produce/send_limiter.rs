@@ -1,7 +1,7 @@
-//! Enforces the setting `sendLimits` (docs/adr/0065). Pure: time is an argument.
+//! Enforces the setting `sendLimits` with token buckets (docs/adr/0065). Pure: time is an argument.
 //!
-//! Always true: a send is admitted while its limits have any credit, and is then charged in full. So a send of any size gets its
-//! turn, and the average stays at the limit. Credit accrues for a second at most.
+//! Invariant: a send is admitted while its limits have any credit, and is then charged in full. So no send is too large
+//! to pass, and the average stays at the limit. Credit accrues for a second at most.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,13 +13,13 @@ use crate::config::{LimitScope, SendLimit, SendLimits};
 
 /// The time for which unused credit is saved up.
 const BURST: Duration = Duration::from_secs(1);
-/// The most gRPC calls with several messages whose verdict is remembered.
+/// The most multi-message gRPC calls whose decision is cached.
 const CALLS_MAX: usize = 256;
 
 /// One send, as the limits see it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SendUsage {
-    /// The positions of the limits that apply to it: its topic's and its user's.
+    /// The indexes of the applicable limits: the topic's and the user's.
     pub(super) limits: [Option<usize>; 2],
     pub(super) messages: u64,
     pub(super) bytes: u64,
@@ -38,7 +38,7 @@ impl SendUsage {
     }
 }
 
-/// The messages that were sent over one limit.
+/// Counts the messages that exceeded a limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LimitExcess {
     pub(crate) refused: u64,
@@ -61,7 +61,7 @@ struct Inner {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct TokenBucket {
-    /// When the messages and the bytes that were sent so far are paid for.
+    /// When the messages and the bytes sent so far are paid off at the limit's rate.
     paid_at: [Option<Instant>; 2],
     excess: LimitExcess,
 }
@@ -114,7 +114,7 @@ impl SendLimiter {
         self.state(limits).buckets.iter().map(|bucket| bucket.excess).collect()
     }
 
-    /// The state for these limits. One that has changed begins with full credit.
+    /// The state for these limits. A changed limit starts with full credit.
     fn state(&self, limits: &SendLimits) -> MutexGuard<'_, Inner> {
         let mut state = self.0.lock();
         if !state.limits.is_clone_of(limits) {
@@ -135,8 +135,8 @@ impl SendLimiter {
 }
 
 impl Inner {
-    /// Whether a call exceeds a limit, which its first message decides. A client would repeat all messages of a call of which some
-    /// were refused. The verdict expires, so that a client cannot live on it.
+    /// Whether a call exceeds a limit. Its first message decides, because a client retries the whole call if part is
+    /// rejected. The decision expires, so that a client cannot reuse it to bypass the limit.
     fn decide_call(&mut self, new: CallDecision) -> bool {
         let is_known = |known: &&CallDecision| known.call == new.call && new.at < known.at + BURST;
         if let Some(known) = self.calls.iter().find(is_known) {

@@ -8,7 +8,7 @@ use crate::stats::MessageType;
 /// Properties that the broker sets itself, and replaces if a producer sends them, as with a forwarded message. POP_CK holds
 /// where a pop consumer got the original, and would be wrong for the new message.
 const REPLACED: &[&str] = &[names::MSG_REGION, names::TRACE_ON, names::CLUSTER, names::POP_CK];
-/// Properties of a delayed message. A consumer that sends one to its retry topic sends those of its last delay along.
+/// The delay properties. A message that a consumer sends to its retry topic still carries those of its last delay.
 const DELAY_PROPERTIES: &[&str] = &[
     names::DELAY,
     names::REAL_TOPIC,
@@ -36,7 +36,7 @@ pub struct SendProperties<'a> {
     pub is_timer: bool,
     /// The effective delivery time; `None` if a level takes precedence, or the message has already waited.
     pub delivery_time: Option<DeliveryTime<'a>>,
-    /// Whether it deletes another message that waits for the same time: TIMER_DEL_UNIQKEY.
+    /// TIMER_DEL_UNIQKEY: whether it deletes a timer message with the same due time.
     pub deletes_timer: bool,
     /// __LITE_TOPIC.
     pub(super) lite_topic: Option<&'a str>,

@@ -35,13 +35,13 @@ use crate::request::{Access, HandlerSpec, ReplicaClient, Reply, Request, Runner,
 /// Clients of this version or later may set the most attempts of a message. Source: RocketMQ `MQVersion.V3_4_9`.
 const MAX_RECONSUME_VERSION: i32 = 121;
 
-/// How long the refusal of a send limit is held back. RocketMQ's remoting clients repeat a send at once, whatever its response is.
+/// The delay before a rate-limited send is rejected. RocketMQ's remoting clients retry at once, whatever the response.
 const THROTTLE_DELAY: Duration = Duration::from_millis(50);
 
 /// A unique key; one of Java's has 32 characters.
 type UniqueKeyText = SmallVec<u8, 32>;
 
-/// What the requests that send messages need.
+/// The state shared by the send handlers.
 pub(crate) struct SendRequests {
     pub(crate) sender: Arc<SendService>,
     pub(crate) topics: Arc<TopicWriter>,
@@ -117,7 +117,7 @@ impl SendRequests {
 enum DeferReason {
     /// The broker has to create this topic first.
     NeedsTopic(TopicConfig),
-    /// The send may repeat an earlier one, and has to wait for that one's outcome.
+    /// The send may be a retry, and must wait for the first attempt's outcome.
     MayBeRetry,
 }
 
@@ -133,7 +133,8 @@ pub(super) fn send(sends: &Arc<SendRequests>, request: Request, mut reply: Reply
         let limits = &config.broker.send_limits;
         let mut usage = usage(limits, &request, &message);
         match usage.and_then(|usage| sends.limiter.find_exceeded(limits, &usage, message.received_at)) {
-            // Its producer would not learn of a refusal. It is not charged, so that the debt ends with the flood.
+            // A one-way producer would not see a rejection. Store the send uncharged, so that the debt ends with the
+            // flood.
             Some(SendLimit { scope: of, name, .. }) if reply.is_oneway() => {
                 usage = None;
                 let reason =
@@ -193,7 +194,7 @@ fn usage(limits: &SendLimits, request: &Request, message: &IncomingMessage<'_>) 
     })
 }
 
-/// Serves a send that needs a new topic, or that may repeat an earlier one.
+/// Serves a send that needs a new topic, or may be a retry.
 async fn send_deferred(sends: &Arc<SendRequests>, request: Request, reply: Reply, deferred: DeferReason) {
     let header = match SendMessageView::parse(&request.command.ext_fields) {
         Ok(header) => header,
@@ -239,7 +240,7 @@ fn incoming<'a>(
     message
 }
 
-/// Passes a message to the log, and answers its producer with the outcome.
+/// Appends a message, and responds to its producer with the outcome.
 fn put(sender: &Arc<SendService>, prepared: PreparedSend, in_flight: InFlightSend, responder: SendResponder) {
     let key = prepared.key();
     sender.put(prepared, move |sender, outcome| {
@@ -249,7 +250,7 @@ fn put(sender: &Arc<SendService>, prepared: PreparedSend, in_flight: InFlightSen
                     sender.record_unacked(key, &sent.put);
                 }
             }
-            // The send stays in progress: its client may repeat it before the log knows more.
+            // Keep the send in flight: its client may retry before the outcome is known.
             Err(error @ LogError::Unknown(_)) => {
                 sender.retries.detach_client(&in_flight);
                 responder.refuse(error.into());
@@ -266,7 +267,7 @@ fn put(sender: &Arc<SendService>, prepared: PreparedSend, in_flight: InFlightSen
     });
 }
 
-/// The way back to the producer of a send.
+/// Sends the response to a producer.
 pub(super) struct SendResponder {
     reply: Reply,
     /// A copy: a slice would pin the read buffer.
@@ -285,7 +286,7 @@ impl SendResponder {
         Self { reply, unique_key, needs_offset_only, mapping }
     }
 
-    /// Returns false if the client had gone.
+    /// Returns false if the client has disconnected.
     pub(super) fn respond(self, sender: &SendService, sent: &SentMessage) -> bool {
         if self.reply.is_oneway() {
             true
@@ -305,7 +306,7 @@ impl SendResponder {
     }
 }
 
-/// Returns false if the client had gone.
+/// Returns false if the client has disconnected.
 fn respond_sent(sender: &SendService, unique_key: Option<&[u8]>, sent: &SentMessage, reply: Reply) -> bool {
     let respond_with_command = |reply: Reply| reply.try_respond(build_response(sender, unique_key, sent));
     if !sent.is_plain() {
@@ -328,7 +329,7 @@ fn respond_sent(sender: &SendService, unique_key: Option<&[u8]>, sent: &SentMess
     reply.respond_encoded(encode).unwrap_or_else(respond_with_command)
 }
 
-/// What the endpoint of another protocol needs of a plain answer.
+/// The minimal success response for another protocol's endpoint.
 fn offset_response(sent: &SentMessage) -> RemotingCommand {
     let mut response = success();
     response.ext_fields.insert_i64("queueOffset", sent.put.queue_offset as i64);

@@ -1,12 +1,12 @@
-//! Sends that a client may repeat because it got no answer.
+//! Tracks the sends that a client may retry because it got no ack.
 //!
-//! A producer gives a message its unique key with the first attempt, and keeps it for all others. It keeps the key also when a
-//! program sends the same object again on purpose, and then both are to be stored. The difference is the answer: a client repeats
-//! only what was not answered. Always true: a send whose answer may have been written to a living connection is never known as
-//! certainly unanswered.
+//! A producer keeps a message's unique key across retries. It also keeps the key when an application deliberately sends
+//! the same object again, and then both must be stored. The ack tells them apart: a client retries only unacknowledged
+//! sends. Invariant: a send whose ack may have been written to a live connection never counts as certainly
+//! unacknowledged.
 //!
-//! The keys of sends in progress lie in a table of fixed size that takes no lock, because every send passes it. Positions of
-//! unanswered messages are few. Both know hashes only: the log has the messages, and a look into it decides.
+//! In-flight keys are in a fixed-size lock-free table, because every send uses it. Unacknowledged messages are rare,
+//! and kept in a map. Both hold only hashes; a match is confirmed against the log.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,22 +22,22 @@ use tokio::sync::Notify;
 use super::first_copy::is_in_pending_topic;
 use crate::error::BrokerError;
 
-/// How long an unanswered message is known. RocketMQ's clients ask for their routes every 30 s (`pollNameServerInterval`), so a
-/// program that tries again finds a new leader within that time.
+/// How long an unacknowledged message is tracked. RocketMQ's clients refresh routes every 30 s
+/// (`pollNameServerInterval`), so a retry finds a new leader within this time.
 pub(crate) const UNACKED_TTL: Duration = Duration::from_secs(60);
-/// The most unanswered messages that are known; beyond it the oldest are forgotten.
+/// The most unacknowledged messages tracked; beyond it the oldest are evicted.
 pub(crate) const UNACKED_MAX: usize = 100_000;
-/// So many messages find memory when a new leader notes them, without a request to the system.
+/// The number of entries preallocated for a new leader.
 const PREALLOCATED: usize = 28_000;
-/// How long a repeated send waits for the end of the first one: clients give up after 3 s.
+/// How long a retry waits for the first attempt: clients time out after 3 s.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Places for sends in progress, four of them in one line of the processor's cache.
+/// The size of the in-flight table, in cache lines of four slots.
 const CACHE_LINES: usize = 4_096;
-/// So many keys that programs repeat on purpose are known, a power of two.
+/// The number of deliberately resent keys tracked, a power of two.
 const DELIBERATE_KEYS: usize = 64;
 /// The origin of a send whose client no longer waits.
 const NO_CONNECTION: u64 = 0;
-/// How many lines are searched. Further sends in progress are not known.
+/// How many cache lines are probed. If all are full, the send is untracked.
 const LINES_SEARCHED: usize = 4;
 
 /// The hash of a message's unique key. Never 0.
@@ -54,22 +54,22 @@ pub(crate) struct ConnectionHash(u64);
 pub(crate) struct InFlightSend(Option<usize>);
 
 impl InFlightSend {
-    /// A send that no client repeats, or that found no place: no other send waits for it.
+    /// A send that is never retried, or found no slot: no other send waits for it.
     pub(crate) fn untracked() -> Self {
         Self(None)
     }
 }
 
-/// Whether a stored message got no answer.
+/// Why a stored message counts as unacknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnackedReason {
-    /// Its client had gone, or got an error. The send had so many messages.
+    /// The client had disconnected, or got an error. `messages` is the size of the send.
     Undelivered { messages: u32 },
-    /// The broker that stored it ended at that time, before or after its answer.
+    /// The broker that stored it stopped around that time, before or after the ack.
     InDoubt,
 }
 
-/// Where an unanswered message lies.
+/// The log position of an unacknowledged message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UnackedSend {
     pub(crate) position: u64,
@@ -77,19 +77,19 @@ pub(crate) struct UnackedSend {
     since: Instant,
 }
 
-/// The sends that a client may repeat.
+/// The sends that a client may retry.
 #[derive(Debug)]
 pub(crate) struct SendRetryTracker {
     lines: Box<[CacheLine]>,
-    /// Keys that programs send again and again on purpose, each at the place that its hash names; 0 for none.
+    /// A direct-mapped cache of keys that applications resend deliberately; 0 for none.
     deliberate_keys: [AtomicU64; DELIBERATE_KEYS],
-    /// The number of repeated sends that wait for the end of the first one.
+    /// The number of retries waiting for their first attempt.
     waiters: AtomicUsize,
     ended: Notify,
     unacked: Mutex<UnackedSends>,
-    /// The number of known messages, so that a send usually takes no lock.
+    /// The size of `unacked`, so that a send usually takes no lock.
     unacked_count: AtomicUsize,
-    /// The number of sends that got the place of an earlier one.
+    /// The number of sends merged with an earlier one.
     merged: AtomicU64,
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct SendRetryTracker {
 #[repr(align(64))]
 struct CacheLine([Slot; 4]);
 
-/// A place is free while its key is 0.
+/// A slot is free while its key is 0.
 #[derive(Debug, Default)]
 struct Slot {
     key: AtomicU64,
@@ -107,7 +107,7 @@ struct Slot {
 #[derive(Debug, Default)]
 struct UnackedSends {
     by_key: HashMap<KeyHash, UnackedSend>,
-    /// Keys in the order in which they became known.
+    /// Keys in insertion order.
     by_age: VecDeque<(Instant, KeyHash)>,
 }
 
@@ -137,7 +137,7 @@ impl KeyHash {
 }
 
 impl ConnectionHash {
-    /// The connection with this number. A follower forwards the sends of many clients over one; their addresses differ.
+    /// Includes the client's address, because a follower forwards many clients' sends over one connection.
     pub(crate) fn new(connection: u64, client: SocketAddr) -> Self {
         let ip = match client {
             SocketAddr::V4(client) => u64::from(client.ip().to_bits()),
@@ -162,14 +162,14 @@ impl Default for SendRetryTracker {
 }
 
 impl SendRetryTracker {
-    /// Takes the memory that a new leader needs to note the messages of its predecessor. Its clients wait meanwhile, and memory that
-    /// the system must clear first, or get from a hypervisor, can take longer than the election.
+    /// Allocates the memory in which a new leader records its predecessor's messages. Clients wait during that step,
+    /// and its page faults can take longer than the election, especially under a hypervisor.
     pub(crate) fn preallocate(&self, now: Instant) {
         let mut unacked = self.unacked.lock();
         let UnackedSends { by_key, by_age } = &mut *unacked;
         if by_key.is_empty() {
             let message = UnackedSend { position: 0, reason: UnackedReason::InDoubt, since: now };
-            // The system gives memory when it is written.
+            // Write the entries, so that their pages are faulted in.
             by_key.extend((1..=PREALLOCATED as u64).map(|key| (KeyHash(key), message)));
             by_age.extend((1..=PREALLOCATED as u64).map(|key| (now, KeyHash(key))));
             by_key.clear();
@@ -177,8 +177,7 @@ impl SendRetryTracker {
         }
     }
 
-    /// Begins a send. `None` means that it may repeat another one: either that is still in progress and came over another
-    /// connection, or it was not answered.
+    /// Starts a send. `None` means a possible retry: its key is in flight on another connection, or unacknowledged.
     pub(crate) fn start(&self, key: KeyHash, origin: ConnectionHash) -> Option<InFlightSend> {
         if self.unacked_count.load(Ordering::Relaxed) > 0 && self.unacked.lock().by_key.contains_key(&key) {
             return None;
@@ -186,14 +185,14 @@ impl SendRetryTracker {
         self.start_in_flight(key, origin)
     }
 
-    /// The same for a send that is compared with the known messages. `None` means that one with its key is in progress.
+    /// Like [`Self::start`], but ignores unacknowledged messages, which the caller checks.
     pub(crate) fn start_in_flight(&self, key: KeyHash, origin: ConnectionHash) -> Option<InFlightSend> {
         if self.is_deliberate(key) {
             return Some(InFlightSend::untracked());
         }
         for line in lines_of(key) {
             let slots = &self.lines[line].0;
-            // Another thread may take the free place first.
+            // Another thread may take the free slot first.
             while let Some(free) = free_slot(slots, key, origin)? {
                 let slot = &slots[free];
                 if slot.key.compare_exchange(0, key.0, Ordering::SeqCst, Ordering::Relaxed).is_ok() {
@@ -205,14 +204,15 @@ impl SendRetryTracker {
         Some(InFlightSend::untracked())
     }
 
-    /// Has any further send with this key wait, also one over the same connection: the client no longer waits for this one.
+    /// Records that the client no longer waits for this send, so later sends with its key wait even on the same
+    /// connection.
     pub(crate) fn detach_client(&self, send: &InFlightSend) {
         if let Some(number) = send.0 {
             self.lines[number / 4].0[number % 4].origin.store(NO_CONNECTION, Ordering::SeqCst);
         }
     }
 
-    /// Ends a send. What is known of its message must be noted before.
+    /// Ends a send. Call [`Self::record_unacked`] first, if needed.
     pub(crate) fn finish(&self, send: InFlightSend) {
         let Some(number) = send.0 else { return };
         self.lines[number / 4].0[number % 4].key.store(0, Ordering::SeqCst);
@@ -221,7 +221,7 @@ impl SendRetryTracker {
         }
     }
 
-    /// Waits until no send with this key is in progress that came over another connection. Returns false when that takes too long.
+    /// Waits until no send with this key is in flight on another connection. Returns false on timeout.
     pub(crate) async fn wait_until_finished(&self, key: KeyHash, origin: ConnectionHash) -> bool {
         let _waiter = WaiterGuard::new(&self.waiters);
         let ended = async {
@@ -236,8 +236,8 @@ impl SendRetryTracker {
         tokio::time::timeout(FIRST_ATTEMPT_TIMEOUT, ended).await.is_ok()
     }
 
-    /// Notes that two clients sent a message with this key at the same time, and that the first one got its answer. Further sends of
-    /// it wait for no other.
+    /// Records that two clients sent this key concurrently and the first was acknowledged. Later sends of the key do
+    /// not wait.
     pub(crate) fn mark_deliberate(&self, key: KeyHash) {
         self.deliberate_keys[key.0 as usize / 2 % DELIBERATE_KEYS].store(key.0, Ordering::Relaxed);
     }
@@ -250,7 +250,7 @@ impl SendRetryTracker {
         lines_of(key).any(|line| free_slot(&self.lines[line].0, key, origin).is_none())
     }
 
-    /// Notes a stored message that may have got no answer.
+    /// Records a stored message that may be unacknowledged.
     pub(crate) fn record_unacked(&self, key: KeyHash, position: u64, reason: UnackedReason, now: Instant) {
         let mut unacked = self.unacked.lock();
         let UnackedSends { by_key, by_age } = &mut *unacked;
@@ -262,7 +262,7 @@ impl SendRetryTracker {
         self.unacked_count.store(unacked.by_key.len(), Ordering::Relaxed);
     }
 
-    /// Takes the unanswered message with this key: one send at most is merged with it.
+    /// Takes the unacknowledged message with this key: at most one send is merged with it.
     pub(crate) fn take_unacked(&self, key: KeyHash) -> Option<UnackedSend> {
         let mut unacked = self.unacked.lock();
         let taken = unacked.by_key.remove(&key);
@@ -270,7 +270,7 @@ impl SendRetryTracker {
         taken
     }
 
-    /// Forgets all messages: another leader may have answered their retries.
+    /// Drops all unacknowledged messages: another leader may have acknowledged their retries.
     pub(crate) fn clear(&self) {
         let mut unacked = self.unacked.lock();
         unacked.by_key.clear();
@@ -278,7 +278,7 @@ impl SendRetryTracker {
         self.unacked_count.store(0, Ordering::Relaxed);
     }
 
-    /// Forgets what has been known for long enough.
+    /// Evicts entries older than [`UNACKED_TTL`].
     pub(crate) fn expire(&self, now: Instant) {
         if self.unacked_count.load(Ordering::Relaxed) == 0 {
             return;
@@ -290,17 +290,16 @@ impl SendRetryTracker {
         self.unacked_count.store(unacked.by_key.len(), Ordering::Relaxed);
     }
 
-    /// Counts a send that got the place of an earlier one.
     pub(crate) fn count_merged(&self) {
         self.merged.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The number of sends that got the place of an earlier one.
+    /// The number of sends merged with an earlier one.
     pub(crate) fn merged(&self) -> u64 {
         self.merged.load(Ordering::Relaxed)
     }
 
-    /// Notes the messages after this position, which the broker that stored them may not have answered.
+    /// Records the messages after `position` as in doubt: the previous leader may not have acknowledged them.
     pub(crate) fn record_since(
         &self,
         store: &MessageStore,
@@ -325,14 +324,14 @@ fn producer_key<'a>(message: &MessageView<'a>) -> Option<&'a str> {
     message.property(names::UNIQ_KEY).filter(|_| is_sent)
 }
 
-/// The lines in which a key can be.
+/// The cache lines to probe for a key.
 fn lines_of(key: KeyHash) -> impl Iterator<Item = usize> {
     let first = (key.0 >> 32) as usize;
     (first..first + LINES_SEARCHED).map(|line| line % CACHE_LINES)
 }
 
-/// The free place of a line, if it has one; `None` when a send with this key is there that came over another connection. A client
-/// repeats a send over a new connection. Over the same one a program sends an object twice.
+/// A cache line's free slot, if any; `None` if the key is in flight on another connection. A client retries on a new
+/// connection; a repeat on the same one is a deliberate resend.
 fn free_slot(slots: &[Slot; 4], key: KeyHash, origin: ConnectionHash) -> Option<Option<usize>> {
     let mut free = None;
     for (number, slot) in slots.iter().enumerate() {
@@ -347,7 +346,7 @@ fn free_slot(slots: &[Slot; 4], key: KeyHash, origin: ConnectionHash) -> Option<
 
 impl UnackedSends {
     fn evict_oldest(&mut self) {
-        // A key that was noted again since has a later time.
+        // A key that was recorded again has a later time, and stays.
         if let Some((since, key)) = self.by_age.pop_front()
             && self.by_key.get(&key).is_some_and(|unacked| unacked.since == since)
         {
@@ -356,7 +355,7 @@ impl UnackedSends {
     }
 }
 
-/// Counts a repeated send that waits.
+/// Counts a waiting retry.
 struct WaiterGuard<'a>(&'a AtomicUsize);
 
 impl<'a> WaiterGuard<'a> {

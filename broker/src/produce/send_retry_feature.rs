@@ -14,14 +14,14 @@ use crate::feature::Feature;
 use crate::log::{OperationError, StoreKind};
 use crate::metadata::topic::TopicTable;
 
-/// How often unanswered messages are forgotten whose clients no longer repeat them.
+/// How often expired unacknowledged messages are evicted.
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the keys in memory follow the topics and the time.
+/// How often the in-memory key cache is refreshed.
 const CACHE_INTERVAL: Duration = Duration::from_secs(1);
 /// The memory for the newest keys of all topics, and again for the older keys of topics with a window: 16 million keys each.
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
-/// Finds the messages that the last leader may not have answered, and keeps the keys of dedup windows at hand.
+/// Finds the messages that the last leader may not have acknowledged, and caches the keys of dedup windows.
 #[derive(Debug)]
 pub(crate) struct SendRetryFeature {
     pub(crate) retries: Arc<SendRetryTracker>,
@@ -32,7 +32,7 @@ pub(crate) struct SendRetryFeature {
 }
 
 impl SendRetryFeature {
-    /// Starts the tasks that expire unanswered sends and cache the keys of dedup windows.
+    /// Starts the tasks that expire unacknowledged sends and cache the keys of dedup windows.
     pub(crate) fn start(&self, tasks: &Tasks, topics: Arc<TopicTable>, store: Arc<MessageStore>) {
         let (retries, runtime) = (Arc::clone(&self.retries), self.runtime.clone());
         tasks.spawn_periodic("repeated sends", EXPIRE_INTERVAL, move || retries.expire(runtime.now()));
@@ -42,7 +42,7 @@ impl SendRetryFeature {
 
 impl Feature for SendRetryFeature {
     fn store_opened(&self, _store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError> {
-        // Memory costs a simulation no simulated time.
+        // Page faults take no simulated time.
         let may_lead_later =
             matches!(origin, StoreKind::Group { .. }) && !self.runtime.is_simulated() && !self.is_test_broker;
         if may_lead_later && self.config.get().broker.merge_repeated_sends {

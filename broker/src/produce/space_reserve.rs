@@ -1,7 +1,7 @@
-//! The last free space of a disk, which waiting messages need to leave the log.
+//! Reserves the last free disk space for moving and delivering pending (delayed, half or redelivered) messages.
 //!
-//! Retention cannot free a disk behind a waiting message, and the message cannot move or be delivered without a new segment. The
-//! store checks its disk only every `cleanResourceInterval`, and producers can fill it in less.
+//! Retention cannot delete segments past a pending message, and moving or delivering it needs a new segment. The store
+//! checks its disk only every `cleanResourceInterval`, and producers can fill it faster.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -14,11 +14,11 @@ const CHECKS_PER_SEGMENT: u64 = 8;
 /// Decides which appends may use the last free space.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReserve {
-    /// Sends and deliveries need no measurement until the log ends here.
+    /// The log position at which free space is next measured.
     next_check_at: AtomicU64,
-    /// Until the log ends here, deliveries may use the space that is kept for moves: no move could free any.
+    /// Until the log ends here, deliveries may use the space reserved for moves, because no move could free any.
     pub(crate) admit_deliveries_until: AtomicU64,
-    /// The end of the log when a delivery last got in on a nearly full disk.
+    /// The end of the log when a delivery was last admitted on a nearly full disk.
     pub(crate) last_delivery_position: AtomicU64,
 }
 
@@ -51,7 +51,7 @@ impl SpaceReserve {
     }
 }
 
-/// Whether waiting messages may need all that is left.
+/// Whether pending messages may need all the remaining space.
 fn is_reserve_needed(store: &MessageStore) -> bool {
     let may_have_pending =
         [topic::SCHEDULE, topic::TIMER, topic::TRANSACTION_HALF].iter().any(|name| store.has_topic(name));

@@ -1,7 +1,7 @@
-//! One log line for each change that an administrator makes: the user, the client's address, the change, and its outcome.
+//! The audit log: one line per admin change, with the user, the client's address, the change, and its outcome.
 //!
-//! Always true: the broker that executes the request writes the line, with the client's own address, also when another
-//! broker forwarded the request. The line contains no value that may be secret.
+//! Invariant: the broker that executes the request writes the line, with the original client's address even if it was
+//! forwarded. The line contains no secrets.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::log::LogError;
 /// Describes a request in one line.
 pub(crate) type DescribeFn = fn(&Request) -> String;
 
-/// Header fields that do not describe the change: internal marks, and the client's name, which the line has already.
+/// Header fields that do not describe the change: internal fields, and the user, which the line has already.
 const OMITTED_FIELDS: [&str; 6] = [
     trireme_fields::FORWARDED_BY,
     trireme_fields::BORN_HOST,
@@ -30,7 +30,7 @@ const SECRET_WORDS: [&str; 4] = ["signature", "token", "secret", "password"];
 /// A longer description is truncated.
 const TEXT_CHARS_MAX: usize = 1_024;
 
-/// A change that is being made.
+/// The audit record of a request in progress.
 pub(super) struct AuditLine {
     code: RequestCode,
     user: String,
@@ -68,7 +68,7 @@ pub(crate) fn header_fields(request: &Request) -> String {
     fields.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-/// The same for a request with its values in the body, as JSON.
+/// Like [`header_fields`], plus the request's JSON body.
 pub(crate) fn header_and_body(request: &Request) -> String {
     let body = String::from_utf8_lossy(request.body());
     format!("{} {}", header_fields(request), body.trim()).trim().to_owned()

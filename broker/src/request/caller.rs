@@ -1,6 +1,6 @@
-//! The client of a request, in whatever protocol it speaks, and the way back to it.
+//! Protocol-independent handles for a request's client and its response.
 //!
-//! Always true: the functions behind the requests know their client only as a [`Caller`], and answer through a [`Responder`], once.
+//! Invariant: handlers know their client only as a [`Caller`], and respond exactly once, through a [`Responder`].
 
 use std::fmt::{self, Debug};
 use std::marker::PhantomData;
@@ -32,7 +32,7 @@ pub(crate) struct Caller {
 #[derive(Debug, Default)]
 pub(super) struct CancelFlag {
     is_set: AtomicBool,
-    /// The mark of the request of which this one is a part.
+    /// The flag of the enclosing request.
     parent: Option<Arc<Self>>,
 }
 
@@ -68,22 +68,21 @@ impl Caller {
         Self { signature: signature.map(Arc::new), ..self }
     }
 
-    /// A client that gives up its request when this is set.
+    /// Attaches the flag that signals the request's cancellation.
     pub(super) fn with_cancel_flag(self, cancel_flag: Arc<CancelFlag>) -> Self {
         Self { cancel_flag: Some(cancel_flag), ..self }
     }
 
-    /// What it has signed, unless that is its request as this broker has it.
+    /// What the client signed, if that differs from the request as received.
     pub(super) fn proof(&self) -> Option<Proof<'_>> {
         self.signature.as_deref().map(ClientSignature::proof)
     }
 
-    /// The number of its connection. Requests of one connection share their limits.
+    /// The id of the client's connection. Requests of one connection share their limits.
     pub(crate) fn connection_id(&self) -> u64 {
         self.channel.id()
     }
 
-    /// Its address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -103,26 +102,26 @@ impl Caller {
         std::str::from_utf8(&self.user).unwrap_or_default()
     }
 
-    /// Whether it no longer waits for an answer.
+    /// Whether the client no longer waits for a response.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.cancel_flag.as_ref().is_some_and(|cancel_flag| cancel_flag.is_set()) || self.channel.is_closed()
     }
 
-    /// Whether its request waits, or has waited, for a message.
+    /// Whether the request is or was held by long polling.
     pub(crate) fn is_held(&self) -> bool {
         self.is_held
     }
 
-    /// The way to the client, for requests of the broker.
+    /// The channel for sending requests to the client.
     pub(crate) fn channel(&self) -> &Arc<dyn ClientChannel> {
         &self.channel
     }
 }
 
-/// The way back to a caller that waits for a `T`.
+/// Delivers a response of type `T` to a caller.
 ///
-/// If it is dropped without an answer, because a handler panicked, its function is dropped too: the endpoint sees that, and ends the
-/// request. The request of a client that has gone is refused.
+/// If a panicking handler drops it, its callback is dropped too; the endpoint notices and fails the request. If the
+/// client has cancelled, dropping it responds with `Cancelled`.
 pub(crate) struct Responder<T>(Box<dyn Respond<T>>);
 
 impl<T> Debug for Responder<T> {
@@ -132,7 +131,7 @@ impl<T> Debug for Responder<T> {
 }
 
 impl<T: 'static> Responder<T> {
-    /// Calls `done` with the answer, from any thread.
+    /// Calls `done` with the response, from any thread.
     pub(crate) fn new(
         caller: Caller,
         done: impl FnOnce(&Caller, Result<T, BrokerError>) + Send + 'static,
@@ -142,17 +141,15 @@ impl<T: 'static> Responder<T> {
 }
 
 impl<T> Responder<T> {
-    /// The client that waits.
     pub(crate) fn caller(&self) -> &Caller {
         self.0.caller()
     }
 
-    /// Notes that the request waits for a message.
+    /// Records that the request is held by long polling.
     pub(crate) fn mark_held(&mut self) {
         self.0.mark_held();
     }
 
-    /// Answers.
     pub(crate) fn respond(self, result: Result<T, BrokerError>) {
         self.0.respond(result);
     }
@@ -164,7 +161,7 @@ trait Respond<T>: Send {
     fn respond(self: Box<Self>, result: Result<T, BrokerError>);
 }
 
-/// A caller and the function that gets its answer, in one allocation.
+/// A caller and its response callback, in one allocation.
 struct PendingResponse<T, F: FnOnce(&Caller, Result<T, BrokerError>)> {
     caller: Caller,
     /// `None` once it was called.
@@ -196,12 +193,12 @@ impl<T, F: FnOnce(&Caller, Result<T, BrokerError>)> Drop for PendingResponse<T, 
     }
 }
 
-/// The time in which a future waits for the answer to a request. When it ends, the client has gone for this request.
+/// Cancels a request when the future that awaits its response is dropped.
 #[derive(Debug)]
 pub(crate) struct CancelOnDrop(Arc<CancelFlag>);
 
 impl CancelOnDrop {
-    /// Begins to wait for the answer to a caller's request.
+    /// Attaches a new cancel flag to the caller.
     pub(crate) fn new(caller: &mut Caller) -> Self {
         let cancel_flag =
             Arc::new(CancelFlag { is_set: AtomicBool::new(false), parent: caller.cancel_flag.take() });

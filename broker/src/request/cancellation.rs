@@ -1,8 +1,8 @@
-//! Requests that their clients have given up while the leader held them for a follower.
+//! Cancels forwarded long-polling requests at the leader.
 //!
-//! The leader has no connection to the client of a forwarded request. Without this it would give a message to a consumer that has
-//! gone. The follower that forwards a request which may be held adds a number, and sends GIVE_UP_CALL with it when the client no
-//! longer waits.
+//! The leader has no connection to the client of a forwarded request, so it could deliver a message to a consumer that
+//! has gone. The follower therefore adds a call id to each request that may be held, and sends GIVE_UP_CALL with that
+//! id when the client stops waiting.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -16,17 +16,17 @@ use super::caller::{Caller, CancelFlag};
 use super::handler_spec::{Access, HandlerSpec, Request, Runner};
 use super::reply::{HandlerResult, success};
 
-/// The leader's marks for held calls, by the follower's connection and its number for the call.
+/// The leader's cancel flags for held calls, by follower connection and call id.
 #[derive(Debug, Default)]
 pub(crate) struct Cancellations {
     flags: Mutex<HashMap<(u64, i64), Weak<CancelFlag>>>,
 }
 
-/// More marks than this are searched for those of ended calls.
+/// From this size on, the flags of finished calls are pruned.
 const PRUNE_THRESHOLD: usize = 1_024;
 
 impl Cancellations {
-    /// The mark of a new call. It is set when the client gives the call up.
+    /// Creates the cancel flag of a new call.
     pub(super) fn register(&self, connection: u64, call: i64) -> Arc<CancelFlag> {
         let flag = Arc::new(CancelFlag::default());
         let mut flags = self.flags.lock();
@@ -37,7 +37,6 @@ impl Cancellations {
         flag
     }
 
-    /// Forgets the calls of a closed connection.
     pub(super) fn remove_connection(&self, connection: u64) {
         let mut flags = self.flags.lock();
         if !flags.is_empty() {
@@ -52,7 +51,7 @@ impl Cancellations {
     }
 }
 
-/// The request with which a follower gives up a call. A connection can give up only its own calls.
+/// The handler of GIVE_UP_CALL. A connection can cancel only its own calls.
 pub(super) fn handlers(cancellations: &Arc<Cancellations>) -> Vec<HandlerSpec> {
     vec![
         HandlerSpec::new(
@@ -70,7 +69,7 @@ fn handle_cancel(cancellations: &Arc<Cancellations>, request: &Request) -> Handl
     Ok(success())
 }
 
-/// A follower's calls that the leader may hold, by the caller's number.
+/// A follower's calls that the leader may hold, by client connection id.
 #[derive(Debug, Default)]
 pub(super) struct HeldCalls {
     calls: Mutex<HashMap<u64, Vec<HeldCall>>>,
@@ -85,7 +84,7 @@ struct HeldCall {
 }
 
 impl HeldCalls {
-    /// Adds a call to the leader, and returns its number.
+    /// Tracks a call to the leader, and returns its id.
     pub(super) fn add(&self, caller: &Caller, leader: &Arc<Connection>) -> i64 {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         let call = HeldCall { number, caller: caller.clone(), leader: Arc::clone(leader) };
@@ -98,12 +97,12 @@ impl HeldCalls {
         self.calls.lock().values().filter_map(|calls| Some(calls.first()?.caller.clone())).collect()
     }
 
-    /// Removes an answered call.
+    /// Removes a completed call.
     pub(super) fn remove(&self, caller: u64, number: i64) {
         self.remove_if(caller, |call| call.number == number);
     }
 
-    /// Gives up the calls of clients behind this connection that no longer wait.
+    /// Cancels this connection's calls whose clients no longer wait.
     pub(super) fn cancel_abandoned(&self, caller: u64) {
         for call in self.remove_if(caller, |call| call.caller.is_cancelled()) {
             send_cancel(&call.leader, call.number);
@@ -121,7 +120,7 @@ impl HeldCalls {
     }
 }
 
-/// Whether this arrives is not known. If it does not, the leader's answer finds no client, and its messages are given back.
+/// Best effort: if this is lost, the leader's response finds no client, and its deliveries are undone.
 pub(super) fn send_cancel(leader: &Connection, call: i64) {
     let command = RemotingCommand::request(RequestCode::GiveUpCall);
     let _ = leader.oneway(command.with_ext(trireme_fields::HELD_CALL, &call.to_string()));

@@ -1,7 +1,7 @@
-//! The way to a client.
+//! A protocol-independent connection to a client.
 //!
-//! The endpoint of each protocol implements [`ClientChannel`]. A [`Caller`](super::Caller) describes one request's client, and
-//! holds the channel to it: the broker also sends requests to clients, long after the request that made them known.
+//! Each protocol's endpoint implements [`ClientChannel`]. A [`Caller`](super::Caller) holds one, because the broker
+//! also sends requests to clients, long after their own request.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use remoting::{Connection, RemotingError, ResponseReservation};
 /// A client is congested while more bytes than this wait for it. Its connection refuses requests at twice as many.
 const CONGESTED_BYTES: usize = 16 << 20;
 
-/// Receives a client's answer, once. It must not block.
+/// Receives a client's response, once. It must not block.
 pub type OnResponse = Box<dyn FnOnce(Result<RemotingCommand, RemotingError>) + Send>;
 
 /// One client's connection.
 pub trait ClientChannel: Send + Sync + Debug {
-    /// The connection's number: [`remoting::next_connection_id`] returns a new one.
+    /// The connection's id, from [`remoting::next_connection_id`].
     fn id(&self) -> u64;
 
     /// The client's address.
@@ -35,7 +35,7 @@ pub trait ClientChannel: Send + Sync + Debug {
     /// Closes the connection.
     fn close(&self);
 
-    /// Makes a remoting client connect again, and fails its open requests at once.
+    /// Makes a remoting client reconnect, and fails its pending requests at once.
     fn reset(&self) {}
 
     /// Sends a oneway request. Whether it arrives is not known.
@@ -59,12 +59,12 @@ pub trait ClientChannel: Send + Sync + Debug {
         false
     }
 
-    /// Reserves room for a response of this size. An endpoint with a flow control of its own needs none.
+    /// Reserves buffer space for a response of this size. An endpoint with its own flow control needs none.
     fn reserve(&self, _bytes: usize) -> Option<ResponseReservation> {
         None
     }
 
-    /// Sends a request; `done` receives the answer.
+    /// Sends a request; `done` receives the response.
     fn call(&self, command: RemotingCommand, timeout: Duration, done: OnResponse);
 
     /// Whether the client is on this broker's machine.
@@ -72,15 +72,15 @@ pub trait ClientChannel: Send + Sync + Debug {
         self.peer().ip().to_canonical().is_loopback()
     }
 
-    /// Whether the client shares out the queues with its group, and so needs to know when the group's members change.
+    /// Whether the client rebalances its group's queues, and so must be notified of membership changes.
     fn rebalances(&self) -> bool {
         true
     }
 
-    /// Reads nothing from the client for this long: it guesses passwords.
+    /// Stops reading from the client for this long, to slow password guessing.
     fn throttle(&self, _duration: Duration) {}
 
-    /// Whether nothing is read from the client now.
+    /// Whether the client is being throttled.
     fn is_throttled(&self) -> bool {
         false
     }

@@ -1,6 +1,7 @@
-//! What a client has signed, and how a follower that checks no users passes that on to a leader that does (docs/adr/0082).
+//! Passes a client's signature from a follower without authentication to a leader that has it (docs/adr/0082).
 //!
-//! Always true: a request with [`FIELD`] is admitted only by its client's signature. The field can add a check, and never removes one.
+//! Invariant: a request with [`FIELD`] is admitted only by its client's signature. The field can add a check, but never
+//! removes one.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ const FIELD: &str = "uncheckedSignature";
 /// A follower changes fewer fields of a request than this.
 const CHANGED_FIELDS_MAX: usize = 32;
 
-/// What a client has signed, where that is not the request as this broker has it.
+/// What a client signed, if that differs from the request as received.
 #[derive(Debug)]
 pub(super) enum ClientSignature {
     /// A client of another protocol signs a text with HMAC-SHA1.
@@ -24,7 +25,7 @@ pub(super) enum ClientSignature {
     Request(Box<RemotingCommand>),
 }
 
-/// A signature on its way to the leader.
+/// The wire form of a forwarded signature.
 #[derive(Serialize, Deserialize)]
 enum ForwardedSignature {
     Unsigned,
@@ -46,7 +47,8 @@ impl ClientSignature {
 
     /// Tells the leader to check the signature of a request, which must not change any more.
     pub(super) fn attach(caller: &Caller, forwarded: &mut RemotingCommand) {
-        // Policies name addresses, and this broker has not authenticated a peer that speaks for another address.
+        // Use the socket's address: policies match on addresses, and a peer's claim to another one is unauthenticated
+        // here.
         forwarded.ext_fields.insert(trireme_fields::BORN_HOST, &caller.channel().socket_peer().to_string());
         let signature = match caller.proof() {
             None => ForwardedSignature::Unsigned,
@@ -75,7 +77,7 @@ impl ClientSignature {
                 }
                 Self::Request(Box::new(original))
             }
-            // No password gives an empty signature.
+            // An empty signature matches no password.
             _ => Self::Text { text: Vec::new(), mac: Vec::new() },
         })
     }

@@ -1,5 +1,5 @@
-//! Reads that may need bytes from elsewhere: from the object store, or from another replica that repairs damage. No thread waits for
-//! these: the read ends, and runs again when they are here.
+//! Retries reads that need remote data: from the object store, or from a replica that repairs corruption. No thread
+//! blocks: the read fails, and reruns once the data is local.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use store::{PendingDownload, StoreError};
 use crate::error::BrokerError;
 use crate::log::LogError;
 
-/// A request waits for so many downloads at most. Then its client has to repeat it.
+/// The most downloads that one request waits for. After that its client must retry.
 pub(crate) const DOWNLOADS_MAX: u8 = 64;
 
-/// A read that has met damage is repeated after this time.
+/// The delay before retrying a read that hit corruption.
 const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What a failed read has to wait for, if it can succeed later. The rebuild of a queue counts as a download from the log.

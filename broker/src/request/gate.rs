@@ -1,7 +1,8 @@
-//! The one way in for requests of all protocols: whether a request may be served, and by which broker.
+//! The admission gate for requests of all protocols: decides whether a request may be served, and by which broker.
 //!
-//! Always true: an answer that must be the newest is given only after the log has confirmed that this broker still leads. A leader
-//! whose lease has expired serves only what a follower serves; other requests wait for the lease, or for the next leader.
+//! Invariant: a request that needs the latest state is served only after a fence confirms that this broker still leads.
+//! A leader whose lease has expired serves only what a follower would; other requests wait for the lease or the next
+//! leader.
 
 use std::sync::Arc;
 
@@ -14,7 +15,6 @@ use crate::error::BrokerError;
 use crate::log::raft::RaftReplica;
 use crate::log::{BrokerLog, Leadership, LogError, OnApplied};
 
-/// Decides about requests.
 pub(crate) struct RequestGate {
     /// The broker's name.
     pub(super) broker: Arc<str>,
@@ -52,8 +52,8 @@ impl RequestGate {
         Ok(Some(self.served_by(spec, request)))
     }
 
-    /// Refuses a request that a group's address has led to the wrong group. Its offsets and positions would stand for other messages
-    /// here. A broker without such an address serves any name, as RocketMQ's does.
+    /// Refuses a request that a group address routed to the wrong group, where its offsets would refer to other
+    /// messages. Without a group address any name is served, as in RocketMQ.
     fn check_broker_name(&self, spec: &HandlerSpec, request: &Request) -> Result<(), BrokerError> {
         let name_check = spec.name_check.filter(|_| self.config.get().has_group_address());
         match name_check.and_then(|find_other| find_other(request, &self.broker)) {
@@ -69,7 +69,7 @@ impl RequestGate {
     /// Decides who serves a request that was admitted.
     pub(super) fn served_by(&self, spec: &HandlerSpec, request: &Request) -> ServedBy {
         if self.log.has_lease() {
-            // A broker without a group knows at once.
+            // Without a Raft group the fence completes at once.
             return match self.log.replica() {
                 _ if !spec.is_fenced => ServedBy::Here,
                 Some(replica) if spec.access == Access::Read => start_fence(|done| replica.fence_read(done)),
@@ -86,7 +86,7 @@ impl RequestGate {
                 (self.log.replica().is_none_or(RaftReplica::is_readable) && has_data(request))
                     || self.is_slave()
             }
-            // A slave answers what it can from its copy, and its log refuses the rest.
+            // A slave serves what it can from its copy, and its log refuses the rest.
             FollowerPolicy::Forwards => self.is_slave(),
         }
     }

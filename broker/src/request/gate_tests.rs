@@ -43,7 +43,7 @@ async fn call(broker: &Broker, command: RemotingCommand) -> RemotingCommand {
     broker.dispatcher().call(command, caller()).await.expect("an answer")
 }
 
-/// The bodies of an answer's messages, with the number of their earlier deliveries.
+/// The bodies of a response's messages, with the number of their earlier deliveries.
 fn bodies(response: &RemotingCommand) -> Vec<(String, i32)> {
     let messages = MessageView::iter(&response.body).map(Result::unwrap);
     messages
@@ -123,7 +123,7 @@ async fn messages_of_a_response_that_its_client_never_read_are_visible_at_once()
     for (count, replica) in [&group[0], &group[1]].into_iter().enumerate() {
         let mut unread = Box::pin(call(replica, pop(LONG_MS)));
         assert!(futures_util::poll!(&mut unread).is_pending());
-        // The answer arrives, and the client's task never runs again.
+        // The response arrives, but the client's task never runs again.
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(unread);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -195,7 +195,7 @@ async fn an_acknowledgement_counts_only_for_the_latest_delivery_of_a_stored_mess
     broker.stop().await.unwrap();
 }
 
-/// Makes the message of an answer visible.
+/// Makes the popped message visible again.
 async fn make_visible(broker: &Broker, popped: &RemotingCommand) {
     let popped: PopMessageResponseHeader = popped.header().unwrap();
     let header = ChangeInvisibleTimeRequestHeader {

@@ -22,8 +22,8 @@ pub(crate) enum GuardDecision {
 /// Decides which requests a client may make. A broker without authentication has none. This is a trait because the folder `auth`,
 /// which implements it, uses this one.
 pub(crate) trait RequestGuard: Send + Sync + Debug {
-    /// Admits a request, or returns the reason against it. `is_served_here` returns whether the request needs no leader.
-    /// `has_waited` says that it has been undecided for so long that the leader's users cannot be expected any more.
+    /// Admits a request, or returns the refusal. `is_served_here` returns whether the request needs no leader.
+    /// `has_waited` means that it has been undecided for too long to still expect the leader's users.
     fn check(
         &self,
         code: RequestCode,
@@ -39,13 +39,13 @@ pub(crate) trait RequestGuard: Send + Sync + Debug {
     /// position, or a light queue of a message that it sends.
     fn check_topic(&self, request: &Request, topic: &str) -> Result<(), BrokerError>;
 
-    /// Whether a client that has signed as this user may send to a topic. Only such a client is asked about messages that others
-    /// of its group have sent there.
+    /// Whether this user may send to a topic. Only such clients receive transaction checks for other producers of their
+    /// group.
     fn may_send(&self, user: &str, host: IpAddr, topic: &str) -> bool;
 
     /// Whether the peer has proved to be a broker of the group; `None` where authentication is off.
     fn trusts(&self, connection: u64) -> Option<bool>;
 
-    /// Forgets a closed connection.
+    /// Releases the state of a closed connection.
     fn closed(&self, connection: u64);
 }

@@ -1,4 +1,4 @@
-//! One row of the request table: all properties of a request code.
+//! The properties of a request code: its handler, where that runs, and how followers treat it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,16 +22,14 @@ use crate::error::BrokerError;
 pub(crate) struct Request {
     /// The command as it was sent.
     pub(crate) command: RemotingCommand,
-    /// Its client.
     pub(crate) caller: Caller,
     /// Decides what the client may do. A broker without authentication has none.
     pub(crate) guard: Option<Arc<dyn RequestGuard>>,
-    /// How often a worker has run it before, and then waited for a download.
+    /// How often the request was rerun after waiting for a download.
     pub(crate) download_retries: u8,
 }
 
 impl Request {
-    /// The request's header.
     pub(crate) fn header<H: Header>(&self) -> Result<H, HeaderError> {
         self.command.header()
     }
@@ -46,33 +44,32 @@ impl Request {
         })
     }
 
-    /// The request's body.
     pub(crate) fn body(&self) -> &bytes::Bytes {
         &self.command.body
     }
 
-    /// The memory that it occupies.
+    /// The request's size in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.command.body.len() + self.command.ext_fields.bytes_held()
     }
 
-    /// The evidence for who has sent it.
+    /// The signature that authenticates the sender.
     pub(crate) fn proof(&self) -> Proof<'_> {
         self.caller.proof().unwrap_or(Proof::Request(&self.command))
     }
 
-    /// A time in its header, in milliseconds; zero if it names none.
+    /// Parses a header field in milliseconds; zero if absent.
     pub(crate) fn duration_field(&self, field: &str) -> Duration {
         let ms = self.command.ext_fields.get(field).and_then(|ms| ms.parse().ok());
         Duration::from_millis(ms.unwrap_or(0))
     }
 
-    /// The user that it names. The guard checks the signature.
+    /// The user named in the request. The guard checks the signature.
     pub(crate) fn user(&self) -> &str {
         self.command.ext_fields.get(auth::ACCESS_KEY).unwrap_or_default()
     }
 
-    /// Whether it waited on its way, so that the client may have sent a newer value since.
+    /// Whether the request was delayed in transit, so that the client may have sent a newer value since.
     pub(crate) fn may_be_stale(&self) -> bool {
         self.command.ext_fields.contains(trireme_fields::MAY_BE_STALE)
     }
@@ -89,7 +86,7 @@ impl Request {
         self.guard.as_ref().map_or(Ok(()), |guard| guard.check_topic(self, name))
     }
 
-    /// Whether another replica sends it to query this one's clients.
+    /// Whether another replica sent the request to query this one's clients.
     pub(super) fn is_from_replica(&self) -> bool {
         self.command.ext_fields.contains(trireme_fields::LOCAL_CLIENTS_ONLY)
     }
@@ -107,17 +104,17 @@ fn topic_of<'a>(message: &MessageView<'a>) -> &'a str {
 /// Whether a request changes anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// No: when the leader fails during the request, the next one gets it too.
+    /// Read-only: if the leader fails during the request, it is retried at the next one.
     Read,
-    /// Yes: when the leader fails during the request, its outcome is unknown.
+    /// Mutating: if the leader fails during the request, the outcome is unknown.
     Change,
 }
 
 /// What a follower does with a request.
 pub(crate) enum FollowerPolicy {
-    /// It serves the request: the answer is about this process, or about bytes that are the same everywhere.
+    /// The follower serves it: the response concerns this process, or data that is identical on all replicas.
     Serves,
-    /// It serves the request when the requested data is here and committed, otherwise the leader does.
+    /// The follower serves it if it has the committed data; otherwise the leader does.
     ServesIf(Box<dyn Fn(&Request) -> bool + Send + Sync>),
     /// The leader serves it.
     Forwards,
@@ -136,7 +133,7 @@ pub(crate) enum Runner {
     Worker(SyncHandler),
     /// As a task of its own: it waits for the log, a name server or a client.
     Task(AsyncHandler),
-    /// On the network thread. The handler answers itself, maybe later and from another thread.
+    /// On the network thread. The handler responds itself, possibly later and from another thread.
     Deferred(DeferredHandler),
 }
 
@@ -175,34 +172,35 @@ impl Runner {
     }
 }
 
-/// The field that says for how many milliseconds the leader may hold a request until something happens.
+/// The header field with the long-polling time, in milliseconds.
 pub(crate) type HoldField = &'static str;
 
-/// Makes the requests that return to the leader what its answer gave to a client that has gone.
+/// Builds the requests that undo a response's effects at the leader, if its client has gone.
 pub(crate) type UndoFn = fn(&Request, &RemotingCommand) -> Vec<RemotingCommand>;
 
-/// Finds a broker name in a request that is another than the given one.
+/// Returns the broker name in a request if it differs from the given one.
 pub(crate) type BrokerNameCheck = fn(&Request, &str) -> Option<String>;
 
-/// One request code.
+/// How one request code is handled.
 pub(crate) struct HandlerSpec {
     pub(crate) code: RequestCode,
     pub(crate) access: Access,
     pub(crate) follower: FollowerPolicy,
     /// Adds what only this broker knows about the client, before the request goes to the leader.
     pub(crate) amend: Option<AmendFn>,
-    /// Whether the answer must be the newest, because a client may already have seen a newer value. Before the leader reads, it
-    /// makes sure that it still leads, and that everything acknowledged before is in force here.
+    /// Whether the response must be linearizable. Before it reads, the leader confirms that it still leads, and has
+    /// applied everything acknowledged earlier.
     pub(crate) is_fenced: bool,
-    /// Describes the request in the log, if an administrator changes something with it.
+    /// Describes an admin change for the audit log.
     pub(crate) audit: Option<DescribeFn>,
-    /// For how long the leader may hold it.
+    /// Set for requests that long polling may hold.
     pub(crate) hold: Option<HoldField>,
-    /// How to take back what an answer gave to a client that has gone.
+    /// Undoes the response's effects if the client has gone.
     pub(crate) undo: Option<UndoFn>,
-    /// Where it names the only broker that may serve it.
+    /// Finds a mismatched broker name in the request.
     pub(crate) name_check: Option<BrokerNameCheck>,
-    /// Whether its handler gives the reply the request's names when it refuses. Otherwise they are copied for every request.
+    /// Whether the handler copies the request's topic, group and user into the reply only on refusal. Otherwise they
+    /// are always copied.
     pub(crate) copies_names_lazily: bool,
     pub(crate) runner: Runner,
 }
@@ -222,20 +220,20 @@ pub(super) struct ForwardPolicy {
     pub(super) access: Access,
     pub(super) hold: Option<HoldField>,
     pub(super) undo: Option<UndoFn>,
-    /// Whether the guard has admitted it. Until then it only waits, and gets no field that would break its signature.
+    /// Whether the guard has admitted the request. Until then it stays parked and unmodified, to keep its signature
+    /// valid.
     pub(super) is_admitted: bool,
 }
 
 impl ForwardPolicy {
-    /// Whether the next leader gets the request when its answer is lost. What a lost answer gave its client is delivered again later,
-    /// whether the client or this broker repeats the request.
+    /// Whether the request is retried at the next leader if its response is lost. Messages in a lost response are
+    /// redelivered later, whoever retries.
     pub(super) fn is_retryable(&self) -> bool {
         self.access == Access::Read || self.undo.is_some()
     }
 }
 
 impl HandlerSpec {
-    /// What the forwarder needs to know.
     pub(super) fn forward_policy(&self) -> ForwardPolicy {
         ForwardPolicy { access: self.access, hold: self.hold, undo: self.undo, is_admitted: true }
     }
@@ -257,7 +255,7 @@ impl HandlerSpec {
         }
     }
 
-    /// Every broker serves it: the answer is about this process, or about bytes that are the same everywhere.
+    /// Every broker serves the request: the response concerns this process, or data that is identical on all replicas.
     pub(crate) fn served_by_followers(self) -> Self {
         Self { follower: FollowerPolicy::Serves, is_fenced: false, ..self }
     }
@@ -275,34 +273,33 @@ impl HandlerSpec {
         Self { amend: Some(Box::new(amend)), ..self }
     }
 
-    /// Its handler refuses with [`Reply::answer_to`], so that a request that succeeds copies no names.
+    /// Declares that the handler refuses with [`Reply::respond_to`], so that a successful request copies no names.
     pub(crate) fn with_lazy_names(self) -> Self {
         Self { copies_names_lazily: true, ..self }
     }
 
-    /// It changes state outside the log, such as a lock, which only a leader that still leads may do.
+    /// Requires a fence, for requests that change state outside the log, such as a lock.
     pub(crate) fn fenced(self) -> Self {
         Self { is_fenced: true, ..self }
     }
 
-    /// An administrator changes something with it, so the log records the user and the change. Not for handlers that answer
-    /// themselves.
+    /// Writes the user and the change to the audit log. Not supported for deferred handlers.
     pub(crate) fn audited(self, describe: DescribeFn) -> Self {
         Self { audit: Some(describe), ..self }
     }
 
-    /// The leader may hold it for the time in this field, until something happens.
+    /// Declares that the leader may hold the request for the time in this field.
     pub(crate) fn held(self, hold: HoldField) -> Self {
         Self { hold: Some(hold), ..self }
     }
 
-    /// Its answer gives the client something that is to be taken back if the client has gone.
+    /// Sets the function that undoes the response's effects if the client has gone.
     pub(crate) fn with_undo(self, undo: UndoFn) -> Self {
         Self { undo: Some(undo), ..self }
     }
 
-    /// Only the broker name in its header may serve it. Not for sends: Java repeats an asynchronous one at another broker, with the
-    /// name of the first. Nor for light queues, whose clients make the name up.
+    /// Only the broker named in the header may serve the request. Not for sends: Java retries an asynchronous send at
+    /// another broker under the first one's name. Light queues are exempt, because their clients invent the name.
     pub(crate) fn check_broker_name(self) -> Self {
         self.check_broker_name_with(|request, broker| {
             let name = request.command.ext_fields.get(broker_name::FIELD)?;
@@ -311,17 +308,17 @@ impl HandlerSpec {
         })
     }
 
-    /// The same for a request that has the name elsewhere.
+    /// Like [`Self::check_broker_name`], for a request that has the name elsewhere.
     pub(crate) fn check_broker_name_with(self, name_check: BrokerNameCheck) -> Self {
         Self { name_check: Some(name_check), ..self }
     }
 
-    /// It reads state of this process, such as the connected clients: there is no newer answer elsewhere.
+    /// Skips the fence, for reads of process-local state such as connected clients.
     pub(crate) fn unfenced(self) -> Self {
         Self { is_fenced: false, ..self }
     }
 
-    /// The leader collects the answer from all replicas: each knows clients that the others do not.
+    /// The leader collects the response from all replicas, because each knows different clients.
     pub(crate) fn collected_by_leader(self) -> Self {
         self.served_by_followers_if(Request::is_from_replica)
     }

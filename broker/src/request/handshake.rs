@@ -1,7 +1,7 @@
-//! How a follower proves to its leader that it belongs to the group, before it forwards anything: once for each connection.
+//! The handshake with which a follower authenticates to its leader, once per connection, before forwarding.
 //!
-//! Always true: a follower that checks no users proves itself only to a leader that has agreed to check its clients' signatures. Any
-//! other leader would accept every user name that such a follower forwards.
+//! Invariant: a follower without client authentication authenticates only to a leader that has agreed to check its
+//! clients' signatures. Any other leader would trust every user name that it forwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,9 @@ use remoting::{Connection, RemotingError};
 use super::dispatcher::endpoint_link;
 use super::reply::success;
 
-/// How long each response may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Marks a connection that needs no further proof.
+/// Attached to a connection whose handshake is complete.
 #[derive(Debug)]
 struct HandshakeDone {
     leader_checks_signatures: bool,
@@ -46,7 +45,7 @@ pub(super) fn response_to_offer(checks_users: bool) -> RemotingCommand {
     if checks_users { success().with_ext(FORWARDS_SIGNATURES, "true") } else { success() }
 }
 
-/// Whether this connection needs no further proof.
+/// Whether this connection's handshake is complete.
 pub(super) fn is_ready(connection: &Connection) -> bool {
     connection.attached::<HandshakeDone>().is_some()
 }

@@ -1,6 +1,6 @@
-//! What a broker tells balancers and probes, and what it knows of them (docs/adr/0091). `lifecycle` supplies the verdicts.
+//! A broker's health as reported to load balancers and probes (docs/adr/0091). `lifecycle` supplies the status.
 //!
-//! Always true: a broker whose readiness was not checked recently neither disconnects a client nor delays its shutdown.
+//! Invariant: a broker whose readiness was not checked recently neither disconnects clients nor delays its shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// How long a readiness check shows that a balancer watches. AWS checks every 30 s by default.
+/// How long after a readiness check a load balancer is assumed present. AWS checks every 30 s by default.
 const CHECK_TTL: Duration = Duration::from_secs(35);
 /// How long a liveness check waits for the probe.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a readiness check waits for a follower that is just connecting to a new leader.
 const LINK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a cut-off replica keeps a connection that gets nothing but "no leader". The replica cannot tell whether another one
-/// would serve it, and some clients need half a minute to recover from a disconnection.
+/// How long a partitioned replica keeps a connection that gets only "no leader". It cannot tell whether another replica
+/// would do better, and some clients need half a minute to recover from a disconnection.
 pub(crate) const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a broker can serve clients.
@@ -51,7 +51,7 @@ struct HealthState {
     has_probe: bool,
     /// Whether this is a replica that cannot forward requests to a leader.
     is_link_missing: bool,
-    /// When each drain time was last asked for. These are whole seconds, up to 30.
+    /// When a check last requested each drain time. Drain times are whole seconds, up to 30.
     drains: BTreeMap<Duration, Instant>,
 }
 
@@ -91,7 +91,7 @@ impl BrokerHealth {
         self.drain_time().is_some()
     }
 
-    /// Whether this replica is cut off, and a balancer would give its clients another one.
+    /// Whether this replica is partitioned, and a load balancer would move its clients to another one.
     pub(crate) fn sheds_clients(&self) -> bool {
         self.has_balancer() && self.state.lock().readiness == Readiness::Disconnected
     }
@@ -106,7 +106,7 @@ impl BrokerHealth {
         }
     }
 
-    /// The longest time that a recent check has asked for.
+    /// The longest drain time that a recent check has requested.
     fn drain_time(&self) -> Option<Duration> {
         let state = self.state.lock();
         state.drains.iter().rev().find(|(_, at)| at.elapsed() < CHECK_TTL).map(|(drain, _)| *drain)

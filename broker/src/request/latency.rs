@@ -1,8 +1,8 @@
-//! How long requests take, by kind and outcome, for the metrics page. Source of the bounds and labels: RocketMQ
+//! Request latency by code and outcome, for the metrics page. Source of the bounds and labels: RocketMQ
 //! `RemotingMetricsManager`.
 //!
-//! Collected only while the page is served. A successful answer costs one reading of the clock and three additions; any other
-//! outcome also locks the entry of its request code.
+//! Collected only while the page is served. A success costs one clock read and three additions; any other outcome also
+//! locks its request code's entry.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,11 +21,10 @@ const BOUNDS_US: &[u64] = &[
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RpcOutcome {
-    /// The code of the answer.
+    /// The response code.
     pub(crate) response: i32,
-    /// Whether the request was held until something happened.
+    /// Whether long polling held the request.
     pub(crate) is_long_polling: bool,
-    /// Whether the client expects no answer.
     pub(crate) is_oneway: bool,
 }
 
@@ -64,7 +63,6 @@ impl RpcLatency {
         Self { codes: codes.into_iter().map(|code| (code, CodeLatency::default())).collect(), runtime }
     }
 
-    /// Begins to measure a request.
     pub(super) fn start_timer(self: &Arc<Self>) -> LatencyTimer {
         LatencyTimer { latency: Arc::clone(self), started: self.runtime.now() }
     }
@@ -84,7 +82,6 @@ impl RpcLatency {
 }
 
 impl LatencyTimer {
-    /// Ends the measurement.
     pub(super) fn end(&self, code: i32, outcome: RpcOutcome) {
         let Some(code_latency) = self.latency.codes.get(&code) else { return };
         let took = self.latency.runtime.now().saturating_duration_since(self.started);

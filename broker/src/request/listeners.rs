@@ -1,7 +1,7 @@
-//! The ports that clients connect to: the listening port, and the fast port two below it.
+//! The client ports: the listening port, and the fast (VIP) port two below it.
 //!
-//! Always true: both ports serve the same requests. Until the broker is open, connections wait and requests are answered
-//! "not available", so that a port in use is detected before any file is touched.
+//! Invariant: both ports serve the same requests. They are bound first, so that a port conflict is detected before any
+//! file is touched. Until the broker is open, requests get "not available".
 
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -32,7 +32,7 @@ const FAST_PORT_SHARE_DIVISOR: usize = 8;
 /// The distance of the fast port below the listening port. Source: RocketMQ `BrokerController.initialize`.
 const FAST_PORT_OFFSET: u16 = 2;
 
-/// Passes requests on to the dispatch once the broker is open, unless they come from a machine that it does not serve.
+/// Passes requests to the dispatcher once the broker is open, unless their host is not allowed.
 #[derive(Default)]
 pub(crate) struct ConnectionRouter {
     audience: AllowedHosts,
@@ -114,7 +114,7 @@ impl Handler for ConnectionRouter {
             trireme_fields::LOCAL_CLIENTS_ONLY,
             trireme_fields::PROVES_PASSWORD,
         ];
-        // A slave of RocketMQ marks nothing, and begins with this request.
+        // A RocketMQ slave sets none of these fields, and sends this request first.
         let is_from_slave = first.request_code() == Some(RequestCode::GetAllConsumerOffset);
         handshake::is_handshake(first)
             || is_from_slave
@@ -210,7 +210,7 @@ impl Listeners {
         self.fast.iter().for_each(|fast| fast.reset_connections_to(ip));
     }
 
-    /// Accepts no more requests, and answers those that were read.
+    /// Stops accepting requests, and responds to those already read.
     pub(crate) async fn stop(self) {
         self.main.stop().await;
         if let Some(fast) = self.fast {
@@ -240,7 +240,7 @@ fn connection_limits(configured: usize, open_files: u64) -> (usize, usize) {
     (main, fast)
 }
 
-/// A connection has room for this many responses with the largest message: a consumer pulls all of its queues at once.
+/// A connection can queue this many maximum-size messages, because a consumer pulls all its queues at once.
 const QUEUED_MESSAGES: usize = 16;
 
 fn bind(

@@ -1,8 +1,7 @@
-//! Requests: one table defines for each code which function serves it and how. All requests pass through it.
+//! Request routing: one table maps each request code to its handler.
 //!
-//! Each feature brings its own rows: its folder has a function `rows` that names each request code once, with its handler,
-//! where that runs, and what a follower does with the request. Handlers decode the request, call a function that knows
-//! nothing of sockets, and encode its result.
+//! Each feature has a function `handlers` that lists its codes, with the handler, where it runs, and what a follower
+//! does with the request. Handlers decode the request, call a transport-independent function, and encode its result.
 
 mod audit;
 mod caller;

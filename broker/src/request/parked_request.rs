@@ -1,4 +1,4 @@
-//! A request on its way from a follower to the leader.
+//! A request that waits for a leader, or is in flight to it.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use protocol::trireme_fields;
 use super::handler_spec::{ForwardPolicy, Request};
 use super::reply::Reply;
 
-/// The leader holds no request for longer.
+/// The longest time that the leader holds a request.
 const HOLD_MAX: Duration = Duration::from_secs(120);
 /// The field with the time from which a leader counts a pop's hold. If it is absent or 0, the hold begins with the pop's arrival.
 const BORN_TIME: &str = "bornTime";
@@ -41,7 +41,8 @@ impl ParkedRequest {
         self.policy.hold.map_or(Duration::ZERO, |field| self.request.duration_field(field).min(HOLD_MAX))
     }
 
-    /// Notes that a leader had it for so long. That shortens its hold at the next one, and does not count as waiting for a leader.
+    /// Accounts for the time spent at a former leader. That shortens the remaining hold, and does not count as waiting
+    /// for a leader.
     pub(super) fn after_hold(mut self, took: Duration) -> Self {
         self.deadline += took.min(self.hold_time());
         self.shorten_hold(took);
@@ -54,7 +55,7 @@ impl ParkedRequest {
         let Some(field) = self.policy.hold else { return };
         let hold_ms = self.hold_time().as_millis() as i64;
         let born_ms = self.request.duration_field(BORN_TIME).as_millis() as i64;
-        // A millisecond remains, because a leader serves a pop without a hold however late it is.
+        // Leave one millisecond, because a leader serves a pop without a hold however late it is.
         let spent_ms = (elapsed.as_millis() as i64).min(hold_ms - 1).max(0);
         let fields = &mut self.request.command.ext_fields;
         fields.insert_i64(field, hold_ms - spent_ms);

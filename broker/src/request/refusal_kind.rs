@@ -56,8 +56,8 @@ pub(super) fn for_error(request: i32, error: &BrokerError) -> Option<RefusalKind
     })
 }
 
-/// The kind and the code of a response that is no error's. The leader has recorded a response that a follower passes on, and a
-/// follower repeats a request that a former leader has returned.
+/// The refusal kind and code of a response that was not built from an error. Skips responses relayed from the leader,
+/// which recorded them, and requests that a former leader returns for a retry.
 pub(super) fn for_response(request: i32, response: &RemotingCommand) -> Option<(RefusalKind, &'static str)> {
     let has = |field| response.ext_fields.contains(field);
     let refusal = match response.response_code()? {

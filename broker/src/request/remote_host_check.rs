@@ -1,7 +1,7 @@
-//! Refuses the start of a broker that serves only its own machine, and needs another one (docs/adr/0102).
+//! Refuses to start a local-only broker that depends on another machine (docs/adr/0102).
 //!
-//! Always true: only evidence stops a start. A name that does not resolve in time, and a host that the configuration gives to this
-//! broker, may be this machine.
+//! Invariant: only a certainly remote host stops a start. A name that does not resolve in time, or that the
+//! configuration assigns to this broker, may be local.
 
 use daemon::remote_hosts::{first_remote, host_of};
 use daemon::{AccessProtection, DaemonError, Properties};

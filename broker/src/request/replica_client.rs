@@ -1,6 +1,6 @@
-//! The other replicas of the group, which are asked for what only they know: the clients that are connected to them alone.
+//! Queries the group's other replicas for what only they know, such as their connected clients.
 //!
-//! Always true: a replica that is asked answers for itself, and asks no other one. One that does not answer in time is left out.
+//! Invariant: a queried replica responds for itself and queries no other. A replica that times out is omitted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::log::BrokerLog;
 use crate::log::raft::RaftReplica;
 
-/// The way to the other replicas.
+/// The client for the other replicas.
 pub(crate) struct ReplicaClient {
     log: Arc<dyn BrokerLog>,
     client: RemotingClient,
@@ -38,12 +38,13 @@ impl ReplicaClient {
         Self { log, client: peer_client(network.among_members()), credentials }
     }
 
-    /// The same for a change that a client asks for. A replica that checks no users must not sign it as the brokers' user.
+    /// Like [`Self::new`], for a change requested by a client. A replica without authentication must not sign that as
+    /// the brokers' user.
     pub(crate) fn for_client(log: Arc<dyn BrokerLog>, config: &Config, network: &Network) -> Self {
         Self { credentials: config.auth.required_credentials(), ..Self::new(log, config, network) }
     }
 
-    /// Passes a request on to all of them, and returns the successful answers.
+    /// Sends a request to all other replicas, and returns the successful responses.
     pub(crate) async fn call_all(
         &self,
         request: &Request,
@@ -62,7 +63,7 @@ impl ReplicaClient {
         responses.filter(|response| response.response_code() == Some(ResponseCode::Success)).collect()
     }
 
-    /// Sends a request to all of them and to the standbys, and returns the first successful response.
+    /// Sends a request to all other replicas and standbys, and returns the first successful response.
     pub(crate) async fn call_any(
         &self,
         command: RemotingCommand,
@@ -84,7 +85,7 @@ impl ReplicaClient {
         None
     }
 
-    /// Asks one of them; `None` if it does not answer in time.
+    /// Calls one replica; `None` if it does not respond in time.
     pub(crate) async fn call_one(
         &self,
         address: &str,

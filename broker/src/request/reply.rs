@@ -1,4 +1,4 @@
-//! Answers: the result of a handler, the response for an error, and the way back to the client.
+//! Sends handler results and errors back to the client.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -25,7 +25,6 @@ use crate::stats::{RefusalRecorder, RequestNames};
 /// The result of a handler.
 pub(crate) type HandlerResult = Result<RemotingCommand, BrokerError>;
 
-/// A plain success.
 pub(crate) fn success() -> RemotingCommand {
     RemotingCommand::response(ResponseCode::Success)
 }
@@ -37,11 +36,11 @@ pub(crate) fn refusal(error: &BrokerError) -> RemotingCommand {
     response
 }
 
-/// The way back to the sender of a request. It can answer later, from any thread, without keeping the request, whose
-/// texts pin the connection's read buffer.
+/// The handle for responding to a request, later and from any thread. It does not need the request, whose strings pin
+/// the connection's read buffer.
 ///
-/// Always true: a request is answered once, unless silence is its safe way to fail. A reply that is dropped without an answer,
-/// because its handler panicked, closes the connection: its client would wait until its timeout.
+/// Invariant: a request gets exactly one response, unless its [`SafeFailure`] is silence. If a panicking handler drops
+/// the reply, the connection is closed, so that the client need not wait for its timeout.
 #[derive(Debug)]
 pub(crate) struct Reply {
     target: ReplyTarget,
@@ -49,7 +48,7 @@ pub(crate) struct Reply {
     code: i32,
     is_oneway: bool,
     failure: SafeFailure,
-    /// Whether the request was held until something happened.
+    /// Whether long polling held the request.
     is_long_polling: bool,
     /// Whether a former leader may have served the request.
     is_maybe_served: bool,
@@ -57,17 +56,16 @@ pub(crate) struct Reply {
     retry: Option<Box<LeaderRetry>>,
     /// Where a refusal is recorded.
     refusals: Option<Arc<RefusalRecorder>>,
-    /// Under which names. A failure of the broker itself needs none.
+    /// The names recorded with a refusal. A fault of the broker needs none.
     names: RequestNames,
 }
 
-/// Where an answer goes.
 enum ReplyTarget {
     /// To a client of the remoting protocol.
     Connection { connection: Arc<Connection>, opaque: i32, serialize_type: SerializeType },
     /// To the endpoint of another protocol, which returns whether the client still waits.
     Endpoint(Box<dyn FnOnce(RemotingCommand) -> bool + Send>),
-    /// Nowhere: the sender expects no answer, or has got it.
+    /// Nowhere: the sender expects no response, or already has it.
     Discard,
 }
 
@@ -81,7 +79,7 @@ impl std::fmt::Debug for ReplyTarget {
     }
 }
 
-/// In a group the request itself is kept until its outcome is known: another broker may do what this one's log refuses.
+/// A request retained until its outcome is known, so that another leader can retry what this broker's log refuses.
 #[derive(Debug)]
 struct LeaderRetry {
     forwarder: Arc<Forwarder>,
@@ -92,7 +90,7 @@ struct LeaderRetry {
 }
 
 impl Reply {
-    /// The way back to the client that sent a request over this connection.
+    /// A reply to a remoting client.
     pub(super) fn to_connection(connection: &Arc<Connection>, request: &Request) -> Self {
         let RemotingCommand { opaque, serialize_type, .. } = request.command;
         let target = if request.command.is_oneway() {
@@ -103,7 +101,7 @@ impl Reply {
         Self::new(target, request)
     }
 
-    /// The way back to the endpoint of another protocol: `done` gets the answer, and returns whether the client still waits.
+    /// A reply to another protocol's endpoint. `done` gets the response, and returns whether the client still waits.
     pub(super) fn to_endpoint(
         request: &Request,
         done: impl FnOnce(RemotingCommand) -> bool + Send + 'static,
@@ -111,7 +109,7 @@ impl Reply {
         Self::new(ReplyTarget::Endpoint(Box::new(done)), request)
     }
 
-    /// The reply to a request whose client expects no answer, or has got it.
+    /// A reply that discards its response.
     pub(crate) fn discard(request: &Request) -> Self {
         Self::new(ReplyTarget::Discard, request)
     }
@@ -132,7 +130,7 @@ impl Reply {
         }
     }
 
-    /// Has a refusal of the request recorded.
+    /// Sets where a refusal is recorded.
     pub(super) fn record_refusal_in(&mut self, refusals: &Arc<RefusalRecorder>) {
         self.refusals = Some(Arc::clone(refusals));
     }
@@ -149,7 +147,7 @@ impl Reply {
         self.names = RequestNames::new(topic.unwrap_or_default(), group.unwrap_or_default(), user);
     }
 
-    /// Sends the answer to a request that is still at hand. Only a refusal copies its names.
+    /// Like [`Self::respond`], but copies the request's names if it is refused.
     pub(crate) fn respond_to(mut self, request: &Request, result: HandlerResult) {
         if result.is_err() {
             self.copy_names(request);
@@ -184,18 +182,18 @@ impl Reply {
         self.retry = None;
     }
 
-    /// Begins to measure how long the answer takes.
+    /// Starts the latency timer.
     pub(super) fn timed(mut self, latency: &Arc<RpcLatency>) -> Self {
         self.timer = Some(latency.start_timer());
         self
     }
 
-    /// Notes that the request was held until something happened.
+    /// Records that long polling held the request.
     pub(crate) fn mark_held(&mut self) {
         self.is_long_polling = true;
     }
 
-    /// Notes that a former leader may have served the request. No later refusal then says that nothing has happened.
+    /// Records that a former leader may have served the request, so that a later refusal reports an unknown outcome.
     pub(super) fn mark_maybe_served(&mut self) {
         self.is_maybe_served = true;
     }
@@ -207,7 +205,7 @@ impl Reply {
         }
     }
 
-    /// Keeps the request: if the log refuses it before anything of it was kept, it goes to the current leader.
+    /// Retains the request for a retry at the current leader, in case the log refuses it before storing anything.
     pub(super) fn with_leader_retry(
         mut self,
         forwarder: &Arc<Forwarder>,
@@ -225,17 +223,16 @@ impl Reply {
         self.failure == SafeFailure::Silence
     }
 
-    /// Whether the client expects no answer.
     pub(crate) fn is_oneway(&self) -> bool {
         self.is_oneway
     }
 
-    /// Whether the endpoint of another protocol reads the answer, and no client.
+    /// Whether the response goes to another protocol's endpoint.
     pub(crate) fn is_for_endpoint(&self) -> bool {
         matches!(self.target, ReplyTarget::Endpoint(_))
     }
 
-    /// Sends the answer.
+    /// Sends the response, or retries at the current leader if the error allows that.
     pub(crate) fn respond(mut self, result: HandlerResult) {
         let error = match result {
             Ok(command) => {
@@ -260,7 +257,7 @@ impl Reply {
         self.send(refusal(&error));
     }
 
-    /// Sends the answer, and returns whether the client still waits for it.
+    /// Sends the response, and returns whether the client still waits for it.
     pub(crate) fn try_respond(self, command: RemotingCommand) -> bool {
         if let Some((kind, code)) = refusal_kind::for_response(self.code, &command) {
             self.record_refusal(kind, code, &command.remark.as_deref().unwrap_or_default());
@@ -286,7 +283,7 @@ impl Reply {
         }
     }
 
-    /// Answers with a body that already consists of slices.
+    /// Responds with a body that already consists of slices.
     pub(crate) fn respond_slices(mut self, head: RemotingCommand, body: Vec<Bytes>, body_bytes: usize) {
         self.end_timer(head.code);
         match self.take_target() {
@@ -302,7 +299,7 @@ impl Reply {
         }
     }
 
-    /// Refuses the request if its caller waited for an answer, and has gone.
+    /// Refuses the request if its caller has cancelled, unless it is oneway.
     pub(super) fn unless_cancelled(self, caller: &Caller) -> Option<Self> {
         if self.is_oneway || !caller.is_cancelled() {
             return Some(self);
@@ -311,8 +308,8 @@ impl Reply {
         None
     }
 
-    /// Answers with a whole frame that `encode` writes for the request's number, if the answer is JSON, and returns whether the
-    /// client is still there. Otherwise returns the reply unused.
+    /// For a JSON remoting client, responds with the frame that `encode` writes for the request's `opaque`, and returns
+    /// whether the client is still connected. Otherwise returns the reply unused.
     #[expect(
         clippy::result_large_err,
         reason = "the caller moves the reply on, and a box would cost an allocation"
@@ -343,7 +340,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        // An endpoint sees that its function is gone.
+        // An endpoint notices by itself that its callback was dropped.
         if let ReplyTarget::Connection { connection, .. } = &self.target
             && !connection.is_closed()
         {

@@ -1,8 +1,8 @@
-//! The column of the request table that says how a request fails without harm in the client that sent it (docs/design/replication.md#requests-in-flight).
+//! How to fail a request for client libraries that mishandle errors (docs/design/replication.md#requests-in-flight).
 //!
-//! It depends on the request alone, because a broker that is starting refuses requests before it has its rows.
+//! The choice depends only on the request, because a starting broker refuses requests before it has its handlers.
 //!
-//! Always true: only the broker that has the client's connection applies it. A follower gets the leader's real response.
+//! Invariant: only the broker with the client's connection applies it. A follower gets the leader's real response.
 
 use protocol::header::QueryConsumerOffsetResponseHeader;
 use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, trireme_fields};
@@ -12,7 +12,7 @@ use super::refusal_cause::RefusalCause;
 
 /// Source: RocketMQ `MQVersion.V5_0_0`.
 const JAVA_5: i32 = 413;
-/// Clients take -1 for "no offset", and this for "ask again". Source: `RemoteBrokerOffsetStore::readOffset` in C++.
+/// Clients read -1 as "no offset", and this as "retry". Source: `RemoteBrokerOffsetStore::readOffset` in C++.
 const OFFSET_UNREADABLE: i64 = -2;
 
 /// A remoting client that misreads some errors.
@@ -44,7 +44,7 @@ pub(super) enum SafeFailure {
     Error,
     /// No response, unless the failure is permanent. The client repeats the request after its timeout.
     Silence,
-    /// The same, but only while the broker is unavailable or busy.
+    /// No response if the broker is unavailable or busy; otherwise the error.
     SilenceIfUnavailable,
     /// A success with [`OFFSET_UNREADABLE`].
     NegativeOffset,
@@ -84,7 +84,7 @@ impl SafeFailure {
             (Self::Error, _) | (_, Some(Success | QueryNotFound)) => connection.send(response),
             (Self::Silence, _) if is_permanent(&response) => connection.send(response),
             (Self::Silence, _) | (Self::SilenceIfUnavailable, Some(ServiceNotAvailable | SystemBusy)) => {
-                // No bytes, but the connection stops counting the request as unanswered.
+                // Sends no bytes, but the connection stops counting the request as pending.
                 connection.send_encoded(|_| {})
             }
             (Self::SilenceIfUnavailable, _) => connection.send(response),

@@ -1,22 +1,22 @@
-//! The request table: request code → row.
+//! The request table: request code → handler.
 
 use std::sync::Arc;
 
 use super::cancellation::{self, Cancellations};
 use super::handler_spec::HandlerSpec;
 
-/// All rows of one broker.
+/// All handlers of one broker.
 #[derive(Debug)]
 pub(crate) struct RequestTable {
     specs: Vec<HandlerSpec>,
-    /// For each code the place of its row plus one; 0 for none. The highest code has four digits.
+    /// For each code its index in `specs` plus one; 0 for none. The highest code has four digits.
     by_code: Vec<u16>,
-    /// What the row for GIVE_UP_CALL changes.
+    /// The state of the GIVE_UP_CALL handler.
     cancellations: Arc<Cancellations>,
 }
 
 impl RequestTable {
-    /// Each code has one row.
+    /// Panics if a code has two handlers.
     pub(crate) fn new(mut specs: Vec<HandlerSpec>) -> Self {
         let cancellations = Arc::default();
         specs.append(&mut cancellation::handlers(&cancellations));
@@ -30,7 +30,7 @@ impl RequestTable {
         Self { specs, by_code, cancellations }
     }
 
-    /// The row of a code from the wire.
+    /// The handler of a code from the wire.
     pub(crate) fn find(&self, code: i32) -> Option<&HandlerSpec> {
         let index = *self.by_code.get(usize::try_from(code).ok()?)?;
         self.specs.get(usize::from(index).checked_sub(1)?)
@@ -41,12 +41,11 @@ impl RequestTable {
         self.specs.iter().map(|spec| spec.code.number())
     }
 
-    /// The forwarded requests that their clients have given up.
+    /// The cancel flags of forwarded requests.
     pub(super) fn cancellations(&self) -> &Arc<Cancellations> {
         &self.cancellations
     }
 
-    /// All rows.
     #[cfg(test)]
     pub(crate) fn specs(&self) -> &[HandlerSpec] {
         &self.specs

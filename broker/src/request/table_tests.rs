@@ -1,4 +1,4 @@
-//! The whole table of a broker. Each change of a row shows here.
+//! A snapshot test of the whole request table.
 
 use std::sync::Arc;
 

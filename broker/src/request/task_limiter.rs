@@ -1,4 +1,4 @@
-//! Limits the requests that wait for the log, a name server or a client, so that no connection takes all places.
+//! Limits the requests that wait for the log, a name server or a client, so that no connection takes all permits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 /// The most waiting requests, of all connections together.
 const TASKS_MAX: usize = 20_000;
-/// The most of one connection. Beyond that only this connection is refused.
+/// The most waiting requests of one connection. Beyond that only this connection is refused.
 const CONNECTION_TASKS_MAX: usize = TASKS_MAX / 4;
 
 /// The requests of one broker that wait.
@@ -22,7 +22,7 @@ struct TaskCounts {
     by_connection: HashMap<u64, usize>,
 }
 
-/// A waiting request. Its place becomes free when this is dropped, also when its handler panicked.
+/// The permit of a waiting request. It is released on drop, even if the handler panicked.
 #[derive(Debug)]
 pub(super) struct TaskPermit {
     limiter: Arc<TaskLimiter>,
@@ -30,7 +30,6 @@ pub(super) struct TaskPermit {
 }
 
 impl TaskLimiter {
-    /// A place for a request of this connection, if one is free.
     pub(super) fn try_acquire(self: &Arc<Self>, connection: u64) -> Option<TaskPermit> {
         let mut counts = self.counts.lock();
         let own = counts.by_connection.get(&connection).copied().unwrap_or(0);

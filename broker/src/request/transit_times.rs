@@ -1,8 +1,8 @@
-//! Finds forwarded requests that were held up on their way to the leader.
+//! Detects forwarded requests that were delayed in transit to the leader.
 //!
-//! While the link between two brokers is cut, the system keeps what was sent and delivers it later. The client may have sent a newer
-//! request to another broker meanwhile. The clocks of two processes differ, but the difference changes slowly: a request is late when it
-//! seems to travel for longer than the fastest one of its connection. When all are late for a while, a clock has changed.
+//! During a partition, TCP buffers what was sent and delivers it later; the client may meanwhile have sent a newer
+//! request to another broker. The offset between two processes' clocks changes slowly, so a request is late if its
+//! apparent transit time exceeds the fastest on its connection. If all are late for a while, a clock has changed.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -15,7 +15,8 @@ const LATE_MS: u64 = 200;
 /// The client of a request that is so late waits no longer, and may have sent it again.
 const TOO_LATE_MS: u64 = 2_000;
 
-/// What was held up arrives at once when the link is back. Requests that are late for so many milliseconds show that a clock has changed.
+/// Delayed requests arrive in one burst when the link recovers. So lateness that lasts this long means that a clock has
+/// changed.
 const CLOCK_CHANGED_MS: i64 = 1_000;
 
 /// How a forwarded request arrived.
@@ -34,7 +35,7 @@ pub(super) struct TransitTimes {
     connections: Mutex<HashMap<u64, ConnectionTransit>>,
 }
 
-/// The times of one connection, in milliseconds. The difference of the clocks is in them.
+/// The transit times of one connection, in milliseconds, including the clock offset.
 #[derive(Debug)]
 struct ConnectionTransit {
     fastest: i64,
@@ -47,7 +48,7 @@ impl TransitTimes {
         Self { epoch: now, connections: Mutex::default() }
     }
 
-    /// Notes in a request when it is sent.
+    /// Stamps a request with its send time.
     pub(super) fn stamp(&self, command: &mut RemotingCommand, now: Instant) {
         command.ext_fields.insert_i64(trireme_fields::SENT_AT, self.ms(now));
     }
@@ -80,7 +81,6 @@ impl TransitTimes {
         timeliness
     }
 
-    /// Forgets a connection that was closed.
     pub(super) fn remove(&self, connection: u64) {
         self.connections.lock().remove(&connection);
     }

@@ -1,7 +1,7 @@
-//! The running broker: starts its parts in order, and stops them in reverse order. It does not handle messages.
+//! The running broker: starts its parts in order, and stops them in reverse order.
 //!
-//! Functions that other crates await return a boxed future: the compiler builds an async function again in each crate that awaits
-//! it, and these would contain the whole broker.
+//! Functions that other crates await return a boxed future, because the compiler rebuilds an async function in each
+//! crate that awaits it, and these contain the whole broker.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,13 +41,13 @@ pub struct Broker {
     parts: Arc<BrokerParts>,
     listeners: Listeners,
     router: Arc<ConnectionRouter>,
-    /// The endpoint of the process, which the last of its brokers stops.
+    /// The process's gRPC endpoint, which the last of its brokers stops.
     grpc: Option<Arc<GrpcEndpoint>>,
     grpc_addr: Option<SocketAddr>,
     /// This broker as that endpoint knows it.
     local: LocalBroker,
     dispatcher: Dispatcher,
-    /// Those of the features.
+    /// The features' background services.
     services: Vec<Box<dyn BackgroundService>>,
     redirects: planned_stop::RedirectBarrier,
     registration: Tasks,
@@ -67,7 +67,7 @@ impl Broker {
         Self::start_all_with(starts.into_iter().map(|start| (start, None)).collect())
     }
 
-    /// The same for tests and simulations: a bucket replaces the one that its broker's configuration names.
+    /// Like [`Self::start_all`], for tests and simulations: a given bucket replaces the configured one.
     pub fn start_all_with(
         starts: Vec<(StartParams, Option<Arc<dyn Bucket>>)>,
     ) -> BoxFuture<'static, Result<Vec<Self>, BrokerError>> {
@@ -94,7 +94,7 @@ impl Broker {
         })
     }
 
-    /// `opened` runs when the ports and files are open, and before the log begins to look for its group.
+    /// `on_opened` runs once the ports and files are open, before the log contacts its group.
     pub(crate) fn open<'a>(
         start: StartParams,
         bulk_budget: Arc<BulkBudget>,
@@ -113,7 +113,7 @@ impl Broker {
             let ports = LogPorts::bind(&config, listeners.port(), &network)?;
             let ha_port = ports.ha_port().unwrap_or(config.store.ha_listen_port);
             let port = listeners.port();
-            // These lookups run beside that of the broker's own name, and beside the recovery.
+            // These lookups run concurrently with that of the broker's own name, and with recovery.
             let peers = config.raft.peer_list().unwrap_or_default().into_iter().map(|peer| peer.address);
             peers.chain(config.name_servers()).for_each(|address| network.resolver().prefetch(&address));
             // This resolves a host name, which may take a while.
@@ -283,12 +283,12 @@ impl Broker {
         &self.parts
     }
 
-    /// Stops the broker: new clients are sent elsewhere, waiting requests are answered, and everything is written to the disk.
+    /// Stops the broker: redirects clients, responds to waiting requests, and persists everything.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         Box::pin(async move { self.stop_gracefully(&Shutdown::new()).await })
     }
 
-    /// The same, but stops waiting for clients once `shutdown` is in a hurry.
+    /// Like [`Self::stop`], but stops waiting for clients once `shutdown` is hurried.
     pub fn stop_gracefully(self, shutdown: &Shutdown) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
             let parts = self.parts;
@@ -309,8 +309,10 @@ impl Broker {
                 Some(endpoint) => endpoint.stop().await,
                 None => self.local.mark_stopped(),
             }
+            // Respond to held requests while their connections are still open.
             parts.features.iter().for_each(|feature| feature.close());
             self.listeners.stop().await;
+            // The log closes last, because a stopping service may still append to it.
             for service in self.services {
                 service.stop().await;
             }

@@ -55,12 +55,12 @@ impl Proxy {
         self.address
     }
 
-    /// Answers the calls that wait, and sends clients to other endpoints.
+    /// Responds to waiting calls, and sends clients to other endpoints.
     pub async fn stop(self) {
         self.stop_unless_hurried(&Shutdown::new()).await;
     }
 
-    /// The same, but stops waiting for a balancer once `shutdown` is in a hurry.
+    /// Like [`Self::stop`], but stops waiting for a load balancer once `shutdown` is hurried.
     pub async fn stop_unless_hurried(self, shutdown: &Shutdown) {
         self.endpoint.drain();
         let noticed_at = self.health.close();
@@ -74,7 +74,8 @@ impl Proxy {
     }
 }
 
-/// RocketMQ's instructions start a proxy beside the broker, which has the port here.
+/// Adds a hint to a port conflict: RocketMQ's instructions start a proxy beside the broker, but our broker uses that
+/// port itself.
 fn with_bind_hint(error: GrpcError) -> BrokerError {
     match error {
         GrpcError::Bind { address, source } if source.kind() == io::ErrorKind::AddrInUse => {

@@ -1,6 +1,6 @@
 //! A broker for the unit tests of applications, whose clock can be advanced (docs/adr/0049).
 //!
-//! Always true: no request, setting or variable leads here. `mqlocal testkit` is the only program that starts one.
+//! Invariant: no request, setting or variable enables it. Only `mqlocal testkit` starts one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,10 @@ const PUSH_POLLING_MAX: Duration = Duration::from_millis(500);
 pub struct TestBroker(Broker);
 
 impl TestBroker {
-    /// Starts a broker whose clock is ahead by `advance_ms` already. Must run on a tokio runtime.
+    /// Starts a broker whose clock is already `advance_ms` ahead. Must run on a tokio runtime.
     ///
-    /// A replica listens for its peers before `opened` runs, and calls them after it. So a new group is formed at the first attempt.
+    /// A replica listens for its peers before `on_opened` runs, and dials them afterwards, so a new group forms at the
+    /// first attempt.
     pub fn start(
         start: StartParams,
         advance_ms: i64,
@@ -98,8 +99,8 @@ impl TestBroker {
         })
     }
 
-    /// Stores the progress that a broker stores only from time to time. A test takes less time than that, so a kill would undo all of
-    /// its deliveries and attempts.
+    /// Persists the progress that a broker persists only periodically. A test is shorter than that period, so a kill
+    /// would undo its deliveries and attempts.
     pub fn store_progress(&self) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
             let parts = self.0.parts();

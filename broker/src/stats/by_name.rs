@@ -1,7 +1,7 @@
 //! The statistics by name and key.
 //!
-//! Always true: each name has at most `limit` items. All further keys share one item that cannot be queried, so that a client that
-//! invents keys costs nothing. Hot paths keep the `Arc` of their items and do not look them up again.
+//! Invariant: each name has at most `limit` items. Further keys share one overflow item that cannot be queried, so
+//! invented keys cost no memory. Hot paths cache the `Arc` of their items.
 
 use crate::stats::{StatItem, StatName, StatSpan};
 use parking_lot::RwLock;

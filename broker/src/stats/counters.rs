@@ -15,7 +15,7 @@ pub struct PutCounters {
     pub bytes: Arc<StatItem>,
     /// The sent messages, by type.
     pub traffic: Arc<TopicTraffic>,
-    /// Those of the first queues; few topics have more.
+    /// The counters of the first queues; few topics have more.
     pub queues: Box<[Arc<QueuePuts>]>,
 }
 

@@ -1,7 +1,7 @@
-//! Message totals at the last two midnights, so that `clusterList -m` can show today and yesterday.
+//! Message totals at the last two midnights, so that `clusterList -m` can show today and yesterday. Midnight is local,
+//! as in RocketMQ.
 //!
-//! Always true: `yesterday_morning` ≤ `today_morning` ≤ the current totals. Time is an argument. Midnight is local, as in
-//! RocketMQ.
+//! Invariant: `yesterday_morning` ≤ `today_morning` ≤ the current totals.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

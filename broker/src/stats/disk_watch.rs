@@ -1,5 +1,5 @@
-//! Logs how full the disk is before messages are deleted or refused: one line when a level is reached, and one when there is room
-//! again. The store itself logs when it begins to refuse messages.
+//! Logs one line when disk usage reaches a warning level, and one when it returns to normal. The store itself logs when
+//! it begins to refuse messages.
 
 use std::time::Duration;
 

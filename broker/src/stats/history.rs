@@ -1,6 +1,6 @@
-//! What diagnostics remember between samples, to tell how long something has lasted. Pure: time is an argument.
+//! The samples from which diagnostics tell how long a condition has lasted. Callers pass in the time.
 //!
-//! Always true: everything here is in memory and of this process alone, and no send or pull touches it.
+//! Invariant: all of this is in memory and local to the process, and no send or pull touches it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 
 use super::lite_lag::LiteLagCache;
 
-/// The totals of a subscription that are kept: a minute at the usual pace.
+/// The samples retained per subscription: a minute at the usual interval.
 const TOTALS_MAX: usize = 7;
-/// The first few totals are kept at any pace, so that a new subscription soon has rates.
+/// The first few samples may be only a second apart, so that a new subscription soon has rates.
 const FIRST_TOTALS: usize = 3;
 const TOTALS_INTERVAL_MS: i64 = 9_000;
 /// The latest rate spans at least this time, in which clients commit their offsets once.

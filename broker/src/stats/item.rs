@@ -1,7 +1,7 @@
 //! One counter, and its value over the last minute, hour and day.
 //!
-//! Always true: `value` and `times` only grow. A window keeps snapshots of them, oldest first, so that a value is the difference
-//! of its two ends. Source of the spans: RocketMQ `StatsItem` (7 × 10 s, 7 × 10 min, 25 × 1 h).
+//! Invariant: `value` and `times` only grow. A window holds snapshots of them, oldest first, and its value is the
+//! difference of its two ends. Source of the spans: RocketMQ `StatsItem` (7 × 10 s, 7 × 10 min, 25 × 1 h).
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -121,7 +121,7 @@ impl StatItem {
         self.value.load(Relaxed)
     }
 
-    /// Takes a snapshot; due once in the span's period.
+    /// Takes a snapshot. Call it once per period of the span.
     pub fn sample(&self, span: StatSpan, now_ms: i64) {
         let sum = StatSum { value: self.value.load(Relaxed), times: self.times.load(Relaxed) };
         self.windows.lock().push(span, now_ms, sum);

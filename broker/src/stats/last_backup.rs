@@ -12,7 +12,7 @@ pub(crate) fn record(disk: &dyn Disk, root: &Path, now_ms: i64) -> Result<(), Di
     replace_file(disk, &root.join(LAST_BACKUP), format!("{now_ms}\n").as_bytes())
 }
 
-/// The time since then; `None` if no backup is recorded.
+/// The time since the last backup; `None` if none is recorded.
 pub(crate) fn age(disk: &dyn Disk, root: &Path, now_ms: i64) -> Option<Duration> {
     let content = read_file(disk, &root.join(LAST_BACKUP)).ok()??;
     let at_ms: i64 = str::from_utf8(&content).ok()?.trim().parse().ok()?;

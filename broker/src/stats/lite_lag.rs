@@ -1,4 +1,4 @@
-//! The lag of a lite group, summed over its lite topics. Pure: `admin/lite_lag.rs` walks over them.
+//! The lag of a lite group, summed over its lite topics. `admin/lite_lag.rs` does the scan.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,12 +14,12 @@ pub(crate) const RANKED_MAX: usize = 100;
 /// The lag of each lite group, by its name.
 pub(crate) type LiteLags = BTreeMap<String, LiteLag>;
 
-/// The result of the last walk.
+/// The result of the last scan.
 #[derive(Debug, Default)]
 pub(crate) struct LiteLagCache {
     /// The result, and the time until which it is reused.
     pub(crate) result: Mutex<Option<(Instant, Arc<LiteLags>)>>,
-    /// Held during a walk.
+    /// Held during a scan.
     pub(crate) scan_lock: Mutex<()>,
 }
 
@@ -32,13 +32,14 @@ pub(crate) struct LiteLag {
     pub(crate) messages: u64,
     /// The messages in lite topics of the parent that no group reads yet. They are no part of `messages`.
     pub(crate) unclaimed: u64,
-    /// Those of `messages` that are delivered and not acknowledged.
+    /// The part of `messages` that is delivered but unacknowledged.
     pub(crate) in_flight: u64,
     /// The lite topics with lag.
     pub(crate) lite_topics: u64,
-    /// Those with the most messages, the longest first.
+    /// The lite topics with the largest lag, largest first.
     pub(crate) longest: Vec<LaggingLiteTopic>,
-    /// Those whose last message is oldest. Their first unconsumed message is at least as old, but only the disk has its time.
+    /// The lite topics whose last message is oldest. Their first unconsumed message is at least as old, but its time is
+    /// only on disk.
     pub(crate) stalest: Vec<LaggingLiteTopic>,
     /// The store time of the oldest unconsumed message that was found.
     pub(crate) oldest_ms: Option<i64>,

@@ -47,7 +47,7 @@ const KEYS_MAX: usize = 200_000;
 pub struct Stats {
     /// Statistics by name and key.
     pub by_name: StatsByName,
-    /// Those of puts into each queue.
+    /// The put statistics of each queue.
     by_queue: PutsByQueue,
     /// BROKER_PUT_NUMS and BROKER_GET_NUMS, held directly for the hot paths.
     put: Arc<StatItem>,
@@ -62,7 +62,7 @@ pub struct Stats {
     pub put_latency: PutLatency,
     /// Totals by day.
     pub day_totals: Mutex<DayTotals>,
-    /// What diagnostics remember.
+    /// The samples for diagnostics.
     pub(crate) history: DiagnosticHistory,
 }
 

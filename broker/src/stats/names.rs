@@ -36,7 +36,7 @@ stat_names! {
     TopicPutNums = "TOPIC_PUT_NUMS",
     /// Bytes put into a topic; key topic.
     TopicPutSize = "TOPIC_PUT_SIZE",
-    /// Milliseconds from request to answer of sends; key `queueId@topic`.
+    /// Milliseconds from request to response of sends; key `queueId@topic`.
     TopicPutLatency = "TOPIC_PUT_LATENCY",
     /// Messages a group read; key `topic@group`.
     GroupGetNums = "GROUP_GET_NUMS",

@@ -16,7 +16,7 @@ pub struct PutLatency {
 }
 
 impl PutLatency {
-    /// Takes a sample; due every ten seconds.
+    /// Takes a sample. Call it every ten seconds.
     pub fn sample(&self, times: PutTimes) {
         let mut samples = self.samples.lock();
         samples.push_back(times);
@@ -37,7 +37,7 @@ impl PutLatency {
         for (bucket, count) in times.iter().enumerate().filter(|(_, count)| **count > 0) {
             let count = *count as f64;
             if remaining <= count {
-                // The exact times within a class are unknown: an even distribution is assumed.
+                // Assume a uniform distribution within the bucket.
                 let from = bucket.checked_sub(1).map_or(0, |lower| PUT_TIME_BOUNDS[lower]) as f64;
                 let to = PUT_TIME_BOUNDS.get(bucket).map_or(from, |bound| *bound as f64);
                 return (from + (to - from) * remaining / count) / 1_000.0;

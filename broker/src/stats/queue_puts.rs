@@ -51,7 +51,7 @@ impl QueuePuts {
 #[derive(Debug)]
 pub struct PutsByQueue {
     index: RwLock<BlockIndex>,
-    /// The most `QueuePuts`. All further queues share `beyond`, which cannot be queried.
+    /// The most `QueuePuts`. Further queues share `overflow`, which cannot be queried.
     limit: usize,
     overflow: Arc<QueuePuts>,
 }

@@ -29,7 +29,7 @@ pub(crate) struct RefusalRecorder {
     runtime: Runtime,
 }
 
-/// The refusals of an `mqproxy`, which the doctor cannot ask.
+/// The refusals of an `mqproxy`, which the doctor cannot query.
 #[derive(Debug, Clone)]
 struct ProxyReport {
     proxy: IpAddr,
@@ -72,7 +72,7 @@ impl RefusalRecorder {
         }
     }
 
-    /// Those of the last minutes, and those that proxies have reported.
+    /// The refusals of the last minutes, including those that proxies have reported.
     pub(crate) fn recent(&self) -> Vec<Refusal> {
         let now = self.runtime.now();
         let mut all = self.table.lock().recent(now);
@@ -89,7 +89,7 @@ impl RefusalRecorder {
         all
     }
 
-    /// The most persistent ones of the last minute, as a proxy reports them; `None` if there are none.
+    /// A proxy's report: the most persistent refusals of the last minute, if any.
     pub(crate) fn report(&self) -> Option<Vec<u8>> {
         let mut recent = self.table.lock().recent(self.runtime.now());
         recent.retain(|refusal| refusal.ago_ms < REPORT_WINDOW_MS);
@@ -98,7 +98,7 @@ impl RefusalRecorder {
         (!recent.is_empty()).then(|| serde_json::to_vec(&recent).expect("it has no maps"))
     }
 
-    /// Keeps the report that came over a link, in the place of the one before it.
+    /// Stores a link's report, replacing its previous one.
     pub(crate) fn store_report(&self, link: u64, proxy: SocketAddr, json: &[u8]) {
         let mut reports = self.proxy_reports.lock();
         if json.len() <= REPORT_BYTES_MAX && (reports.len() < PROXIES_MAX || reports.contains_key(&link)) {
@@ -107,12 +107,12 @@ impl RefusalRecorder {
         }
     }
 
-    /// Forgets the report of a link that was closed.
+    /// Removes the report of a closed link.
     pub(crate) fn remove_report(&self, link: u64) {
         self.proxy_reports.lock().remove(&link);
     }
 
-    /// The number of all since the start, by request and code.
+    /// The refusal counts since startup, by request and code.
     pub(crate) fn totals(&self) -> Vec<(&'static str, &'static str, u64)> {
         self.table.lock().totals().collect()
     }

@@ -1,7 +1,6 @@
-//! Puts and gets per second over the last 10, 60 and 600 seconds, as the runtime information shows them.
+//! Puts and gets per second over the last 10, 60 and 600 seconds, for GET_BROKER_RUNTIME_INFO.
 //!
-//! Always true: one sample a second, at most 601 of them; a rate is the difference of two samples over the
-//! time between them. Time is an argument.
+//! There is one sample per second, 601 at most. A rate is the difference of two samples over the time between them.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -45,7 +44,7 @@ pub struct ThroughputMeter {
 }
 
 impl ThroughputMeter {
-    /// Takes a sample; due every second.
+    /// Takes a sample. Call it every second.
     pub fn sample(&self, at_ms: i64, counts: ThroughputCounts) {
         let mut samples = self.samples.lock();
         samples.push_back(CountSample { at_ms, counts });

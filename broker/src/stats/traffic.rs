@@ -59,12 +59,12 @@ impl Traffic {
         self.messages.load(Relaxed)
     }
 
-    /// Their bytes.
+    /// The total size of the messages.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
-    /// The number of messages up to each bound and above the one before; at the end those above all bounds.
+    /// The message count per bucket of [`SIZE_BOUNDS`], not cumulative. The last bucket is above all bounds.
     pub fn sizes(&self) -> [u64; SIZE_BOUNDS.len() + 1] {
         std::array::from_fn(|bucket| self.sizes[bucket].load(Relaxed))
     }

@@ -1,7 +1,7 @@
-//! Brings the transaction table up to date at a start, before the broker serves requests: the log may have more than the table.
+//! Replays the log into the transaction table at startup, before the broker serves requests.
 //!
-//! A commit lies after its half message in the log, so the log is read from the first undecided half message at the earliest. Usually
-//! the table lacks only the last seconds. A replica's table lacks nothing, unless an earlier release saved it.
+//! A commit follows its half message in the log, so replay starts at the first undecided half message at the earliest.
+//! Usually only the last seconds are missing. A replica's table is complete, unless an earlier release saved it.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -19,7 +19,7 @@ use crate::log::{OperationError, StoreKind};
 use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::unsigned;
 
-/// A table that is this much older than the log is outdated: a Java broker has used the store since, and its records say more.
+/// A table this far behind the log is stale: a Java broker has used the store since, and its records are more recent.
 const TABLE_LAG_BYTES_MAX: u64 = 4 << 30;
 /// Java lists ended transactions within 3 s (`transactionOpBatchInterval`); this much is read again.
 const OP_LIST_DELAY_MAX_MS: i64 = 10_000;
@@ -49,7 +49,7 @@ pub(crate) fn catch_up(
             finish_rebuild(store)?;
             let saved = table.with_half_messages(|half_messages| half_messages.clone());
             let mut read = reader.read_classic(offsets, end);
-            // Damage in the middle of a queue shows only when it is read, and there are two queues.
+            // Corruption in the middle of a queue shows only when it is read. Retry once for each of the two queues.
             for _ in 0..2 {
                 if let Err(OperationError::Store(StoreError::QueueCorrupt { .. })) = read {
                     rebuild(store)?;
@@ -73,8 +73,8 @@ pub(crate) fn catch_up(
     Ok(())
 }
 
-/// A classic store opens before it has rebuilt the queues of a long log, as after a restore. The table needs two of them now, and a
-/// start that failed would begin the rebuild anew each time.
+/// A classic store opens before it has rebuilt the queues of a long log, as after a restore. The table needs two of
+/// them now, and a failed start would restart the rebuild each time.
 fn finish_rebuild(store: &MessageStore) -> Result<(), OperationError> {
     let is_unreadable =
         |name: &str| store.find_queue(name, 0).is_some_and(|queue| queue.unit(queue.min_offset()).is_err());
@@ -105,7 +105,8 @@ impl CatchUpReader<'_> {
         let (max, followed) = (self.half_queue.max_offset(), self.table.applied_position());
         let shifts = self.store.shifts_around(&self.half_queue, max).unwrap_or_default();
         if shifts.is_shifted() {
-            // Java has taken some of its own lists for those of other half messages. So the log decides about the recent ones.
+            // With shifted offsets, Java has applied some of its op messages to the wrong half messages. So replay the
+            // log for the recent ones.
             let first = if followed == 0 { shifts.resume_offset(java_first) } else { java_first };
             let since = self.last_store_time()?.unwrap_or(0) - JAVA_CHECK_WINDOW_MS;
             let recent = self.store.offset_by_time(topic::TRANSACTION_HALF, 0, since, TimeBoundary::Lower)?;
@@ -126,12 +127,12 @@ impl CatchUpReader<'_> {
         Ok(Some(MessageView::parse(&last)?.store_timestamp))
     }
 
-    /// Marks every half message in the queue from `first` on as open, until the log shows its outcome. Returns the offset before
-    /// which the table knew them. A replica does not forget those that have expired on its own disk: its leader decides that.
+    /// Marks every half message from `first` on as open, until the log shows its outcome. Returns the offset before
+    /// which the table knew them. A replica keeps those that expired on its own disk: only its leader removes them.
     fn load_half_messages(&self, first: u64, is_classic: bool) -> u64 {
         let (min, max) = (self.half_queue.min_offset(), self.half_queue.max_offset());
         let known_until = self.table.with_half_messages(|half_messages| {
-            // A power cut took the half messages after this.
+            // Drop half messages lost in a power cut.
             half_messages.truncate(max);
             let known_until = half_messages.next_offset();
             // Half messages that an operator can still resume stay known.
@@ -150,7 +151,7 @@ impl CatchUpReader<'_> {
 
     /// Parks the open half messages whose copies in TRANS_CHECK_MAX_TIME_TOPIC are newer than the saved table.
     ///
-    /// An open half message before Java's offset is not superseded if it has a copy of any age. A slave has saved that offset before
+    /// For an open half message before Java's offset, a copy of any age counts: either a slave saved that offset before
     /// its own table, or an operator has just resumed the checks.
     fn park_copied(&self, java_first: u64) {
         let Some(&first) = self.table.open_from(0, 1).first() else {
@@ -169,7 +170,8 @@ impl CatchUpReader<'_> {
         self.store.queue_positions().needed_from(topic::TRANSACTION_HALF, 0, half)
     }
 
-    /// Reads the log from `from` on, as far as it can concern open half messages. Parked ones need the part that the table lacks.
+    /// Replays the log from `from` on, as far as it can affect open half messages. For parked ones, it replays what the
+    /// table has not applied.
     fn read_log(&mut self, from: u64) -> Result<(), OperationError> {
         let after = |offsets: Vec<u64>, from: u64| Some(self.position_of(*offsets.first()?).max(from));
         let first_open = after(self.table.open_from(0, 1), from);
@@ -196,8 +198,8 @@ impl CatchUpReader<'_> {
         }
     }
 
-    /// Reads the lists of ended transactions that Java has not processed yet. They contain everything that ended before the
-    /// returned position.
+    /// Reads the op messages that Java has not processed yet. They cover everything that ended before the returned
+    /// position.
     fn read_new_op_messages(&mut self, offsets: &OffsetTable) -> Result<u64, OperationError> {
         let (store, name) = (self.store, topic::TRANSACTION_OP_HALF);
         let Some(queue) = store.find_queue(name, 0) else { return Ok(0) };
@@ -219,8 +221,8 @@ impl CatchUpReader<'_> {
         Ok(())
     }
 
-    /// A Java broker writes a half message again whenever it checks back, or may not do so yet, and lists its end up to 3 s late.
-    /// The newest copy represents the transaction, and the outcome of any copy has ended it.
+    /// A Java broker rewrites a half message whenever it checks it or postpones the check, and lists its end up to 3 s
+    /// late. The newest copy represents the transaction, and an outcome of any copy ends it.
     fn end_copies(&mut self, known_until: u64) -> Result<(), OperationError> {
         let open = self.table.open_from(0, usize::MAX);
         if open.last().is_none_or(|last| *last < known_until) {

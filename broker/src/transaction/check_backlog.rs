@@ -1,7 +1,7 @@
-//! The checks for one producer: those that wait, and those that it has not answered yet. Pure, time is an argument.
+//! The queued and in-flight transaction checks for one producer. Pure: time is an argument.
 //!
-//! Always true: a producer gets further checks only as fast as it answers, unless it has fallen silent. Only the answers to
-//! earlier checks prolong the wait for an answer, so every wait ends.
+//! Invariant: a producer gets further checks only as fast as it responds, unless it is unresponsive. Only responses to
+//! earlier checks extend a check's timeout, so every wait ends.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,16 +11,17 @@ use roaring::RoaringTreemap;
 use super::check_schedule::DueCheck;
 use crate::clients::Client;
 
-/// The most unanswered checks. Java's producer queues 2,000 from all brokers together, and drops the rest without a word.
+/// The most checks in flight. Java's producer queues 2,000 from all brokers together, and silently drops the rest.
 const IN_FLIGHT_MAX: usize = 256;
-/// The most checks that a producer may still have after their time has run out.
+/// The most timed-out checks that a producer may still be processing.
 const OVERDUE_MAX: usize = 2_000;
-/// The longest wait for a gRPC client. Most send no answer if their checker does not know the outcome, and none drops a check.
+/// The longest wait for a gRPC client. Most do not respond if their checker does not know the outcome, and none drops a
+/// check.
 const GRPC_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The bits of a waiting check that hold the half message's offset. The number of earlier checks is above them.
+/// The low bits of a queued check's key, which hold the half message's offset. The check count is above them.
 const HALF_BITS: u32 = 48;
 
-/// The checks for one addressee.
+/// The checks for one recipient.
 #[derive(Debug, Default)]
 pub(super) struct CheckBacklog {
     /// The producer, if it is connected to the leader.
@@ -30,10 +31,10 @@ pub(super) struct CheckBacklog {
     queued: RoaringTreemap,
     /// Half messages with the times of their checks, the oldest first.
     in_flight: VecDeque<(u64, Instant)>,
-    /// The number of checks that have timed out, less their late answers.
+    /// The number of timed-out checks, less their late responses.
     overdue: usize,
     last_response_at: Option<Instant>,
-    /// Whether a check has timed out since the last answer.
+    /// Whether a check has timed out since the last response.
     is_unresponsive: bool,
 }
 
@@ -46,7 +47,7 @@ impl CheckBacklog {
         self.queued.remove(key(due));
     }
 
-    /// Takes a check if the producer has room for it: one of those with the fewest earlier checks.
+    /// Takes the check with the lowest check count, if the producer has capacity.
     pub(super) fn take_next(&mut self) -> Option<DueCheck> {
         let key = self.queued.min().filter(|_| self.in_flight.len() < IN_FLIGHT_MAX)?;
         self.queued.remove(key);
@@ -57,15 +58,15 @@ impl CheckBacklog {
         self.in_flight.push_back((half, now));
     }
 
-    /// Counts an answer for which no check waits, and returns whether it may belong to one that has timed out.
+    /// Counts an unmatched response, and returns whether it may belong to a timed-out check.
     pub(super) fn take_overdue(&mut self) -> bool {
         let had_any = self.overdue > 0;
         self.overdue -= usize::from(had_any);
         had_any
     }
 
-    /// Takes the producer's answer to a check that it got on this connection or on another one. `sent_at` is the time of that check,
-    /// unless it has timed out. Producers answer in order, so the earlier checks have been run or dropped too.
+    /// Records the producer's response to a check sent on any of its connections. `sent_at` is the check's time, unless
+    /// it has timed out. Producers respond in order, so earlier checks are finished too.
     pub(super) fn record_response(&mut self, half: u64, sent_at: Option<Instant>, now: Instant) {
         let done = match self.in_flight.iter().position(|(checked, _)| *checked == half) {
             Some(position) => position + 1,
@@ -76,7 +77,7 @@ impl CheckBacklog {
         self.is_unresponsive = false;
     }
 
-    /// Stops waiting for the checks that the producer has had for a whole interval without answering any.
+    /// Times out the checks that have been in flight for a whole interval without any response.
     pub(super) fn expire(&mut self, now: Instant, interval: Duration) {
         let timeout = if self.is_grpc { interval.min(GRPC_RESPONSE_TIMEOUT) } else { interval };
         while let Some(&(_, sent_at)) = self.in_flight.front()
@@ -88,17 +89,17 @@ impl CheckBacklog {
         }
     }
 
-    /// The time of the check about this half message, while that waits for its answer.
+    /// When the in-flight check of this half message was sent.
     pub(super) fn sent_at(&self, half: u64) -> Option<Instant> {
         self.in_flight.iter().find(|(checked, _)| *checked == half).map(|(_, at)| *at)
     }
 
-    /// Whether checks wait for a producer that has fallen silent.
+    /// Whether checks are queued for an unresponsive producer.
     pub(super) fn is_stalled(&self) -> bool {
         self.is_unresponsive && !self.queued.is_empty()
     }
 
-    /// Whether checks wait until the producer has room for them.
+    /// Whether checks are queued until the producer has capacity.
     pub(super) fn is_backpressured(&self) -> bool {
         !self.queued.is_empty() && (self.local_client.is_some() || !self.in_flight.is_empty())
     }

@@ -1,16 +1,17 @@
-//! When another producer is asked beside a sender whose checker may be stuck or broken (docs/design/consumers.md#transactions). Pure.
+//! Decides when a transaction check also goes to a substitute: another producer of the group, in case the sender's
+//! checker is stuck or broken (docs/design/consumers.md#transactions). Pure.
 
-/// The checks that a sender gets alone while it answers "unknown", as Java's client also does if the checker throws.
+/// The checks that go only to a sender that responds "unknown", as Java's client also does if the checker throws.
 const SENDER_ONLY_CHECKS: u32 = 3;
 
-/// What this leader has heard about an open transaction.
+/// The results of this leader's checks of an open transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CheckHistory {
-    /// The last check was answered with "unknown".
+    /// The last check's response was "unknown".
     is_unknown: bool,
-    /// A stand-in was asked with the last check.
+    /// The last check also went to a substitute.
     has_substitute: bool,
-    /// A stand-in has answered with a rollback. It may belong to another service, so the sender decides alone.
+    /// A substitute responded with a rollback. It may belong to another service, so only the sender decides.
     has_substitute_rollback: bool,
 }
 
@@ -18,7 +19,7 @@ impl CheckHistory {
     pub(super) const EMPTY: Self =
         Self { is_unknown: false, has_substitute: false, has_substitute_rollback: false };
 
-    /// Whether the check after `asked` earlier ones also goes to a stand-in.
+    /// Whether the check after `check_count` earlier ones also goes to a substitute.
     pub(super) fn needs_substitute(self, check_count: u32, is_sender_stalled: bool) -> bool {
         let sender_only = if self.is_unknown { SENDER_ONLY_CHECKS } else { 1 };
         (check_count >= sender_only || is_sender_stalled) && !self.has_substitute_rollback
@@ -29,12 +30,12 @@ impl CheckHistory {
         *self = Self { is_unknown: false, has_substitute, ..*self };
     }
 
-    /// Records the answer "unknown".
+    /// Records the response "unknown".
     pub(super) fn record_unknown(&mut self) {
         self.is_unknown = true;
     }
 
-    /// Records the rollback of a checker that is not the sender, and returns whether that may be a stand-in.
+    /// Records a rollback from a producer other than the sender, and returns whether that may be a substitute.
     pub(super) fn record_rollback(&mut self) -> bool {
         self.has_substitute_rollback |= self.has_substitute;
         self.has_substitute

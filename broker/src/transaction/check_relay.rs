@@ -1,5 +1,5 @@
-//! A follower checks back with its own producers on behalf of the leader. A producer stays connected to the last leader until it
-//! fetches its routes again, and behind a load balancer it may be connected to any replica.
+//! A follower relays the leader's transaction checks to its own producers. A producer stays connected to the previous
+//! leader until it refreshes its routes, and through a load balancer it may reach any replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::request::Forwarder;
 
 /// How often a follower fetches checks from the leader.
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two portions while the leader has more checks. It leaves most of the leader's network to replication.
+/// The pause between batches while the leader has more checks. It leaves most of the leader's bandwidth to replication.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// Starts to fetch checks. Without other replicas this does nothing.
@@ -42,7 +42,7 @@ pub(crate) fn start_check_relay(
     });
 }
 
-/// Fetches one portion of checks, and returns whether the leader may have more.
+/// Fetches one batch of checks, and returns whether the leader may have more.
 async fn relay_checks(
     transaction_checker: &TransactionChecker,
     forwarder: &Forwarder,
@@ -55,7 +55,7 @@ async fn relay_checks(
         return false;
     }
     *has_offered = !lines.is_empty();
-    // The leader serves the lines in this order, so they take turns at being the first.
+    // The leader serves the lines in order, so rotate them for fairness.
     let first = round.checked_rem(lines.len()).unwrap_or(0);
     lines.rotate_left(first);
     let command = RemotingCommand::request(RequestCode::TakeTransactionChecks).with_body(lines.join("\n"));

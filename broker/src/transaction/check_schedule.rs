@@ -1,7 +1,7 @@
-//! When to check back about which half messages: pure, time is an argument.
+//! Schedules transaction checks. Pure: time is an argument.
 //!
-//! Half messages that are due at the same time for the same check are kept as one set, so that each costs a bit or
-//! two bytes, and no step visits all of them.
+//! Half messages with the same due time and check count share a bitmap, so that each costs a bit or two bytes, and no
+//! step visits all of them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! Looks after open transactions while this broker leads: checks back with their producers, parks them after the configured number
-//! of checks that reached one, and writes the records for a Java broker.
+//! On the leader, sends transaction checks to producers, parks a transaction after the configured number of delivered
+//! checks, and writes the records that a Java broker needs.
 //!
-//! Always true: a half message is read when it has been open for a second, at each check, and when it is parked.
-//! Transactions that end at once are never read. A new leader starts counting the checks again.
+//! Invariant: a half message is read when it has been open for a second, at each check, and when it is parked.
+//! Transactions that end at once are never read. A new leader restarts the check count.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -40,7 +40,7 @@ const FOLLOWER_REPORT_DELAY: Duration = Duration::from_secs(3);
 const SENDER_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most half messages that are read in one step. If there are more, the next step follows at once.
 const READ_MAX: usize = 1_000;
-/// No producer is spared for longer, whatever its message says: a clock cannot count to every number of seconds.
+/// The cap on a message's check immunity time, so that time arithmetic cannot overflow.
 const IMMUNITY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// The delay before a failed attempt to check or park a half message is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -55,7 +55,6 @@ pub(crate) struct CheckService {
 }
 
 impl CheckService {
-    /// Starts the service.
     pub(crate) fn start(
         transaction_checker: &Arc<TransactionChecker>,
         offsets: &Arc<OffsetTable>,
@@ -119,13 +118,13 @@ struct CheckWorker {
     /// Every open half message before this offset is scheduled.
     scheduled_until: u64,
     parking: TransactionParker,
-    /// Whether a fence is in flight that settles unknown outcomes.
+    /// Whether a fence to resolve unknown outcomes is in flight.
     is_resolving: Arc<AtomicBool>,
-    /// Whether a change is in flight that forgets deleted half messages.
+    /// Whether a change that removes deleted half messages is in flight.
     is_removing: Arc<AtomicBool>,
-    /// When this broker began to lead, and the offset behind the half messages that it had then.
+    /// When this broker became leader, and the end of the half queue at that time.
     leader_since: Option<(Instant, u64)>,
-    /// Whether the next step also makes the checks that the schedule's precision would put off.
+    /// Whether the next step also runs the checks that the schedule rounds up to later.
     is_catching_up: bool,
     /// Whether the last step has left something that is due.
     has_more: bool,
@@ -226,11 +225,11 @@ impl CheckWorker {
         }
     }
 
-    /// An outcome is unknown when no majority answered in time. If the log has it, it is in force after a fence.
+    /// An outcome is unknown when the quorum did not respond in time. If the log has it, it is applied after a fence.
     fn resolve_unknown(&self) {
         let transactions = &self.transactions;
         let unknown = transactions.table.unknown_outcomes();
-        // Without other replicas the log shows everything that it accepted, sooner or later.
+        // Without other replicas, the log eventually applies everything that it accepted.
         if unknown.is_empty() || !transactions.writer.log.has_peers() {
             return;
         }
@@ -331,7 +330,7 @@ impl CheckWorker {
                     (failed, last_error) = (failed + 1, Some(error));
                 }
             } else if table.is_open(due.half) {
-                // An outcome is on its way and may fail, so the check is only postponed.
+                // An outcome is in flight and may fail, so the check is only postponed.
                 self.schedule.add(due, now + RETRY_DELAY);
             }
         }
@@ -374,7 +373,7 @@ impl CheckWorker {
     }
 }
 
-/// How long after its half message a producer is not asked.
+/// The delay from a half message to its first check.
 fn immunity(half: &MessageView<'_>, config: &Config) -> Duration {
     let own =
         half.property(names::CHECK_IMMUNITY_TIME_IN_SECONDS).and_then(|seconds| seconds.trim().parse().ok());

@@ -1,10 +1,10 @@
-//! Checks back with producers about the outcome of a transaction. The sender gets the check, whichever replica it is connected to:
-//! another producer of the group may belong to a service that knows nothing of the transaction.
+//! Sends transaction checks to producers. A check goes to the sender, whichever replica it is connected to: another
+//! producer of the group may belong to a service that does not know the transaction.
 //!
-//! The leader keeps each check until its producer has room for it. It asks the producers that are connected to it, and each follower
-//! fetches the checks for its own producers, in portions. The answers reach the leader like all requests.
+//! The leader queues each check until its producer has capacity. It sends to its own producers directly, and each
+//! follower fetches batches for its own. Responses reach the leader like any request.
 //!
-//! Always true: a check counts towards `transactionCheckMax` only if it was sent to a producer.
+//! Invariant: a check counts towards `transactionCheckMax` only if it was sent to a producer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -30,7 +30,6 @@ use crate::request::{RequestGuard, fits_response, signed, signed_id};
 /// The most bytes of checks for a follower at once. The first check is always included.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Checks back with producers.
 #[derive(Debug)]
 pub(crate) struct TransactionChecker {
     pub(crate) clients: Arc<Clients>,
@@ -68,8 +67,9 @@ impl TransactionChecker {
         }
     }
 
-    /// Keeps a check for the sender of a half message, or for any producer of its group if the sender is gone. With
-    /// `awaits_sender` it may only be on its way to this leader, and another service's rollback would lose the message.
+    /// Queues a check for the sender of a half message, or for any producer of its group if the sender is gone. With
+    /// `awaits_sender` there is no such fallback: the sender may still be reconnecting, and another service's rollback
+    /// would lose the message.
     pub(super) fn enqueue_check(
         &self,
         record: &[u8],
@@ -122,7 +122,7 @@ impl TransactionChecker {
         Ok(())
     }
 
-    /// Sends the checks for which this leader's producers have room, and returns whether any producer's checks are held back.
+    /// Sends checks to this leader's producers that have capacity, and returns whether any backlog is backpressured.
     pub(super) fn send_pending(&self, now: Instant) -> Result<bool, BrokerError> {
         let mut local = Vec::new();
         self.pending.lock().backlogs.retain(|recipient, backlog| {
@@ -144,7 +144,7 @@ impl TransactionChecker {
         Ok(self.pending.lock().backlogs.values().any(CheckBacklog::is_backpressured))
     }
 
-    /// The next check for which an addressee has room, with its half message.
+    /// The next check for which a recipient has capacity, with its half message.
     fn take_next(&self, recipient: &CheckRecipient) -> Result<Option<(DueCheck, Bytes)>, BrokerError> {
         let TransactionService { table, writer, .. } = &*self.transactions;
         loop {
@@ -164,7 +164,8 @@ impl TransactionChecker {
         }
     }
 
-    /// Ends the round of a half message, and returns whether its check was sent; `None` while a producer may still answer.
+    /// Ends a half message's check round, and returns whether the check was sent; `None` while a producer may still
+    /// respond.
     pub(super) fn end_round(&self, due: DueCheck) -> Option<bool> {
         let mut pending = self.pending.lock();
         if pending.backlogs.values().any(|backlog| backlog.sent_at(due.half).is_some()) {
@@ -204,8 +205,8 @@ impl TransactionChecker {
         groups
     }
 
-    /// What this follower can send checks to. The leader counts the checks that a follower fetches as sent, so the follower fetches
-    /// none that it would have to drop. Single producers are listed only while a transaction is open.
+    /// The groups and producers that this follower can send checks to. The leader counts fetched checks as sent, so the
+    /// follower fetches none that it would drop. Individual producers are listed only while a transaction is open.
     pub(super) fn offers(&self) -> Vec<CheckOffer> {
         let has_open = self.transactions.table.open_count() > 0;
         let mut offers = Vec::new();
@@ -275,7 +276,7 @@ impl TransactionChecker {
         Ok(out)
     }
 
-    /// Drops the kept checks: followers do not fetch them from a broker that no longer leads.
+    /// Drops the queued checks, when this broker stops leading.
     pub(super) fn clear(&self) {
         *self.pending.lock() = PendingChecks::default();
         self.sent.lock().clear();

@@ -18,7 +18,7 @@ use crate::state::Table;
 #[derive(Debug)]
 pub(crate) struct TransactionFeature {
     pub(crate) table: Arc<TransactionTable>,
-    /// Have the progress of a Java broker that used the store before.
+    /// The consumer offsets, which hold the progress of a Java broker that used the store before.
     pub(crate) offsets: Arc<OffsetTable>,
     pub(crate) is_slave: bool,
 }
@@ -38,7 +38,7 @@ impl Feature for TransactionFeature {
         }))
     }
 
-    /// A slave does not see which half messages RocketMQ has given up or written again, but it copies the offset of its
+    /// A slave does not see which half messages RocketMQ has parked or rewritten, but it replicates the offset of its
     /// master's first open one.
     fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
         let master_offset = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);

@@ -1,7 +1,7 @@
-//! The identity of the half message that a request wants to end.
+//! Checks that a request to end a transaction refers to the half message at its position.
 //!
-//! A position alone is no identity: another broker has another half message there, and so has this one after a power cut has taken
-//! the first away.
+//! A position alone is ambiguous: another broker has a different half message there, and so may this one after a power
+//! cut.
 
 use protocol::header::EndTransactionRequestHeader;
 use protocol::message::MessageView;
@@ -14,8 +14,9 @@ pub(crate) const EXACT_ID: &str = "exactId";
 /// The shortest unique key that RocketMQ's clients make.
 const UNIQUE_KEY_LEN_MIN: usize = 32;
 
-/// Whether nothing in a request contradicts this half message. Remoting clients send the unique key, the id that holds the position,
-/// or anything else: RocketMQ reads neither field. So their id counts only if it stands in both, as the Java client writes it.
+/// Whether nothing in a request contradicts this half message. Remoting clients send the unique key, the offset message
+/// id, or anything else, since RocketMQ ignores it. So their id is compared only if `msgId` and `transactionId` agree,
+/// as with the Java client.
 pub(super) fn matches(
     command: &RemotingCommand,
     header: &EndTransactionRequestHeader,

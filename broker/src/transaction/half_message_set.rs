@@ -1,7 +1,7 @@
-//! The half messages that are neither committed nor rolled back, by their offset in the half queue: a pure table of numbers.
+//! The half messages that are neither committed nor rolled back, as bitmaps of their offsets in the half queue. Pure.
 //!
-//! Always true: the order of events does not matter, and neither does their repetition, so a log may be read again from any
-//! earlier position. A million open transactions take 125 KB.
+//! Invariant: events are idempotent and commutative, so a log may be replayed from any earlier position. A million open
+//! transactions take 125 KB.
 
 use std::io;
 
@@ -17,7 +17,7 @@ const MAGIC: [u8; 8] = *b"TRTX\0\0\0\x01";
 pub(super) struct HalfMessageSet {
     /// Every half message before this offset is known.
     next: u64,
-    /// Half messages that producers are asked about.
+    /// Half messages that still get transaction checks.
     open: RoaringTreemap,
     /// Half messages whose checks have ended without an outcome. A request can still end them.
     parked: RoaringTreemap,
@@ -27,20 +27,20 @@ impl HalfMessageSet {
     /// Adds a half message, and all before it.
     pub(super) fn record_arrival(&mut self, offset: u64) {
         if offset >= self.next {
-            // One by one: a range is stored as runs, and each transaction that ends inside one would split it in two.
+            // Not `insert_range`: a range is stored as runs, and each transaction that ends inside one would split it.
             self.open.extend(self.next..=offset);
             self.next = offset + 1;
         }
     }
 
-    /// Notes that a transaction was committed or rolled back.
+    /// Records that a transaction was committed or rolled back.
     pub(super) fn record_end(&mut self, offset: u64) {
         self.record_arrival(offset);
         self.open.remove(offset);
         self.parked.remove(offset);
     }
 
-    /// Ends the checks of a half message: producers were asked often enough.
+    /// Stops the checks of a half message that has reached the limit.
     pub(super) fn park(&mut self, offset: u64) {
         self.record_arrival(offset);
         if self.open.remove(offset) {
@@ -55,7 +55,7 @@ impl HalfMessageSet {
         }
     }
 
-    /// Forgets the half messages before this offset: the log has deleted them, so they can no longer be committed.
+    /// Removes the half messages before this offset: the log has deleted them, so they can no longer be committed.
     pub(super) fn remove_before(&mut self, offset: u64) {
         self.next = self.next.max(offset);
         self.parked.remove_range(..offset);
@@ -67,7 +67,7 @@ impl HalfMessageSet {
         self.open.remove_range(..offset);
     }
 
-    /// Truncates the table to the end of the half queue: a power cut took the half messages after it.
+    /// Truncates the set to the end of the half queue, after a power cut lost later half messages.
     pub(super) fn truncate(&mut self, end: u64) {
         if self.next > end {
             self.next = end;
@@ -81,7 +81,7 @@ impl HalfMessageSet {
         offset >= self.next || self.open.contains(offset) || self.parked.contains(offset)
     }
 
-    /// Whether producers are asked about it.
+    /// Whether the half message still gets checks.
     pub(super) fn is_open(&self, offset: u64) -> bool {
         self.open.contains(offset)
     }
@@ -121,7 +121,7 @@ impl HalfMessageSet {
         first_from(&self.open, offset).into_iter().chain(first_from(&self.parked, offset)).min()
     }
 
-    /// The number of open half messages, and of those whose checks have ended.
+    /// The numbers of open and of parked half messages.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.open.len(), self.parked.len())
     }
@@ -142,7 +142,7 @@ impl HalfMessageSet {
         self.parked = self.parked.iter().filter(|offset| other.is_undecided(*offset)).collect();
     }
 
-    /// The same for equal tables, however their sets are laid out.
+    /// A digest that is independent of the bitmaps' layout.
     pub(super) fn digest(&self) -> Digest {
         let entry_digest = |name, offset| Digest::from_offset(&[name], 0, offset);
         let open = self.open.iter().map(|offset| entry_digest("open", offset));
@@ -150,7 +150,7 @@ impl HalfMessageSet {
         open.chain(parked).sum::<Digest>() + entry_digest("next", self.next)
     }
 
-    /// Magic 8, the log's position 8, next 8, open, given up.
+    /// Layout: magic (8 bytes), log position (8), next (8), open bitmap, parked bitmap.
     pub(super) fn encode(&self, position: u64) -> Vec<u8> {
         let size = 24 + self.open.serialized_size() + self.parked.serialized_size();
         let mut bytes = Vec::with_capacity(size);

@@ -14,13 +14,13 @@ use crate::request::{signed, unsigned};
 
 /// Source: RocketMQ `TransactionalMessageUtil.buildConsumerGroup`.
 pub(crate) const GROUP: &str = "CID_RMQ_SYS_TRANS";
-/// Twice the time after which Java gives a transaction up by default: 15 checks, 30 s apart.
+/// Twice the time after which Java abandons a transaction by default: 15 checks, 30 s apart.
 pub(crate) const JAVA_CHECK_WINDOW_MS: i64 = 900_000;
-/// The most records that are passed at a time.
+/// The most op messages skipped per update.
 const OP_RECORDS_MAX: usize = 1_000;
 
-/// Whether a Java broker wrote this half message as a copy of the producer's. A producer that sent its half message
-/// twice has two transactions, and neither has these marks.
+/// Whether a Java broker wrote this half message as a copy of the producer's. A half message sent twice is two
+/// transactions, and neither has these properties.
 pub(crate) fn is_copy(half: &MessageView<'_>) -> bool {
     let markers = [names::TRANSACTION_CHECK_TIMES, names::TRANSACTION_PREPARED_QUEUE_OFFSET];
     // A copy that `moves` wrote may have inherited them.
@@ -32,8 +32,8 @@ pub(crate) fn identity(half: &MessageView<'_>) -> Option<(String, i64)> {
     Some((half.property(names::UNIQ_KEY)?.to_owned(), half.born_timestamp))
 }
 
-/// Notes the offsets before which everything is decided, as far as the disk has the log: a power cut must not take a commit
-/// from the log that an offset already covers.
+/// Buffers the offsets before which everything is decided in the flushed log: a power cut must not lose a commit that
+/// an offset already covers.
 pub(super) fn update_offsets(transactions: &TransactionService, offsets: &OffsetTable) {
     let store = &transactions.writer.store;
     let half = transactions.table.first_open_on_disk();

@@ -1,5 +1,5 @@
-//! Commits that came after their transaction was rolled back. Most producers commit one-way and never learn of that, so the
-//! operator has to.
+//! Commits that arrived after their transaction was rolled back. Most producers commit one-way and never learn of that,
+//! so the operator must be told.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,9 +10,8 @@ use parking_lot::Mutex;
 use protocol::message::MessageView;
 use protocol::properties as names;
 
-/// The most that are kept for the doctor. The log names all.
+/// The most retained for the doctor. All are logged.
 const RETAINED_MAX: usize = 100;
-/// How long one is kept.
 const RETAINED_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most characters of a message id that are kept.
 const ID_MAX: usize = 255;
@@ -47,7 +46,7 @@ impl LateCommits {
         latest.push_back((now, LateCommit { id, topic: topic.to_owned(), offset_id, ago_ms: 0 }));
     }
 
-    /// Those of the last day.
+    /// The late commits of the last day.
     pub(crate) fn recent(&self, now: Instant) -> Vec<LateCommit> {
         let latest = self.latest.lock();
         let aged = latest.iter().map(|(at, commit)| (now.saturating_duration_since(*at), commit));

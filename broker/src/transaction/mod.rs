@@ -1,9 +1,10 @@
-//! Transactional messages: a producer sends a half message, does its own work, and then commits the message or rolls it back. The
-//! broker checks back with producers that do neither.
+//! Transactional messages: a producer sends a half message, runs its local transaction, and then commits the message or
+//! rolls it back. The broker sends transaction checks to producers that do neither.
 //!
-//! `state` has the states of a transaction, and `table` changes them as it follows the log. `produce` stores a half message in
-//! RMQ_SYS_TRANS_HALF_TOPIC, and `service` ends its transaction for any protocol. `check_service` checks back with producers, `parking` keeps
-//! the transactions that stay undecided, and `moves` takes them and the open ones out of retention's way.
+//! `state` defines a transaction's states, and `table` updates them from the log. `produce` stores a half message in
+//! RMQ_SYS_TRANS_HALF_TOPIC, and `service` ends its transaction for any protocol. `check_service` runs the checks,
+//! `parking` handles transactions that stay undecided, and `moves` copies undecided ones forward so that retention can
+//! proceed.
 
 mod catch_up;
 mod check_backlog;

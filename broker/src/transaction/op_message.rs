@@ -1,4 +1,4 @@
-//! Records that list ended transactions, as RocketMQ writes them: the offsets of one or several half messages as text.
+//! RocketMQ's op messages, which list the offsets of ended half messages as text.
 
 use std::fmt::Write;
 
@@ -13,13 +13,14 @@ const PROPERTIES: &str = "TAGS\u{1}d\u{2}";
 /// Source: RocketMQ `TransactionalMessageUtil.OFFSET_SEPARATOR`.
 const SEPARATOR: char = ',';
 
-/// The `flag` of a record that a checker's rollback has caused. RocketMQ ignores it, and takes the rollback for final.
+/// The `flag` of a rollback that was the response to a check. RocketMQ ignores it, and treats the rollback as final.
 pub(super) const CHECKER_ROLLBACK_FLAG: i32 = 1;
 
-/// The places of the half messages that a record ends.
+/// The logical offsets of the half messages that a record ends.
 ///
-/// Our records list places. RocketMQ's, which have more properties, list the offsets that the half messages bear. One that two
-/// half messages bear ends neither: a commit is found by its own message, and the producer is asked about the rest.
+/// Trireme's records list logical offsets. RocketMQ's, recognised by their extra properties, list stored offsets. A
+/// stored offset shared by two half messages ends neither: a commit is found by its own message, and the rest get
+/// transaction checks.
 pub(super) fn ended_offsets(store: &MessageStore, record: &MessageView<'_>) -> Vec<u64> {
     if record.properties == PROPERTIES {
         return listed_offsets(record.body).collect();

@@ -1,4 +1,5 @@
-//! The checks that a leader keeps until producers have room for them, and the producers of its followers: pure, time is an argument.
+//! The checks that a leader queues until producers have capacity, and the producers connected to its followers. Pure:
+//! time is an argument.
 //!
 //! The body of TAKE_TRANSACTION_CHECKS has a line for each [`CheckOffer`].
 
@@ -41,12 +42,12 @@ pub(super) struct CheckOffer {
     pub(super) recipient: CheckRecipient,
     /// The user of that producer.
     pub(super) user: Arc<str>,
-    /// Whether it can take a portion of checks now.
+    /// Whether it can accept a batch of checks now.
     pub(super) has_capacity: bool,
 }
 
 impl CheckOffer {
-    /// The offer of a group that has room.
+    /// The offer of a group that has capacity.
     pub(super) fn for_group(group: &str) -> Self {
         Self { recipient: CheckRecipient::new(group, None), user: "".into(), has_capacity: true }
     }
@@ -87,15 +88,15 @@ impl Display for CheckOffer {
 #[derive(Debug)]
 struct FollowerFetch {
     at: Instant,
-    /// Its producers with their users, by group.
+    /// The follower's producers with their users, by group.
     producers: HashMap<Box<str>, Vec<(ProducerOrigin, Arc<str>)>>,
 }
 
-/// What a leader keeps.
+/// A leader's check backlogs, and its followers' last fetches.
 #[derive(Debug, Default)]
 pub(super) struct PendingChecks {
     pub(super) backlogs: HashMap<CheckRecipient, CheckBacklog>,
-    /// By the number of the follower's connection.
+    /// By the follower's connection id.
     fetches: BTreeMap<u64, FollowerFetch>,
 }
 
@@ -126,8 +127,8 @@ impl PendingChecks {
         producers
     }
 
-    /// Keeps a check until its producer has room. `here` is the producer, if it is connected to the leader. `is_of_grpc` says whether
-    /// a gRPC client has sent the half message.
+    /// Queues a check until its producer has capacity. `local_client` is the producer, if connected to the leader.
+    /// `is_grpc_sender` says whether a gRPC client sent the half message.
     pub(super) fn enqueue(
         &mut self,
         recipient: CheckRecipient,
@@ -159,13 +160,13 @@ impl PendingChecks {
         self.backlogs.get_mut(recipient)?.take_next()
     }
 
-    /// Makes room at the producer that has answered, on all its connections: they lead to one queue.
+    /// Frees capacity on all connections of the producer that responded: they share one queue in the client.
     pub(super) fn record_response(&mut self, group: &str, checker: &ProducerOrigin, half: u64, now: Instant) {
         let mut backlogs = Vec::from_iter(self.backlogs.iter_mut().filter(|(to, _)| *to.group == *group));
         let mut in_flight = Vec::from_iter(
             backlogs.iter().filter_map(|(to, backlog)| Some((to.producer, backlog.sent_at(half)?))),
         );
-        // A stand-in may have got the same check.
+        // A substitute may have received the same check.
         let match_level =
             |producer: &Option<ProducerOrigin>| producer.map(|producer| checker.match_level(&producer));
         let closest = in_flight.iter().map(|(producer, _)| match_level(producer)).max();

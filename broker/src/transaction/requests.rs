@@ -27,7 +27,7 @@ pub(crate) fn handlers(transaction_checker: &Arc<TransactionChecker>) -> Vec<Han
     use Access::{Change, Read};
     use RequestCode as Code;
     let clients = Arc::clone(&transaction_checker.clients);
-    // Only the follower has the connection by which a checker is known.
+    // Only the follower has the connection that identifies the responding producer.
     let add_checker_id = move |request: &mut Request| {
         let group = request.command.ext_fields.get("producerGroup").filter(|_| is_check_response(request));
         if let Some(checker) = group.and_then(|group| ClientHash::for_sender(&clients, request, group)) {
@@ -61,7 +61,7 @@ fn is_check_response(request: &Request) -> bool {
     field.is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("true"))
 }
 
-/// Waits up to `waits` times for the repair of a damaged half message: producers do not repeat this request.
+/// Waits up to `retries_left` times for the repair of a corrupt half message: producers do not retry this request.
 fn end_with_retries(
     transaction_checker: &Arc<TransactionChecker>,
     request: Request,
@@ -88,7 +88,7 @@ fn end_with_retries(
     let decision = match header.commit_or_rollback {
         sys_flag::TRANSACTION_COMMIT => TransactionDecision::Commit,
         sys_flag::TRANSACTION_ROLLBACK => TransactionDecision::Rollback,
-        // The producer does not know the outcome yet, and is asked again.
+        // The producer does not know the outcome yet, and is checked again.
         _ => {
             if checker.is_some() {
                 transaction_checker
@@ -119,8 +119,8 @@ fn end_with_retries(
     transaction_checker.transactions.end(Arc::new(end_request), done);
 }
 
-/// RocketMQ reports success whatever an earlier request has decided. Endpoints of other protocols learn more from a field that its
-/// clients do not know.
+/// RocketMQ reports success whatever an earlier request decided. An extra field, which its clients ignore, tells other
+/// protocols' endpoints that the request had no effect.
 fn build_response(requested: TransactionDecision, effective: TransactionDecision) -> RemotingCommand {
     if requested == effective {
         success()
@@ -168,7 +168,7 @@ async fn resume(transaction_checker: Arc<TransactionChecker>, request: Request) 
     };
     let half = match half {
         Some(half) if transactions.table.is_undecided(half) => Some(half),
-        // It may have moved, and a new half message would double the transaction.
+        // It may have moved, and a new half message would duplicate the transaction.
         ended_or_deleted => {
             let (task_transactions, named) = (Arc::clone(transactions), record.clone());
             let search = move || task_transactions.offset_after_moves(&MessageView::parse(&named)?);
@@ -187,7 +187,7 @@ async fn resume(transaction_checker: Arc<TransactionChecker>, request: Request) 
     Ok(success())
 }
 
-/// Writes a new half message from a copy: the original is gone, or a Java broker gave it up.
+/// Writes a new half message from a copy: the original is gone, or a Java broker abandoned it.
 async fn rewrite_half(transactions: &TransactionService, copy: &MessageView<'_>) -> Result<(), BrokerError> {
     let mut properties = Properties::parse(&copy.all_properties());
     properties.set(names::TRANSACTION_CHECK_TIMES, "0");

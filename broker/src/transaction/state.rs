@@ -1,4 +1,4 @@
-//! The life of a transaction, and the lives of all transactions of a broker: pure, time is an argument.
+//! The state machine of a transaction, and the states of all transactions of a broker. Pure: time is an argument.
 //!
 //! ```text
 //! Unseen ──► Open ◄──► Parked
@@ -10,10 +10,11 @@
 //!               Revocable ────────────┘
 //! ```
 //!
-//! Only the leader has `Ending`, and returns to the earlier state if the log refuses the outcome.
+//! A checker is a producer that responds to a transaction check. Only the leader has `Ending`, and returns to the
+//! earlier state if the log rejects the outcome.
 //!
-//! Always true: [`HalfMessageSet`] decides whether a transaction is open, parked or ended, because files and snapshots have nothing else. A
-//! state without further data takes one bit there.
+//! Invariant: `HalfMessageSet` decides whether a transaction is open, parked or ended, because files and snapshots
+//! store nothing else. A state without further data takes one bit there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -25,7 +26,7 @@ use crate::error::BrokerError;
 /// Receives the outcome of a request to end a transaction. Called on a thread of the log, so it must not block.
 pub(super) type OnEnded = Box<dyn FnOnce(Result<EndedBy, BrokerError>) + Send>;
 
-/// Which request has ended a transaction, for the one that gets this as its answer.
+/// Whether the request that receives this ended the transaction, or another one did.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum EndedBy {
     This,
@@ -34,13 +35,13 @@ pub(super) enum EndedBy {
 
 /// The state of one transaction.
 pub(super) enum TransactionState {
-    /// The table has not followed the log up to its half message yet. A request can already end it.
+    /// The table has not applied the half message yet. A request can already end it.
     Unseen,
     /// The leader checks back with its producers.
     Open(CheckHistory),
-    /// It has had all its checks. A request can still end it, and an operator can open it again.
+    /// The check limit is reached. A request can still end it, and an operator can reopen it.
     Parked,
-    /// Its outcome, or the copy that moves it, is on its way to the log.
+    /// An outcome, or the copy that moves the half message, is in flight.
     Ending(Box<PendingEnd>),
     /// A checker has rolled it back. Until this time its sender can still end it.
     Revocable { until: Instant },
@@ -48,9 +49,9 @@ pub(super) enum TransactionState {
     Ended,
 }
 
-/// An outcome on its way to the log.
+/// An outcome in flight.
 pub(super) struct PendingEnd {
-    /// The state without that outcome. Only its data counts.
+    /// The state to return to. Only its data is used.
     fallback: TransactionState,
     waiters: EndWaiters,
 }
@@ -58,11 +59,11 @@ pub(super) struct PendingEnd {
 /// The requests that wait for an outcome.
 #[derive(Default)]
 pub(super) struct EndWaiters {
-    /// The request that has begun it, until the log responds.
+    /// The request that appended the outcome, until the log responds.
     pub(super) first: Option<OnEnded>,
-    /// The later ones.
+    /// The later requests.
     pub(super) others: Vec<OnEnded>,
-    /// Whether the first one answers a check.
+    /// Whether the first request is a check response.
     pub(super) is_check_response: bool,
 }
 
@@ -87,13 +88,13 @@ pub(super) struct TransactionStates {
     pub(super) half_messages: HalfMessageSet,
     /// The states that have data.
     with_data: BTreeMap<u64, TransactionState>,
-    /// Those that have become revocable, in the order of the log.
+    /// The revocable transactions, in log order.
     revocable: VecDeque<u64>,
-    /// Those that are ending, if the log could not say whether it has the outcome.
+    /// Ending transactions whose append has an unknown outcome.
     unknown: BTreeSet<u64>,
-    /// Those that an operator has opened again, until their next checks are scheduled.
+    /// Transactions that an operator has reopened, until their next checks are scheduled.
     pub(super) resumed: Vec<u64>,
-    /// Those that are committed, until they are listed for a Java broker. A Raft group writes no such lists.
+    /// Committed transactions not yet listed for a Java broker. A Raft group writes no such lists.
     pub(super) unlisted: Vec<u64>,
     /// No message after this position of the log has changed a transaction.
     pub(super) relevant_until: u64,
@@ -107,7 +108,7 @@ impl TransactionStates {
         }
     }
 
-    /// The state without an outcome that is on its way.
+    /// The state, ignoring an in-flight outcome.
     fn logged_state(&self, half: u64) -> &TransactionState {
         let with_data = self.with_data.get(&half).map(TransactionState::without_ending);
         match with_data {
@@ -120,7 +121,7 @@ impl TransactionStates {
         }
     }
 
-    /// Replaces the data of a state. An outcome that is on its way stays so.
+    /// Replaces a state's data, keeping any in-flight outcome.
     fn set(&mut self, half: u64, state: TransactionState) {
         match self.with_data.get_mut(&half) {
             Some(TransactionState::Ending(ending)) => ending.fallback = state,
@@ -129,7 +130,7 @@ impl TransactionStates {
         }
     }
 
-    /// Whether a checker, or else the sender, can end this transaction once no other outcome is on its way.
+    /// Whether a check response, or else the sender, can end this transaction once no other outcome is in flight.
     pub(super) fn may_end(&self, half: u64, is_check_response: bool) -> bool {
         match self.logged_state(half) {
             TransactionState::Unseen | TransactionState::Open(_) | TransactionState::Parked => true,
@@ -138,7 +139,7 @@ impl TransactionStates {
         }
     }
 
-    /// Changes what the leader has heard about a transaction, if that is open.
+    /// Updates a transaction's check history, if it is open.
     pub(super) fn update_history<R>(
         &mut self,
         half: u64,
@@ -150,7 +151,7 @@ impl TransactionStates {
         Some(result)
     }
 
-    /// Forgets what this broker has heard while it was the leader.
+    /// Clears all check histories, after a loss of leadership.
     pub(super) fn clear_histories(&mut self) {
         let open = self
             .with_data
@@ -169,13 +170,13 @@ impl TransactionStates {
         }
     }
 
-    /// Makes a transaction ending. It must not be ending yet.
+    /// Enters `Ending`. The transaction must not be in that state yet.
     pub(super) fn start_ending(&mut self, half: u64, waiters: EndWaiters) {
         let fallback = self.with_data.remove(&half).unwrap_or(TransactionState::Unseen);
         self.with_data.insert(half, TransactionState::Ending(Box::new(PendingEnd { fallback, waiters })));
     }
 
-    /// Makes it ending until the log shows whether it has the outcome.
+    /// Enters `Ending` until an append with an unknown outcome is resolved.
     pub(super) fn start_unknown(&mut self, half: u64, is_check_response: bool) {
         self.start_ending(half, EndWaiters { is_check_response, ..EndWaiters::default() });
         self.unknown.insert(half);
@@ -201,18 +202,19 @@ impl TransactionStates {
         waiters
     }
 
-    /// The transactions of which the log could not say whether it has their outcomes.
+    /// The transactions whose append has an unknown outcome.
     pub(super) fn unknown(&self) -> &BTreeSet<u64> {
         &self.unknown
     }
 
-    /// Follows an outcome in the log. Only a checker's rollback is revocable, and any other outcome makes such a rollback final.
+    /// Applies a logged outcome. Only a checker's rollback is revocable, and any other outcome makes such a rollback
+    /// final.
     pub(super) fn record_end(&mut self, half: u64, revocable_until: Option<Instant>) {
         self.half_messages.record_end(half);
         self.set_revocable(half, revocable_until);
     }
 
-    /// Says whether the outcome of an ended transaction is revocable, and until when.
+    /// Sets whether an ended transaction's outcome is revocable, and until when.
     pub(super) fn set_revocable(&mut self, half: u64, until: Option<Instant>) {
         self.revocable.extend(until.map(|_| half));
         self.set(half, until.map_or(TransactionState::Ended, |until| TransactionState::Revocable { until }));
@@ -226,7 +228,7 @@ impl TransactionStates {
         }
     }
 
-    /// Makes the oldest revocable rollbacks final while `is_over` accepts their times.
+    /// Finalizes the oldest revocable rollbacks while `is_expired` holds for their deadlines.
     pub(super) fn finalize_rollbacks(&mut self, is_expired: impl Fn(Instant) -> bool) {
         while let Some(&half) = self.revocable.front() {
             match self.revocable_until(half) {

@@ -1,4 +1,4 @@
-//! Which addresses clients get from real name servers, and clients that reach a follower through their group's address.
+//! The addresses that real name servers give to clients, and clients that reach a follower through the group address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ fn name_server(cluster: &TestCluster, number: usize) -> NameServer {
     NameServer::start(config, &Runtime::simulated(9, START_MS), &network, Arc::new(MemDisk::new())).unwrap()
 }
 
-/// A group that n1 leads, with the topic `T`, and its name server.
+/// Starts a name server and a Raft group with leader n1 and topic `T`.
 async fn start(extra: &[(&'static str, &'static str)]) -> (TestCluster, NameServer) {
     let cluster = TestCluster::unstarted(&[&[("namesrvAddr", NAME_SERVER)][..], extra].concat());
     let name_server_handle = name_server(&cluster, 0);
@@ -44,7 +44,7 @@ async fn start(extra: &[(&'static str, &'static str)]) -> (TestCluster, NameServ
     (cluster, name_server_handle)
 }
 
-/// The request of RocketMQ's clients.
+/// The route request of a stock RocketMQ client.
 fn stock_request() -> RemotingCommand {
     RemotingCommand::request(RequestCode::GetRouteInfoByTopic).with_ext("topic", "T")
 }
@@ -206,7 +206,7 @@ async fn a_follower_that_stops_serves_until_its_producers_have_a_route_to_the_le
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_stops_with_the_virtual_ip_reports_unready_after_its_producers_have_left() {
     let (mut cluster, _name_server) = start(&[("raftGroupAddress", N0)]).await;
-    // The machine of n0 now has the group's address, which is not the replica's own.
+    // n0's machine holds the group address as a virtual IP, and the replica advertises another IP.
     cluster.stop_replica(0).await;
     cluster.set_config("brokerIP1", "10.0.0.50");
     cluster.start_replica(0).await;
@@ -220,7 +220,7 @@ async fn a_replica_that_stops_with_the_virtual_ip_reports_unready_after_its_prod
     let idle = client.connection().await;
     wait_until_async("the idle connection is closed", async || idle.is_closed()).await;
     assert_ne!(ready().await.code, 0);
-    // keepalived needs this long.
+    // The time that keepalived needs to move the IP.
     tokio::time::sleep(Duration::from_secs(4)).await;
     client.send("T", 0, "before the address leaves", "").await;
     stopping.await.unwrap();
@@ -283,7 +283,7 @@ async fn name_servers_and_the_advertised_address_change_at_run_time() {
     }
     wait_for_route(&cluster, OTHER_NAME_SERVER, stock_request(), &[(0, "mapped:32768"), (1, N0), (3, N2)])
         .await;
-    // The leader listens where it did, and its followers forward there.
+    // The leader still listens on its old address, and followers forward there.
     cluster.client(0).send("T", 0, "forwarded", "").await;
     cluster.stop().await;
 }

@@ -1,6 +1,6 @@
-//! Checks the files in `deploy/monitoring` against live pages: every metric that they use exists, and each alert fires when its
-//! cause occurs. Prometheus' own `promtool` evaluates the alerts (the variable PROMTOOL has its path), so
-//! those tests run only with `--ignored`.
+//! Checks the files in `deploy/monitoring` against live metrics pages: every metric that they use exists, and each
+//! alert fires on its cause. Tests that evaluate alerts need Prometheus' `promtool` (path in `PROMTOOL`) and run only
+//! with `--ignored`.
 
 use crate::metrics_page::{METRICS_KEYS, metric_sum, scrape, scrape_at};
 use crate::support::{TestBroker, pull_header, send_request, start, start_in, wait_until_async};
@@ -27,8 +27,8 @@ fn monitoring_file(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
 }
 
-/// The alerts that fire when Prometheus reads the first page for an hour, and then the second one, with its counters growing by
-/// the same difference every minute.
+/// The alerts that fire if Prometheus scrapes the page `before` for an hour and then `after`, with each counter growing
+/// every minute by its difference between the two.
 fn firing_alerts(before: &str, after: &str) -> BTreeSet<String> {
     let known: BTreeMap<&str, f64> = samples(before).collect();
     let mut test = format!(
@@ -41,10 +41,10 @@ fn firing_alerts(before: &str, after: &str) -> BTreeSet<String> {
             .iter()
             .any(|end| name.split('{').next().unwrap_or(name).ends_with(end));
         let first = known.get(name).copied();
-        // The counter of another process may be lower; then it has not grown.
+        // A counter from another process may be lower. Treat that as no growth.
         let growth = if is_counter { (value - first.unwrap_or(0.0)).max(0.0) } else { 0.0 };
         let first = first.map_or_else(|| "_x60".to_owned(), |first| format!("{first}+0x59"));
-        // The label that Prometheus adds.
+        // Prometheus adds the `instance` label.
         let (metric, labels) = name.split_once('{').unwrap_or((name, "}"));
         writeln!(
             test,
@@ -64,7 +64,7 @@ fn firing_alerts(before: &str, after: &str) -> BTreeSet<String> {
     found.split("alertname=\"").skip(1).filter_map(|rest| rest.split('"').next()).map(str::to_owned).collect()
 }
 
-/// Runs a file of tests. The error is what promtool has printed.
+/// Runs a promtool test file. The error is promtool's output.
 fn run_promtool(tests: &Path) -> Result<(), String> {
     let promtool = std::env::var("PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
     let output = Command::new(promtool).args(["test", "rules"]).arg(tests).output().expect("promtool runs");
@@ -72,7 +72,7 @@ fn run_promtool(tests: &Path) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(printed) }
 }
 
-/// The samples of a page. An infinite value becomes a large one that no alert reaches.
+/// The samples of a metrics page. Infinity becomes a large value that triggers no alert.
 fn samples(page: &str) -> impl Iterator<Item = (&str, f64)> {
     let lines = page.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| {
@@ -89,18 +89,17 @@ fn assert_fires(before: &str, after: &str, expected: &[&str]) {
     }
 }
 
-/// The metric names in a text.
 fn metric_names(text: &str) -> BTreeSet<&str> {
     let is_name_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     text.split(|letter| !is_name_char(letter)).filter(|word| word.starts_with("rocketmq_")).collect()
 }
 
-/// A healthy group, and the page of each replica.
+/// Starts a healthy Raft group and scrapes each replica.
 async fn healthy_pages() -> (TestCluster, Vec<String>) {
     let mut keys = METRICS_KEYS.to_vec();
     keys.extend(SMALL_FILES);
     let cluster = TestCluster::start_local(&keys).await;
-    // Without a message there is no oldest one.
+    // The oldest-message metric needs a message.
     cluster.client(cluster.leader().await).send("Any", 0, "x", "").await;
     let mut pages = Vec::new();
     for replica in cluster.replicas.iter().flatten() {
@@ -191,7 +190,7 @@ async fn a_group_that_loses_replicas_raises_its_alerts() {
     .await;
     assert_fires(&healthy, &scrape(cluster.replica(leader)).await, &["RaftReplicaDown"]);
 
-    // A majority would take the new disk in.
+    // A live majority would readmit the wiped replica.
     cluster.stop_replica(second).await;
     cluster.wipe_disk(first);
     cluster.start_replica(first).await;
@@ -223,7 +222,7 @@ async fn a_replica_that_has_diverged_raises_its_alert() {
     let healthy = scrape(cluster.replica(diverged)).await;
     let ends = BTreeMap::from([("Stray".to_owned(), BTreeMap::from([(0, 5)]))]);
     cluster.replica(diverged).broker.parts().store.set_queue_ends(&ends).expect("set");
-    // The replica that starts asks for a comparison.
+    // A starting replica triggers a digest comparison.
     cluster.stop_replica((leader + 2) % 3).await;
     cluster.start_replica((leader + 2) % 3).await;
     wait_until_async("it has rebuilt its queues", async || {
@@ -255,7 +254,7 @@ async fn a_missed_nightly_backup_raises_its_alert_also_after_a_restart() {
     node.stop().await;
 }
 
-/// The machine's clocks; the test can move the wall clock.
+/// The system clock, with a wall time that the test can advance.
 #[derive(Debug, Default)]
 struct AdjustableClock {
     forward_ms: AtomicI64,
@@ -326,7 +325,7 @@ async fn a_disk_that_fills_raises_its_alerts_before_messages_are_refused_and_the
     .await;
     assert_fires(&empty, &scrape(&node).await, &["UnreadMessagesAtRisk"]);
 
-    // From here on the oldest messages are deleted before their time.
+    // From here on, the oldest messages are deleted before they expire.
     let allow =
         RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body("cleanFileForciblyEnable=true");
     assert_eq!(client.call(allow).await.code, 0);
@@ -431,7 +430,7 @@ async fn a_replica_that_falls_behind_and_flapping_leadership_raise_their_alerts(
     let without = |metric: &str| after_transfer.replace(metric, "rocketmq_other_total");
     let planned = firing_alerts(&without("rocketmq_raft_failovers_total"), &after_transfer);
     assert!(!planned.contains("RaftLeaderChangesOften"), "{after_transfer}");
-    // The page of a replica to which that change has come without a hand-over.
+    // Fake the page of a replica that saw this leader change without a leadership transfer.
     let unplanned = "rocketmq_raft_unplanned_failovers_total";
     let failed_over = without(unplanned).replace("rocketmq_raft_failovers_total", unplanned);
     assert_fires(&without(unplanned), &failed_over, &["RaftLeaderChangesOften"]);
@@ -516,7 +515,7 @@ async fn an_object_store_that_fails_raises_its_alerts() {
     let healthy = scrape(&node).await;
     assert!(!firing_alerts(&healthy, &healthy).iter().any(|alert| alert.starts_with("Tiered")), "{healthy}");
 
-    // A file in the place of the directory makes every request fail.
+    // Replacing the directory with a file makes every request fail.
     let bucket = node.directory.path().join("bucket");
     std::fs::rename(&bucket, bucket.with_file_name("away")).expect("renamed");
     std::fs::write(&bucket, "").expect("written");
@@ -572,7 +571,6 @@ fn each_cause_fires_one_alert_with_three_consoles() {
     run_promtool(&tests).unwrap_or_else(|printed| panic!("{printed}"));
 }
 
-/// The panels of the dashboard.
 fn panels() -> Vec<Value> {
     let dashboard: Value =
         serde_json::from_slice(&std::fs::read(monitoring_file("dashboard.json")).expect("readable"))
@@ -584,7 +582,7 @@ fn panel(title: &str) -> Value {
     panels().into_iter().find(|panel| panel["title"] == title).expect("the panel")
 }
 
-/// Fails unless the panel's last query has these values at these times. The series have a sample a minute.
+/// Asserts that the panel's last query has these values at these times. The series have one sample per minute.
 fn assert_panel_shows(title: &str, series: &[(&str, &str)], expected: &[(&str, Option<u32>)]) {
     let query =
         panel(title)["targets"].as_array().and_then(|targets| targets.last()).expect("a query")["expr"]

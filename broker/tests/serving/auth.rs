@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A broker with authentication; clients sign as `admin`, brokers as `broker`.
+/// Config keys that enable authentication and authorization. Clients sign as `admin`, brokers as `broker`.
 pub const AUTH_KEYS: [(&str, &str); 4] = [
     ("authenticationEnabled", "true"),
     ("authorizationEnabled", "true"),
@@ -33,7 +33,7 @@ pub async fn create_user(admin: &Client, name: &str, password: &str) {
     assert_eq!(response.code, 0, "{:?}", response.remark);
 }
 
-/// Changes the fields of a user that are given, and returns the response.
+/// Updates the user fields that are set in `change`, and returns the response.
 pub async fn update_user(admin: &Client, name: &str, change: UserInfo) -> RemotingCommand {
     let header = UserRequestHeader { username: Some(name.into()) };
     let request = RemotingCommand::request_with(RequestCode::AuthUpdateUser, &header);
@@ -61,7 +61,7 @@ async fn add_rule(admin: &Client, user: &str, resource: &str, actions: &str, dec
     assert_eq!(response.code, 0, "{:?}", response.remark);
 }
 
-/// The code and remark of a send.
+/// Sends a message and returns the response's code and remark.
 pub async fn try_send(client: &Client, topic: &str) -> (i32, String) {
     let response = client.call(send_request(topic, 0, "body", "")).await;
     (response.code, response.remark.unwrap_or_default())

@@ -1,4 +1,4 @@
-//! While a rolling restart turns authentication on or off, some replicas check users and others do not.
+//! A rolling restart that turns authentication on or off, during which only some replicas authenticate.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::test_cluster::TestCluster;
 
 const REFUSED: i32 = ResponseCode::NoPermission as i32;
 
-/// A group that checks nothing yet. Its user `shop` may send to `orders`.
+/// Starts a Raft group with authentication off. User `shop` may send to `orders`.
 async fn open_group() -> TestCluster {
-    // The test's own requests for the status and for transfers are not signed.
+    // The test's own status and leadership transfer requests are unsigned.
     let codes =
         [RequestCode::RaftStatus, RequestCode::RaftTransferLeader].map(|code| code.number().to_string());
     let codes: &str = codes.join(",").leak();

@@ -1,4 +1,4 @@
-//! The broker answers any bytes from a client or closes the connection, and continues to serve.
+//! Whatever bytes a client sends, the broker responds or closes the connection, and keeps serving.
 
 use crate::support::{WAIT_MAX, pull_header, send_request, start, wait_until};
 use bytes::BytesMut;
@@ -77,7 +77,7 @@ async fn a_name_that_fills_a_frame_is_refused_although_the_refusal_that_repeats_
     node.stop().await;
 }
 
-/// A small generator with a seed, so that a failure can be reproduced.
+/// A seeded xorshift generator, so that failures are reproducible.
 struct Rng(u64);
 
 impl Rng {
@@ -165,7 +165,7 @@ async fn send_mutated_frames(address: &str, count: usize, seed: u64) -> usize {
                 batch.extend_from_slice(&frame);
                 sent_count += 1;
             }
-            // Does not wait for answers: after a broken length the broker may wait for more bytes.
+            // Do not wait for responses: after a corrupt length, the broker may be waiting for more bytes.
             let wrote = tokio::time::timeout(WAIT_MAX, writer.write_all(&batch)).await;
             let open = matches!(wrote, Ok(Ok(())));
             let read =
@@ -180,7 +180,7 @@ async fn send_mutated_frames(address: &str, count: usize, seed: u64) -> usize {
 
 fn mutate(frame: &mut Vec<u8>, rng: &mut Rng) {
     match rng.below(6) {
-        // The length stays right; the content is broken.
+        // Corrupt the content but keep the length valid.
         0..=3 => {
             for _ in 0..=rng.below(3) {
                 let at = 8 + rng.below(frame.len() - 8);

@@ -1,4 +1,5 @@
-//! A classic store becomes the first replica of a group. No message, topic or offset is lost, whatever happens in between.
+//! Bootstrapping a Raft group from a classic store. No message, topic or offset is lost, whatever happens during the
+//! bootstrap.
 
 use disk::Disk;
 use protocol::body::{Body, LockBatchRequestBody, LockBatchResponseBody, MessageQueue};
@@ -39,7 +40,7 @@ async fn a_classic_store_keeps_its_messages_topics_and_offsets_whatever_it_is_st
  {
     let mut cluster = TestCluster::unstarted(&[]);
     fill(&cluster, 0).await;
-    // Twice as the only running replica, then as a single broker again, which stores more messages.
+    // Start twice as the only running replica, then as a classic broker that stores more messages.
     for _ in 0..2 {
         cluster.start_replica(0).await;
         assert!(!cluster.is_leader(0).await);
@@ -51,7 +52,7 @@ async fn a_classic_store_keeps_its_messages_topics_and_offsets_whatever_it_is_st
     }
     assert_eq!(cluster.leader().await, 0);
     assert_messages_and_offset(&cluster.client(0), 2 * MESSAGES, MESSAGES + 7).await;
-    // The other replicas copy all of it, so that the first one is not needed any more.
+    // Once the other replicas have copied everything, the first one can stop.
     wait_until("all have the queue and vote", || {
         let has_queue = |number| {
             cluster.replica(number).broker.parts().store.max_offset("TopicA", 0) >= 2 * MESSAGES as u64

@@ -1,4 +1,4 @@
-//! The budget for bulk reads delays consumers that have a backlog, and no others. The time is simulated.
+//! The bulk read budget throttles only consumers with a backlog. Runs in simulated time.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::support::{Client, pull_header, stop};
 use crate::test_cluster::TestCluster;
 
 const FIXED_RATE: [(&str, &str); 1] = [("raftBulkReadBytesPerSecond", "1000000")];
-/// Of 100 kB each. All but the last mebibyte is a backlog, which takes a good four seconds at the fixed rate.
+/// The number of 100 kB messages. All but the last MiB is backlog, which takes just over four seconds at the fixed
+/// rate.
 const MESSAGES: i64 = 58;
 
 async fn fill(client: &Client) {
@@ -133,7 +134,7 @@ async fn a_follower_limits_its_bulk_reads_only_while_it_forwards_sends() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    // The rate begins low, and rises because the sends stay fast.
+    // The rate starts low, and rises because sends stay fast.
     let with_sends = tokio::join!(read(), send).0;
     assert!((300..600).contains(&with_sends.as_millis()), "{with_sends:?}");
     let without_sends = read().await;

@@ -1,4 +1,5 @@
-//! Clients that have taken all connections of a server lock no other server out, and a follower without its link is not ready.
+//! Clients that exhaust a server's connection limit lock out no other server. A follower is not ready without its
+//! forwarding connection to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

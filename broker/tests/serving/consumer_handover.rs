@@ -1,4 +1,5 @@
-//! A replica that starts knows the consumers before their next heartbeats.
+//! A starting replica learns the consumer group members from its peers, without waiting for their heartbeats. The tests
+//! call such a member a "copy".
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::consumers::members;
 use crate::support::{Client, pull_header, wait_until, wait_until_async};
 use crate::test_cluster::{TestCluster, host};
 
-/// A consumer's connections to all replicas.
+/// Registers a consumer at every replica and returns its connections.
 async fn join(cluster: &TestCluster, id: &str) -> Vec<Client> {
     let connections = cluster.clients();
     for connection in &connections {
@@ -31,7 +32,7 @@ async fn wait_until_ready(cluster: &TestCluster, number: usize) {
     wait_until_async("it is ready", ready).await;
 }
 
-/// A group whose replicas know each other's addresses, with one message.
+/// Starts a Raft group, stores one message, and waits until the replicas know each other's addresses.
 async fn start() -> TestCluster {
     let cluster = TestCluster::start(&[]).await;
     cluster.client(0).send("T", 0, "first", "").await;
@@ -150,7 +151,8 @@ async fn a_member_that_all_replicas_have_only_copied_leaves_when_it_unregisters_
     cluster.stop().await;
 }
 
-/// A group that replica 0 leads after a quick rolling restart. All replicas have only copies of these members.
+/// Starts a Raft group with leader n0. After a quick rolling restart, every replica knows these members only from its
+/// peers.
 async fn start_with_copies(ids: &[&str]) -> TestCluster {
     let mut cluster = start().await;
     let mut consumers = Vec::new();
@@ -170,7 +172,7 @@ async fn a_copy_ends_when_its_member_has_connected_to_no_replica_for_forty_secon
     let remaining = join(&cluster, "c1").await;
     sleep(Duration::from_secs(31)).await;
     assert_eq!(members(&remaining[0], "G").await.1, ["c1", "c2", "killed"]);
-    // The route of this member still lacks the leader.
+    // This member's route does not include the leader yet.
     let at_follower = cluster.client(1);
     at_follower.register_consumer("c2", "G", "T", "*").await;
     let before = remaining[0].push_count(RequestCode::NotifyConsumerIdsChanged);

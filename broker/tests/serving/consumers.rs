@@ -164,7 +164,7 @@ async fn a_client_with_most_of_the_locks_that_it_may_have_renews_them() {
         let locked = LockBatchResponseBody::decode(&response.body).expect("a body").lock_ok_mq_set.len();
         assert_eq!(locked, QUEUES, "{round}");
     }
-    // In another group they are locks of their own, and too many.
+    // Locks of another group count separately, and exceed the client's limit.
     let other = LockBatchRequestBody { consumer_group: "H".into(), ..body };
     assert_ne!(client.call(lock(&other)).await.code, 0);
     stop(broker).await;
@@ -229,7 +229,7 @@ async fn first_send_back(client: &Client) -> ConsumerSendMsgBackRequestHeader {
     header
 }
 
-/// A disk that hangs needs threads of its own.
+/// Runs in real time, because a stalled disk blocks threads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_send_back_succeeds_only_when_its_copy_is_on_the_disk() {
     let disk = Arc::new(MemDisk::new());

@@ -1,4 +1,4 @@
-//! A Raft group whose replicas are in different zones. The time is simulated.
+//! A Raft group with replicas in different zones. Runs in simulated time.
 
 use std::time::Duration;
 

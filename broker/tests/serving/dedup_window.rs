@@ -1,4 +1,5 @@
-//! A topic with the attribute `dedup.window` stores equal unique keys once, as long as the first copy can be delivered.
+//! A topic with the attribute `dedup.window` stores each unique key once, as long as the first copy is still
+//! deliverable.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ async fn make_topic(client: &Client) {
     assert_eq!(response.code, 0, "{:?}", response.remark);
 }
 
-/// A broker whose `TopicA` has a window.
+/// Starts a broker whose `TopicA` has a deduplication window.
 async fn with_window(extra: &[(&str, &str)]) -> (SimWorld, Broker, Client) {
     let (world, broker, client) = SimWorld::start_serving(extra).await;
     make_topic(&client).await;

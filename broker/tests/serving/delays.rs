@@ -55,7 +55,7 @@ async fn a_level_delivers_many_messages_in_their_order() {
 async fn a_delayed_message_with_the_longest_properties_delays_no_other() {
     let node = start(&[]).await;
     let client = node.client();
-    // With properties of the greatest length there is no room for those that the delivery adds.
+    // Maximum-length properties leave no space for the ones that delivery adds.
     let mut longest = 32_767;
     let refused = loop {
         let properties = format!("{DELAY_1}P\u{1}{}\u{2}", "p".repeat(longest - DELAY_1.len() - 3));

@@ -19,7 +19,7 @@ const FILTER_WAIT: [(&str, &str); 1] = [("filterChangeWaitSeconds", "60")];
 const NO_FILTER_WAIT: [(&str, &str); 1] = [("filterChangeWaitSeconds", "0")];
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Sends a heartbeat. The filter is also the member's id, and is SQL92 if it names `TAGS`.
+/// Sends a heartbeat. The filter doubles as the client id, and is SQL92 if it contains `TAGS`.
 async fn heartbeat(client: &Client, filter: &str, version: i64) {
     let mut data = consumer_heartbeat(filter, "G", TOPIC, filter, version);
     if filter.contains("TAGS") {
@@ -44,7 +44,7 @@ async fn send(client: &Client, tags: &[&str]) {
     }
 }
 
-/// A push consumer's pull, which like Go's has no filter and no version. Returns the bodies and the next offset.
+/// Pulls like Go's push consumer, without a filter or subscription version. Returns the bodies and the next offset.
 async fn pull(client: &Client, offset: i64) -> String {
     let header = PullMessageRequestHeader {
         sys_flag: sys_flag::pull::SUSPEND,
@@ -104,7 +104,7 @@ async fn a_pull_stops_before_a_message_that_only_another_filter_matches() {
             let (world, broker, client) = SimWorld::start_serving(&FILTER_WAIT).await;
             let old = join(world.client(), old_filter, 1).await;
             let new = join(world.client(), new_filter, 2).await;
-            // A rebalance raises the version.
+            // A rebalance increases the subscription version.
             heartbeat(&old, old_filter, 3).await;
             send(&client, &["Aa", "C", "BB", "Aa"]).await;
             assert_eq!(pull(&old, 0).await, "[Aa] 2");
@@ -303,7 +303,7 @@ async fn a_pop_leaves_a_message_and_its_redelivery_to_the_member_whose_filter_ma
         acknowledge(&old, &first[0]).await;
         for times in 0..3 {
             if times == 2 {
-                // A pop may outlast its member.
+                // A pop request can still arrive after its member has left.
                 leave(&old).await;
             }
             assert_eq!(bodies(&pop(&world, &old, old_params).await), []);
@@ -455,7 +455,7 @@ async fn an_empty_value_takes_the_limit_away_at_run_time() {
     stop(broker).await;
 }
 
-/// Lets time pass, in which these members send their heartbeats.
+/// Lets `seconds` pass while these members send heartbeats.
 async fn heartbeat_for(members: &[(&Client, &str)], seconds: u32) {
     for _ in 0..seconds / 5 {
         sleep(SECOND * 5).await;

@@ -1,4 +1,5 @@
-//! A full disk costs only its own copy. Its replica stands in for one that fails as far as it can, and then sends are refused.
+//! A full disk affects only its own replica. If another replica fails, the full one keeps the quorum going for as long
+//! as it can free space. After that, sends are refused.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const KEYS: [(&str, &str); 6] = [
     ("cleanResourceInterval", "2000"),
     ("messageDelayLevel", "1s 10m"),
 ];
-/// The replicas: 0 leads, the disk of 1 fills up, and 2 fails.
+/// The replica whose disk fills up. Replica 0 leads.
 const FULL: usize = 1;
 const FAILING: usize = 2;
 
@@ -35,7 +36,7 @@ async fn start() -> TestCluster {
     cluster
 }
 
-/// Leaves waiting messages in the first of four segments, and one disk without space for a fifth.
+/// Writes four segments with pending messages in the first, and leaves `FULL` no space for a fifth.
 async fn fill_up(cluster: &TestCluster) -> [SendResult; 2] {
     let half_messages = send_each_kind(&cluster.client(0), cluster.now_ms()).await;
     fill(&cluster.client(0), store(cluster, 0), 3).await;
@@ -52,7 +53,8 @@ async fn try_send(cluster: &TestCluster) -> bool {
         .is_ok_and(|response| response.code == 0)
 }
 
-/// Demands sends without the third replica, and then every waiting message from the full one.
+/// Asserts that sends succeed without the third replica, and that the full replica later delivers every pending
+/// message.
 async fn assert_full_replica_substitutes(cluster: TestCluster, half_messages: &[SendResult; 2]) {
     let deadline = Instant::now() + Duration::from_secs(40);
     while !try_send(&cluster).await {

@@ -1,4 +1,4 @@
-//! A valid request of each code that a broker serves, for tests of all requests.
+//! A valid request for each code that the broker serves, for tests that cover all requests.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,6 @@ use protocol::body::{
 };
 use protocol::{RemotingCommand, RequestCode};
 
-/// The codes that a broker serves.
 pub fn served_codes() -> Vec<RequestCode> {
     let rows = include_str!("../../src/request/table_tests.txt");
     let named: BTreeSet<&str> = rows.lines().filter_map(|line| Some(line.split_once(':')?.0)).collect();
@@ -89,7 +88,6 @@ const SEND_FIELDS: &[(&str, &str)] = &[
     ("m", "false"),
 ];
 
-/// A valid request of this code.
 pub fn valid_request(code: RequestCode) -> RemotingCommand {
     let fields = match code {
         RequestCode::SendMessage

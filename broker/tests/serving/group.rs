@@ -1,4 +1,4 @@
-//! Three replicas from the clients' view: leaders change, replicas restart, and no send fails.
+//! A Raft group as clients see it: leaders change, replicas restart, and no send fails.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ async fn the_first_leader_comes_into_the_route_with_the_topics_that_every_broker
 async fn with_certificates_a_group_elects_replicates_and_forwards_and_ignores_unknown_peers() {
     let (certificates, others) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
     let mut keys = member_tls_keys(&certificates);
-    // Clients with TLS need certificates of another authority, while replicas forward requests to each other's client port.
+    // Client certificates come from another CA, and replicas must still forward to each other's client port.
     let authority =
         member_tls_keys(&others).into_iter().find(|(key, _)| *key == "tls.replication.trustCertPath");
     keys.extend([("tls.server.need.client.auth", "require"), ("tls.server.authClient", "true")]);
@@ -62,7 +62,7 @@ async fn with_certificates_a_group_elects_replicates_and_forwards_and_ignores_un
     assert_acked_are_stored(&stored_bodies(&cluster.client(cluster.leader().await)).await, &acked_bodies);
     for peer in cluster.peers.split(';') {
         let (_, address) = peer.split_once('-').expect("an address");
-        // A greeting that announces sixteen bytes.
+        // A plaintext handshake with a length of sixteen bytes.
         assert_eq!(
             plaintext_response(&cluster.network(), address, b"\0\0\0\x10\x01 let me vote too").await,
             b""
@@ -126,7 +126,7 @@ async fn a_request_parked_on_a_follower_is_forwarded_when_another_replica_comes_
     cluster.start_replica(lagging).await;
     let client = cluster.client(lagging);
     let parked = tokio::spawn(async move {
-        // Requests are parked for a limited time: the test sends new ones until the two other replicas run.
+        // Parked requests time out, so retry until the other two replicas run.
         for number in 0.. {
             let body = format!("parked-{number}");
             let response = client.call(send_request("TopicA", 0, &body, "")).await;
@@ -160,7 +160,7 @@ async fn a_request_is_refused_in_time_while_the_leader_is_known_and_cannot_be_re
 
 #[tokio::test(start_paused = true)]
 async fn users_are_applied_at_every_replica_and_only_replicas_may_forward() {
-    // The test asks for the leader without a signature.
+    // The test's leader queries are unsigned.
     let keys: Vec<_> = auth::AUTH_KEYS
         .into_iter()
         .chain([("authenticationWhitelist", "10101"), ("authorizationWhitelist", "10101")])
@@ -169,7 +169,7 @@ async fn users_are_applied_at_every_replica_and_only_replicas_may_forward() {
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let admin = cluster.signed_client(follower, "admin", "admin-secret");
-    // The first leader creates this user, and its change reaches the followers a moment later.
+    // The first leader creates this user, and the followers apply that a moment later.
     let config_request = || RemotingCommand::request(RequestCode::GetBrokerConfig);
     wait_until_async("the follower knows its first user", async || {
         admin.call(config_request()).await.code == 0
@@ -181,7 +181,7 @@ async fn users_are_applied_at_every_replica_and_only_replicas_may_forward() {
         let bob = cluster.signed_client(number, "bob", "bob-secret");
         wait_until_async("bob may send", async || auth::try_send(&bob, "TopicA").await.0 == 0).await;
         assert_eq!(auth::try_send(&bob, "TopicB").await.0, 16);
-        // The claim to be a forwarding broker is not enough.
+        // Claiming to be a forwarding broker is not enough.
         let claimed = send_request("TopicA", 0, "forged", "")
             .with_ext("AccessKey", "bob")
             .with_ext(trireme_fields::FORWARDED_BY, &cluster.address(follower))
@@ -197,7 +197,7 @@ async fn users_are_applied_at_every_replica_and_only_replicas_may_forward() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stopping_leader_serves_its_producers_until_they_have_refreshed_their_route() {
-    // The stop ends long before this time, because the producer goes.
+    // The stop ends long before this timeout, because the producer disconnects.
     let mut cluster = TestCluster::start(&[("handOverWaitTimeSeconds", "3600")]).await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
@@ -230,7 +230,7 @@ async fn a_stopping_leader_serves_its_producers_until_they_have_refreshed_their_
 
 #[tokio::test(start_paused = true)]
 async fn replicas_restart_one_after_the_other_and_a_producer_with_an_old_route_sees_no_failed_send() {
-    // Each stop ends before this time, because its producer goes.
+    // Each stop ends before this timeout, because the producer disconnects.
     let mut cluster = TestCluster::start(&[("handOverWaitTimeSeconds", "3600")]).await;
     let mut acked_bodies: Vec<Vec<String>> = vec![Vec::new()];
     let mut route = cluster.leader().await;
@@ -298,7 +298,7 @@ async fn a_leader_whose_disk_is_full_transfers_leadership_and_no_send_is_refused
     let acked_bodies = load.finish().await;
     let last = cluster.leader().await;
     assert_acked_are_stored(&stored_bodies(&cluster.client(last)).await, &acked_bodies);
-    // No replica has room: sends are refused quickly, and all other requests are served.
+    // All disks are full: sends are refused quickly, and other requests are served.
     fill(last);
     let client = cluster.client(last);
     wait_until_async("sends are refused", async || {
@@ -341,7 +341,7 @@ async fn a_leader_whose_clock_jumps_transfers_leadership_to_a_replica_whose_cloc
     let acked_bodies = load.finish().await;
     let last = cluster.leader().await;
     assert_acked_are_stored(&stored_bodies(&cluster.client(last)).await, &acked_bodies);
-    // With no steady clock left, the lead stays where it is.
+    // Every clock has jumped, so leadership does not move.
     cluster.set_clock_forward(last, 60_000);
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -350,7 +350,7 @@ async fn a_leader_whose_clock_jumps_transfers_leadership_to_a_replica_whose_cloc
     cluster.stop().await;
 }
 
-/// A disk whose writes wait until this is dropped. A replica cannot stop before.
+/// Stalls a disk's writes until dropped. The replica cannot stop meanwhile.
 struct StalledDisk<'a>(&'a MemDisk);
 
 impl<'a> StalledDisk<'a> {
@@ -388,7 +388,7 @@ async fn a_request_that_times_out_within_its_term_names_the_timeout() {
     cluster.stop().await;
 }
 
-/// Threads wait for a disk that hangs, and a simulation has none.
+/// Runs in real time: a stalled disk blocks threads, and the simulation has none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_is_replaced_and_forwards_to_the_next_one() {
     let cluster = TestCluster::start_local(&[]).await;
@@ -421,7 +421,7 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_forwards_to_the_next_one() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_a_deposed_leader_accepted_but_never_appended_goes_to_the_next_leader() {
     let cluster = TestCluster::start(&[]).await;
-    // Many lanes, so that some request is always accepted but not yet in the log.
+    // Many workers, so that some request is always accepted but not yet in the log.
     let load = Load::start_allowing_unknown((0..30).map(|number| cluster.client(number % 3)).collect());
     load.wait_for_progress().await;
     for _ in 0..6 {
@@ -440,7 +440,7 @@ async fn the_preferred_replica_comes_to_lead_as_soon_as_it_has_been_caught_up_fo
     let first = cluster.leader().await;
     wait_until_async("n2 leads", async || cluster.is_leader(2).await).await;
     load.wait_for_progress().await;
-    // A replica that has just offered the leadership waits a minute before the next offer.
+    // A replica that has just transferred leadership waits a minute before its next automatic transfer.
     cluster.transfer_leader_to(usize::from(first == 0)).await;
     wait_until_async("n2 leads again", async || cluster.is_leader(2).await).await;
     load.wait_for_progress().await;

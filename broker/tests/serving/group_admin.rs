@@ -1,4 +1,4 @@
-//! Administration of a Raft group: a change holds on every replica, and a tool may send it to each of them.
+//! Administration of a Raft group: a change takes effect on every replica, and a tool may send it to each of them.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ async fn a_setting_is_changed_at_any_replica_while_the_leadership_is_transferred
     cluster.stop().await;
 }
 
-/// A valid administrative request. Those about users are for the user `u`.
+/// A valid admin request. User and ACL requests refer to the user `u`.
 fn admin_request(code: RequestCode, password: &str) -> RemotingCommand {
     let request = valid_request(code).with_ext("username", "u").with_ext("subject", "User:u");
     match code {
@@ -148,7 +148,7 @@ async fn an_administrative_request_that_one_replica_accepts_succeeds_at_the_othe
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_takes_away_the_access_of_its_signer_succeeds_at_every_replica() {
-    // The test's own requests for the status are not signed.
+    // The test's own status requests are unsigned.
     let unsigned = [("authenticationWhitelist", "10101"), ("authorizationWhitelist", "10101")];
     let cluster = TestCluster::start(&[&AUTH_KEYS[..], &unsigned].concat()).await;
     let admin = cluster.signed_client(0, "admin", "admin-secret");
@@ -188,7 +188,7 @@ async fn an_offset_that_arrives_after_the_deletion_of_its_group_is_dropped() {
     client.register_consumer("c1", "G", "TopicA", "*").await;
     let delete = DeleteSubscriptionGroupRequestHeader { group_name: "G".into(), clean_offset: true };
     assert_eq!(client.call_with(RequestCode::DeleteSubscriptionGroup, &delete).await.code, 0);
-    // As a request does that passed its checks before the deletion.
+    // Simulates a commit that passed its checks before the deletion.
     offsets.buffer("G", "TopicA", 0, 1);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!((offsets.get("G", "TopicA", 0), offsets.topics_of("G").len()), (None, 0));

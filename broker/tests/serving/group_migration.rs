@@ -1,4 +1,5 @@
-//! A group below version 8 is raised once, whenever its replicas are killed, and whichever of them is absent.
+//! A Raft group below group version 8 migrates exactly once, whenever its replicas are killed and whichever of them is
+//! absent.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::test_cluster::{TestCluster, host};
 
 const SEGMENT_BYTES: u64 = 5_246_976;
 const DELAY: Duration = Duration::from_millis(2);
-/// Retention runs several times in this time.
+/// Long enough for several retention runs.
 const RETENTION_WAIT: Duration = Duration::from_secs(40);
 
 async fn start(cluster: &mut TestCluster, numbers: &[usize]) {
@@ -33,7 +34,7 @@ fn first_segment(cluster: &TestCluster, number: usize) -> u64 {
     cluster.replica(number).broker.parts().store.commit_log_min() / SEGMENT_BYTES
 }
 
-/// Checks that this replica serves the segment which only the first replica of `VERSION_1` has.
+/// Asserts that this replica serves the segment that only n0 has in `VERSION_1`.
 async fn assert_serves_first_segment(cluster: &TestCluster, number: usize) {
     wait_until("the replica has the first segment", || first_segment(cluster, number) == 0).await;
     wait_until_async("it is consistent", async || state(cluster, number).await == "consistent").await;
@@ -52,14 +53,14 @@ fn delay_links(cluster: &TestCluster) {
     }
 }
 
-/// The last and the applied entry of each running replica.
+/// The last and the applied log index of each running replica.
 fn progress(cluster: &TestCluster) -> Vec<(Option<u64>, Option<u64>)> {
     let logs = cluster.replicas.iter().flatten().filter_map(|replica| replica.broker.parts().raft_log());
     logs.map(|log| (log.status().borrow().last, log.applied().0)).collect()
 }
 
-/// Kills all replicas after so many steps, in each of which a replica has stored or applied an entry. Returns false if the group
-/// had come to rest before that.
+/// Kills all replicas after `steps` steps, in each of which some replica stores or applies an entry. Returns false if
+/// the group went idle earlier.
 async fn kill_after(cluster: &mut TestCluster, steps: usize) -> bool {
     let mut is_progressing = true;
     for _ in 0..steps {

@@ -1,4 +1,5 @@
-//! Which Raft group has a broker name: after all stores were lost, beside another group, and after a drill.
+//! Which Raft group owns a broker name: after the loss of all stores, next to a second group, and after a take-over
+//! drill.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,12 +25,12 @@ use crate::test_cluster::{TestCluster, host, stored_bodies};
 use crate::tiered_reads::TIERED;
 use crate::tiered_uploads::{objects_in, upload_error};
 
-/// The machines of the name servers.
+/// Host number of the first site's name server. `FAR` is the second site's.
 const NEAR: usize = 100;
 const FAR: usize = 101;
 const KEYS: [(&str, &str); 2] =
     [("namesrvAddr", "10.0.0.101:9876;10.0.0.102:9876"), ("flushDiskType", "SYNC_FLUSH")];
-/// Simulated time in which even an idle replica asks every name server.
+/// Long enough for even an idle replica to poll every name server.
 const FULL_POLL_WAIT: Duration = Duration::from_secs(40);
 
 pub fn name_server(cluster: &TestCluster, machine: usize, disk: &MemDisk) -> NameServer {
@@ -72,7 +73,7 @@ async fn start(cluster: &mut TestCluster, replicas: Range<usize>) {
     }
 }
 
-/// Stops the replicas, gives them empty disks, and returns the ones that they had.
+/// Stops the replicas, gives them empty disks, and returns their old disks.
 async fn unmount(cluster: &mut TestCluster, replicas: Range<usize>) -> Vec<Arc<MemDisk>> {
     stop(cluster, replicas.clone()).await;
     replicas.map(|number| cluster.swap_disk(number, Arc::new(MemDisk::new()))).collect()
@@ -86,7 +87,7 @@ fn operator_advice(cluster: &TestCluster, number: usize) -> String {
     cluster.replica(number).broker.needs_operator().unwrap_or_default()
 }
 
-/// A group without messages, and the name server that knows it.
+/// Starts a name server and a Raft group without messages.
 async fn unused_group(members: usize, names_disk: &MemDisk) -> (TestCluster, NameServer) {
     let mut cluster = TestCluster::unstarted(&KEYS);
     cluster.peers = Vec::from_iter(cluster.peers.split(';').take(members)).join(";");
@@ -96,7 +97,7 @@ async fn unused_group(members: usize, names_disk: &MemDisk) -> (TestCluster, Nam
     (cluster, names)
 }
 
-/// A group with five messages "old", and the name server that knows it.
+/// Starts a name server and a Raft group with five messages "old".
 async fn known_group(members: usize, names_disk: &MemDisk) -> (TestCluster, NameServer) {
     let (cluster, names) = unused_group(members, names_disk).await;
     send(&cluster.client(wait_for_routed_leader(&cluster, NEAR, 0..members).await), 5, "old").await;
@@ -109,7 +110,7 @@ async fn forget_broker(cluster: &TestCluster) {
     assert_eq!(call_name_server(cluster, NEAR, forget_request()).await.code, 0);
 }
 
-/// Checks that none of these replicas begins to serve, and that the one which would lead names the command.
+/// Asserts that none of these replicas leads, and that the operator advice names `mqadmin forgetBroker`.
 async fn assert_waiting(cluster: &TestCluster, replicas: Range<usize>) {
     sleep(FULL_POLL_WAIT).await;
     for number in replicas.clone() {
@@ -175,7 +176,7 @@ async fn empty_members_wait_even_when_the_name_server_has_gone_and_their_volumes
     cluster.stop().await;
 }
 
-/// Restarts the replicas on these disks, and returns the ones that they had.
+/// Restarts the replicas on these disks, and returns their old disks.
 async fn remount(cluster: &mut TestCluster, disks: Vec<Arc<MemDisk>>) -> Vec<Arc<MemDisk>> {
     let replicas = 0..disks.len();
     stop(cluster, replicas.clone()).await;
@@ -191,7 +192,7 @@ async fn a_name_server_learns_of_the_first_message_at_once() {
     sleep(Duration::from_secs(3)).await;
     assert_eq!(reported(&cluster, KNOWN_GROUPS).await["isEmpty"], true);
     let leader = cluster.leader().await;
-    // A follower's word counts too.
+    // A follower's report counts too.
     cluster.memory_network().cut(host(leader), host(NEAR));
     send(&cluster.client(leader), 1, "old").await;
     sleep(Duration::from_millis(200)).await;
@@ -292,7 +293,7 @@ async fn leave_backlog(cluster: &TestCluster) {
     sleep(Duration::from_secs(3)).await;
 }
 
-/// Checks that a member of G gets that backlog, although it has read up to offset 8 of another group's queue.
+/// Asserts that a member of G gets the messages of `leave_backlog`, although it reached offset 8 at another Raft group.
 async fn assert_backlog_arrives(cluster: &TestCluster) {
     let consumer = cluster.client(wait_for_routed_leader(cluster, NEAR, 0..3).await);
     consumer.commit("G", "TopicA", 0, 8).await;
@@ -387,7 +388,7 @@ async fn a_second_group_does_not_take_the_name_of_one_that_is_down_or_cut_off() 
             stop(&mut cluster, 0..3).await;
         } else {
             (0..3).for_each(|number| cluster.memory_network().cut(host(number), host(NEAR)));
-            // Until their registrations have expired.
+            // Wait until their registrations expire.
             sleep(Duration::from_secs(140)).await;
         }
         cluster.set_config("brokerClusterName", cluster_name);
@@ -426,7 +427,7 @@ async fn a_group_serves_and_fails_over_while_its_only_name_server_knows_an_unuse
     cluster.stop().await;
 }
 
-/// A group whose standby n3 has all messages and is stopped, and the name servers of both sites.
+/// Starts a Raft group and both sites' name servers. The standby n3 has all messages and is stopped.
 async fn two_sites() -> (TestCluster, [NameServer; 2]) {
     let (mut cluster, near) = known_group(3, &MemDisk::new()).await;
     let far = name_server(&cluster, FAR, &MemDisk::new());
@@ -503,7 +504,7 @@ fn forget_request() -> RemotingCommand {
     RemotingCommand::request(RequestCode::ForgetBroker).with_ext("brokerName", "broker-a")
 }
 
-/// What the near name server tells tools about broker-a in this field.
+/// The entry for broker-a in this field of the near name server's cluster info.
 async fn reported(cluster: &TestCluster, field: &str) -> serde_json::Value {
     let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
     let response = call_name_server(cluster, NEAR, request).await;
@@ -511,7 +512,7 @@ async fn reported(cluster: &TestCluster, field: &str) -> serde_json::Value {
         .take()
 }
 
-/// Takes over behind a closed link. Then the first site reaches the name server of the second, and stops.
+/// The standby takes over during a partition. The first site then reaches the second site's name server and is fenced.
 async fn take_over_and_fence(cluster: &mut TestCluster, is_drill: bool) {
     for near in [0, 1, 2, NEAR] {
         cluster.memory_network().cut(host(near), host(3));

@@ -1,4 +1,5 @@
-//! A group deletes what a majority decides on. No single disk, clock or file does, and a replica fetches back what it lacks.
+//! A Raft group deletes segments by majority decision, never because of one disk, clock or config file. A replica
+//! fetches missing segments from its peers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,12 +22,12 @@ const DELETE_ANY_HOUR: (&str, &str) =
     ("deleteWhen", "0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23");
 const RETENTION_WAIT: Duration = Duration::from_secs(40);
 const DAY_MS: i64 = 86_400_000;
-/// So many messages of a mebibyte fill three segments, and begin a fourth.
+/// This many 1 MB messages fill three segments and start a fourth.
 const MESSAGES: usize = 17;
 
 const DELETES_EARLY: (&str, &str) = ("cleanFileForciblyEnable", "true");
 
-/// A group with `MESSAGES`, which replica 0 leads.
+/// Starts a Raft group with leader n0 and sends `MESSAGES` messages.
 async fn start_filled(extra: &[(&'static str, &'static str)]) -> TestCluster {
     let keys =
         [("mappedFileSizeCommitLog", "5246976"), ("diskSpaceCleanForciblyRatio", "85"), DELETE_ANY_HOUR];
@@ -39,7 +40,7 @@ async fn start_filled(extra: &[(&'static str, &'static str)]) -> TestCluster {
     cluster
 }
 
-/// Lets another program take so much of a disk that this percentage is used.
+/// Shrinks a disk until this percentage is used, as if another program had filled it.
 pub fn fill_disk(cluster: &TestCluster, number: usize, percent: u64) {
     let disk = cluster.disk(number);
     disk.set_capacity(Some(disk.space("/".as_ref()).unwrap().used * 100 / percent));
@@ -49,7 +50,7 @@ fn segment(cluster: &TestCluster, number: usize, nth: u64) -> PathBuf {
     cluster.root(number).join("commitlog").join(format!("{:020}", nth * SEGMENT_BYTES))
 }
 
-/// How many of the first segments each replica lacks.
+/// How many of the oldest segments each replica is missing.
 fn deleted_segments(cluster: &TestCluster) -> [u64; 3] {
     [0, 1, 2]
         .map(|number| (0..).find(|nth| cluster.disk(number).exists(&segment(cluster, number, *nth))).unwrap())
@@ -181,7 +182,7 @@ async fn two_replicas_serve_after_a_torn_write_in_a_log_that_has_been_through_re
     sleep(RETENTION_WAIT).await;
     let (end, disks) = (status(&cluster, 0).await.last_position as u64, [MemDisk::new(), MemDisk::new()]);
     (0..2).for_each(|number| copy_dir(cluster.disk(number), &disks[number], &cluster.root(number)));
-    // Of the next entry, these copies get only the beginning, and only at the leader.
+    // Simulate a torn write: only the leader's disk copy gets the next entry, and only its first 8 KiB.
     cluster.client(0).send("TopicA", 2, &"y".repeat(20_000), "").await;
     let file =
         |disk: &MemDisk| disk.open(&segment(&cluster, 0, end / SEGMENT_BYTES), OpenMode::Write).unwrap();
@@ -397,7 +398,7 @@ async fn a_leader_stops_in_order_whenever_its_disk_fills_up_during_the_stop() {
         let mut cluster = TestCluster::start(&[("flushDiskType", "ASYNC_FLUSH")]).await;
         let leader = cluster.leader().await;
         cluster.client(leader).send("TopicA", 0, "first", "").await;
-        // No follower takes over, so each attempt at a hand-over lasts until its timeout.
+        // No follower is reachable, so each leadership transfer attempt times out.
         for follower in (0..3).filter(|number| *number != leader) {
             cluster.memory_network().cut(host(leader), host(follower));
         }
@@ -414,7 +415,8 @@ async fn a_leader_stops_in_order_whenever_its_disk_fills_up_during_the_stop() {
     }
 }
 
-/// A group in which one follower has no room to fetch its oldest segments, and the other one has a full disk.
+/// Starts a Raft group in which follower `incomplete` has no space to fetch its missing segments, and follower `full`
+/// has a full disk.
 async fn with_followers(incomplete: usize, full: usize) -> TestCluster {
     let mut cluster = start_filled(&[("cleanFileForciblyEnable", "false")]).await;
     remove_oldest(&mut cluster, incomplete, 2).await;

@@ -1,4 +1,4 @@
-//! The version of a Raft group. `group_migration.rs` has the groups of earlier versions.
+//! The group version of a Raft group. Migration from earlier versions is in `group_migration.rs`.
 
 use std::time::Duration;
 

@@ -29,7 +29,7 @@ fn set_fault(cluster: &TestCluster, fault: Option<DnsFault>) {
     (0..3).for_each(|number| cluster.memory_network().set_dns_fault(host(number), fault));
 }
 
-/// A group that n0 leads, which alone resolves its `brokerIP1` to this address.
+/// Starts a Raft group with leader n0. Only n0 resolves its own `brokerIP1` to `ip`.
 async fn start_with_leader_resolving_to(ip: IpAddr) -> TestCluster {
     let mut cluster = unstarted(&[("bindAddress", "0.0.0.0")]);
     cluster.memory_network().set_dns_record(NAMES[0], &[ip]);
@@ -96,7 +96,7 @@ async fn a_group_is_bootstrapped_although_each_lookup_outlasts_the_connect_timeo
 
 #[tokio::test(start_paused = true)]
 async fn followers_report_a_stale_address_of_their_leader_until_its_cache_expires() {
-    // Nothing listens at the first address, and the second one has passed to a follower.
+    // Nothing listens at the first address, and the second now belongs to a follower.
     for former in [host(50), host(1)] {
         let cluster = start_with_leader_resolving_to(former).await;
         for follower in [1, 2] {

@@ -1,4 +1,4 @@
-//! The background work of an idle broker rests. Whatever arrives then is served as punctually as on a busy one.
+//! An idle broker's background tasks sleep. New work must still be served as promptly as on a busy broker.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::test_cluster::TestCluster;
 use crate::timers::send_timer;
 use crate::transactions::send_half;
 
-/// Pauses after which all work rests. They end at different points of its periods.
+/// Long enough for all background tasks to go idle. Each ends at a different phase of their poll intervals.
 const IDLE_PERIODS: [Duration; 3] = [ms(3_010), ms(4_330), ms(12_670)];
 
 const fn ms(ms: u64) -> Duration {

@@ -1,4 +1,4 @@
-//! Where a consumer group begins a queue, and the locks of orderly consumers across a restart.
+//! A consumer group's initial offsets, and the queue locks of orderly consumers across a restart.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -32,7 +32,8 @@ async fn send(client: &Client, queue: i32, count: usize) {
     }
 }
 
-/// Sends three messages to a queue, of which the first expires. A group without an offset then begins where its consumer chooses.
+/// Sends three messages to a queue and expires the first. A group without an offset then starts where its consumer
+/// chooses.
 async fn send_old_messages(client: &Client, queue: i32) {
     send(client, queue, 1).await;
     for _ in 0..5 {
@@ -44,7 +45,8 @@ async fn send_old_messages(client: &Client, queue: i32) {
     assert_eq!(client.pull("TOOLS_CONSUMER", "TopicA", queue, 0).await.min, 1);
 }
 
-/// The offset that the broker has stored for a group in queue 0. Only the asking connection could get one by this.
+/// A group's stored offset in queue 0. Queries on a new connection, because only a connection that has queried can get
+/// an initial offset.
 async fn stored_offset(world: &SimWorld, group: &str) -> Option<i64> {
     world.client().query_offset(group, "TopicA", Some(false)).await.1
 }
@@ -81,7 +83,7 @@ async fn consumers_that_do_not_rely_on_their_groups_offset_get_none() {
         client.query_offset(group, "TopicA", None).await;
     }
     for group in ["Broadcast", "OwnOffsets", "NoHeartbeat", "TOOLS_CONSUMER", "CID_RMQ_SYS_TOOL"] {
-        // A tool asks on another connection.
+        // A tool queries on another connection.
         assert_eq!(stored_offset(&world, group).await, None);
         assert_eq!(client.pull(group, "TopicA", 0, 1).await.code, 0);
         assert_eq!(stored_offset(&world, group).await, None, "{group}");
@@ -148,7 +150,7 @@ async fn a_new_group_that_has_started_in_an_idle_queue_gets_no_old_messages_of_t
     stop(broker).await;
 }
 
-/// The response to a client that asks about queue 1.
+/// The offset in the response to this request for queue 1.
 async fn offset_in_second_queue(client: &Client, code: RequestCode) -> Option<i64> {
     let request = RemotingCommand::request(code).with_ext("consumerGroup", "G").with_ext("topic", "TopicA");
     client.call(request.with_ext("queueId", "1")).await.ext_fields.get("offset")?.parse().ok()
@@ -176,7 +178,8 @@ async fn only_a_push_consumer_that_queries_the_end_chooses_for_the_other_queues(
             expected,
             "{kind:?} {from:?}"
         );
-        // A member that chooses the end gets that of the group's beginning. Other requests get the present one.
+        // A member that starts at the end gets the max offset from when its group started. Other requests get the
+        // current one.
         assert_eq!(offset_in_second_queue(&client, RequestCode::GetMaxOffset).await, Some(5));
         if expected.is_none() {
             assert_eq!(offset_in_second_queue(&other, RequestCode::GetMaxOffset).await, Some(3));
@@ -265,7 +268,7 @@ fn name_server(world: &SimWorld) -> NameServer {
         .expect("it starts")
 }
 
-/// Starts the master of a broker name of its own, and waits for its registration.
+/// Starts the master of `broker-<number>` and waits for its registration.
 async fn start_master(world: &SimWorld, number: u8, disk: &Arc<MemDisk>) -> (Broker, Client) {
     let keys = Properties::from_iter([
         ("storePathRootDir", "/store".to_owned()),
@@ -307,7 +310,7 @@ async fn name_servers_that_hang_give_a_new_group_no_old_messages() {
     stop(broker).await;
 }
 
-/// The offset at which a consumer that starts at the end reads queue 0.
+/// The initial offset in queue 0 of a consumer that starts at the end.
 async fn initial_offset(client: &Client, group: &str) -> i64 {
     if let (_, Some(stored)) = client.query_offset(group, "TopicA", None).await {
         return stored;
@@ -317,7 +320,7 @@ async fn initial_offset(client: &Client, group: &str) -> i64 {
     response.ext_fields.get("offset").and_then(|offset| offset.parse().ok()).expect("an offset")
 }
 
-/// Two broker names whose queues 0 have the old messages 1 and 2.
+/// Starts two broker names, each with old messages at offsets 1 and 2 of queue 0.
 async fn two_brokers_with_old_messages(world: &SimWorld, disks: &[Arc<MemDisk>; 2]) -> [(Broker, Client); 2] {
     let names = [start_master(world, 1, &disks[0]).await, start_master(world, 2, &disks[1]).await];
     for (_, client) in &names {
@@ -455,7 +458,7 @@ async fn a_group_that_started_during_an_outage_may_still_choose_the_first_messag
     stop(second).await;
 }
 
-/// Has the group G consume TopicA.
+/// Registers group G for TopicA and commits an offset.
 async fn consume(client: &Client) {
     create_topic(client, "TopicA", 2).await;
     join(client, "G", |_| ()).await;
@@ -486,7 +489,7 @@ async fn only_the_groups_that_have_consumed_a_topic_get_start_offsets_on_its_nex
             && second.parts().metadata.groups.get("Deleted").is_none()
     );
 
-    // Once the topic has old messages, a change gives them to no group.
+    // Once the topic has old messages, a topic update seeds no more groups.
     send_old_messages(&at_second, 0).await;
     join(&at_first, "Late", |_| ()).await;
     assert_eq!(at_first.commit("Late", "TopicA", 0, 0).await, 0);

@@ -1,4 +1,4 @@
-//! Light message queues: a message is stored once, and is read from each queue that its producer lists.
+//! Light message queues (LMQ): a message is stored once, and read from each queue that its producer lists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +108,7 @@ async fn a_lite_topic_is_read_by_its_parent_and_its_name() {
     sleep(SECOND).await;
     let between = world.now_plus_ms(0).to_string();
     sleep(SECOND).await;
-    // A consumer sends on what it got.
+    // A consumer republishes a message with the properties that it received.
     let consumed = messages(&client, "%LMQ%$P$x").await.remove(0);
     client.send("P", 3, "again", &consumed.properties).await;
     let pull = RemotingCommand::request_with(RequestCode::PullMessage, &pull_header("G", "P", 0, 0));
@@ -141,7 +141,7 @@ async fn wrong_names_are_refused_and_nothing_is_stored() {
     ] {
         assert_eq!(send_code(&client, topic, &properties).await, 29, "{properties:?}");
     }
-    // The offsets need room too, also those of a message that gets them later.
+    // The queue offsets count towards the properties limit, even if a message gets them later.
     let long = format!("{}P\u{1}{}\u{2}", dispatch_to(&many[1..].join(",")), "p".repeat(10_000));
     assert_eq!(send_code(&client, "TopicA", &long).await, 13);
     assert_eq!(send_code(&client, "TopicA", &(long + "DELAY\u{1}1\u{2}")).await, 13);
@@ -566,7 +566,7 @@ async fn a_running_consumer_skips_nothing_when_a_slave_without_the_end_of_its_qu
     for _ in 0..3 {
         client.send("TopicA", 0, "new", &dispatch_to(A)).await;
     }
-    // It has read two messages at the old master.
+    // The consumer has read two messages at the old master.
     let moved = client.pull("%LMQ%g", A, 0, 2).await;
     assert_eq!((moved.code, moved.next), (21, 0));
     master.stop().await;

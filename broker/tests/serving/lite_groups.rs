@@ -1,4 +1,4 @@
-//! Lite groups over remoting: subscriptions, one delivery of a lite topic at a time, expiry, and what survives a leader.
+//! Lite groups over remoting: subscriptions, one delivery per lite topic at a time, expiry and failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,6 @@ pub const LMQ_ENABLED: [(&str, &str); 4] = [
 const SECOND: Duration = Duration::from_secs(1);
 const INVISIBLE_TIME: Duration = Duration::from_secs(20);
 
-/// A delivered message.
 #[derive(Debug, Clone)]
 pub struct LiteDelivery {
     body: String,
@@ -151,7 +150,7 @@ async fn call_for_delivery(client: &Client, delivery: &LiteDelivery, request: Re
     !response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT)
 }
 
-/// Receives and acknowledges all that there is.
+/// Receives and acknowledges all available messages.
 pub async fn consume(client: &Client, id: &str) -> Vec<String> {
     let mut all = Vec::new();
     loop {
@@ -309,7 +308,7 @@ async fn the_first_message_after_an_expiry_has_offset_0_and_is_delivered() {
     let mut received = receive(&client, "x", 32).await;
     received.sort_by_key(|item| item.offset.clone());
     assert_eq!((bodies(&received), &*received[0].offset), (vec!["a2", "b1"], "0"));
-    // A consumer that pulls still has its old offset, which the lite topic has passed by now.
+    // A pull consumer still has its old offset, which the recreated lite topic has passed.
     send(&client, &["a3", "a4"]).await;
     let moved = client.pull("%LMQ%g", "%LMQ%$P$a", 0, 2).await;
     assert_eq!((moved.code, moved.next), (21, 0));
@@ -469,7 +468,7 @@ async fn a_change_of_leaders_does_not_extend_the_polling_time() {
         control(&client, "c", Action::PartialAdd, &["a"], None).await == 0
     })
     .await;
-    // The client asks the leader, the next leader, and the third replica.
+    // The client polls the leader, the next leader, and the third replica.
     for (distance, has_born_time) in (0..3).flat_map(|distance| [(distance, false), (distance, true)]) {
         let leader = cluster.leader().await;
         let header = PopLiteMessageRequestHeader {

@@ -1,4 +1,5 @@
-//! Consumers that keep running while the log loses its end get every message that is acknowledged afterwards.
+//! Loss epochs: a consumer that keeps running while the log loses its tail gets every message that is acknowledged
+//! afterwards.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.expect("cp runs").success());
 }
 
-/// Starts a master or a group of one, and waits until it serves.
+/// Starts a master or a single-replica Raft group, and waits until it serves.
 async fn start_and_wait_for_leader(directory: &Arc<TempDir>, keys: &[(&str, &str)]) -> TestBroker {
     let node = start_in(directory, keys).await;
     let client = node.client();
@@ -52,7 +53,8 @@ async fn start_and_wait_for_leader(directory: &Arc<TempDir>, keys: &[(&str, &str
     node
 }
 
-/// A group that has lost what followed three messages, as after a restore. Its consumers are assumed to have read five more.
+/// Starts a Raft group that records a data loss after three messages, as after a restore. The tests assume that its
+/// consumers had read five more.
 async fn start_after_loss() -> TestCluster {
     let cluster = TestCluster::start(&[]).await;
     send(&cluster.client(0), 3, "old").await;
@@ -90,7 +92,7 @@ async fn a_leader_serves_nothing_until_it_has_recorded_a_loss() {
     disks
         .iter()
         .for_each(|disk| disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + 500_000)));
-    // These leave the last segment with space for a leader's first entry, and none for a change.
+    // These sends leave the last segment enough space for a leader's first entry, but not for a metadata change.
     tokio::join!(client.send("Other", 0, &large, ""), client.send("Other", 0, &large, ""));
     let logs = [0, 1, 2].map(|number| cluster.replica(number).broker.parts().raft_log().expect("a replica"));
     wait_until("no disk has room", || logs.iter().all(|log| !log.has_space())).await;
@@ -135,7 +137,7 @@ async fn no_consumer_skips_a_message_if_it_returns_days_after_a_loss() {
     use ConsumeType::{ConsumeActively as Pull, ConsumePassively as Push};
     let cluster = start_after_loss().await;
     let leader = cluster.leader().await;
-    // The group, its kind, its offset from before the loss, and whether it commits.
+    // Group, consume type, stored offset before the loss, and whether the consumer commits.
     let cases = [
         ("push", Push, Some(2), true),
         ("silent-push", Push, Some(2), false),
@@ -373,7 +375,7 @@ async fn a_member_is_moved_back_although_another_one_has_taken_its_queue_meanwhi
     cluster.stop().await;
 }
 
-/// A move changes only the offset at which Java's lite pull consumer pulls.
+/// Moving Java's lite pull consumer back changes only its pull offset, not the offset that it commits.
 #[tokio::test(start_paused = true)]
 async fn a_consumer_that_was_moved_back_commits_no_more_than_it_has_read_since() {
     let cluster = start_after_loss().await;
@@ -398,7 +400,7 @@ async fn the_old_commit_of_a_consumer_that_was_moved_back_does_not_count_althoug
     let cluster = start_after_loss().await;
     let client = cluster.client(cluster.leader().await);
     send(&client, 10, "new").await;
-    // Each was moved from an offset, and has prefetched up to 13.
+    // Group, offset it is moved back from, its commits, expected stored offset. Each has prefetched up to 13.
     let cases: [(_, _, &[i64], _); 5] = [
         ("G", 8, &[2, 6, 6, 7, 8], 2),
         ("H", 13, &[13, 13], 2),
@@ -512,7 +514,7 @@ async fn a_pending_reset_beyond_the_end_of_a_restored_log_skips_no_new_message()
     node.stop().await;
 }
 
-/// The first delayed messages would count as delivered.
+/// Otherwise the first delayed messages would count as delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_not_bootstrapped_with_delay_progress_beyond_its_log() {
     let peers = format!("n0-127.0.0.1:{}", free_port());
@@ -584,7 +586,7 @@ async fn a_consumer_that_has_read_past_a_restored_log_gets_every_new_message() {
     client.register_consumer("c1", "G", "TopicA", "*").await;
     assert_eq!(client.commit("G", "TopicA", 0, 2).await, 0);
     node.stop().await;
-    // This store is the backup. The old group went on, and its consumers came to offset 8.
+    // Treat this store as the backup. The lost Raft group had continued, and its consumers reached offset 8.
     start_new_group(&directory, &properties(&directory, &keys)).await;
     let node = start_and_wait_for_leader(&directory, &keys).await;
     let client = node.client();

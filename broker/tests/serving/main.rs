@@ -1,4 +1,4 @@
-//! The broker's promises to clients of the protocol, over real sockets.
+//! Integration tests of the broker's guarantees to clients, over real sockets or a simulated network.
 
 mod addresses;
 mod admin;

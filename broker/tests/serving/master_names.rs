@@ -1,4 +1,5 @@
-//! Which store has the name of a classic broker: beside a second one, after a lost disk, and in the ordinary cases that must not wait.
+//! Which store owns a classic broker's name: next to a second store, after a lost disk, and in ordinary cases that must
+//! not wait.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,7 +21,6 @@ use crate::loss_epochs::{count_new_from, send};
 use crate::simulated::{START_MS, copy_dir};
 use crate::support::{Client, open_name_server_config, send_request, stop, wait_until};
 
-/// The machines of the name server and of the clients.
 const NAME_SERVER_HOST: u8 = 100;
 const CLIENT_HOST: u8 = 101;
 const OTHER_NAME_SERVER_HOST: u8 = 102;
@@ -32,7 +32,7 @@ const GROUP: [(&str, &str); 4] = [
     ("dLegerPeers", "n0-10.0.0.2:40911"),
     ("dLegerSelfId", "n0"),
 ];
-/// Longer than the 2 s after which a broker repeats a registration.
+/// Longer than the broker's registration retry interval of 2 s.
 const REGISTRATION_RETRY_WAIT: Duration = Duration::from_secs(3);
 
 struct Fixture {
@@ -57,7 +57,7 @@ fn copy_disk(disk: &MemDisk) -> MemDisk {
 }
 
 impl Fixture {
-    /// A name server, and a master with three messages on machine 1.
+    /// Starts a name server, and a master with three messages on machine 1.
     async fn start_serving() -> (Self, Broker, MemDisk) {
         let mut fixture = Self {
             runtime: Runtime::simulated(7, START_MS),
@@ -123,7 +123,7 @@ impl Fixture {
         Broker::start(start).await.unwrap()
     }
 
-    /// A slave on machine 2 that has copied the master's log, and is stopped.
+    /// Lets a slave on machine 2 copy the master's log, stops it, and returns its disk.
     async fn stopped_slave(&self, master: &Broker) -> MemDisk {
         let disk = MemDisk::new();
         let slave = self.start(2, &disk, &SLAVE).await;
@@ -142,7 +142,7 @@ impl Fixture {
         Client::with_network(self.network(CLIENT_HOST), "10.0.0.100:9876")
     }
 
-    /// The address that has id 0.
+    /// The address of broker id 0 at the name server.
     async fn routed_master(&self) -> Option<String> {
         self.routed_master_at(NAME_SERVER_HOST).await
     }
@@ -154,7 +154,7 @@ impl Fixture {
         info.broker_addr_table.get("broker-a")?.broker_addrs.get(&0).cloned()
     }
 
-    /// Asserts that the route stays as it is for so long.
+    /// Asserts that the routed master stays `expected` for `seconds`.
     async fn assert_route_stays(&self, expected: Option<String>, seconds: u64) {
         for _ in 0..seconds {
             assert_eq!(self.routed_master().await, expected);
@@ -178,13 +178,13 @@ impl Fixture {
         self.client(machine).call(send_request("TopicA", 0, "new", "")).await.code
     }
 
-    /// Whether a consumer of another log, at offset 2, is moved back.
+    /// Whether a loss epoch moves back a consumer that reached offset 2 in another log.
     async fn has_foreign_epoch(&self, machine: u8) -> bool {
         self.client(machine).pull("G", "TopicA", 0, 2).await.code == 21
     }
 }
 
-/// The registration of a master that names no store, as from RocketMQ.
+/// A master's registration without a store id, as RocketMQ sends it.
 fn plain_registration(machine: u8) -> RemotingCommand {
     RemotingCommand::request(RequestCode::RegisterBroker)
         .with_ext("clusterName", "DefaultCluster")
@@ -216,7 +216,7 @@ async fn a_second_store_gets_no_route_and_no_message_also_while_a_server_restart
             if !has_file {
                 fixture.name_server_disk = MemDisk::new();
             }
-            // The second broker comes first.
+            // The second broker registers first.
             fixture.memory_network.refuse(host(1), host(NAME_SERVER_HOST));
             fixture.start_name_server();
             sleep(Duration::from_millis(1_900)).await;
@@ -287,11 +287,11 @@ async fn a_superseded_store_waits_until_the_messages_of_its_successor_are_given_
     let master = fixture.start(1, &unmounted, &[]).await;
     send(&fixture.client(1), 1, "new").await;
     sleep(Duration::from_millis(50)).await;
-    // The name server hears nothing more of this store.
+    // The name server gets no further report from this store.
     fixture.memory_network.refuse(host(1), host(NAME_SERVER_HOST));
     stop(master).await;
     fixture.memory_network.repair(host(1), host(NAME_SERVER_HOST));
-    // A store without messages in between changes nothing.
+    // An empty store that runs in between changes nothing.
     stop(fixture.start(1, &MemDisk::new(), &[]).await).await;
     fixture.restart_name_server().await;
 
@@ -450,7 +450,7 @@ async fn a_slave_that_is_promoted_too_early_has_the_name_as_soon_as_its_master_s
 
 #[tokio::test(start_paused = true)]
 async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored_a_message() {
-    // The messages that the promoted slave gets in each of its runs. A name server that restarts may have missed one.
+    // How many messages the promoted slave stores in each run. A restarted name server may have missed one.
     let cases = [&[0][..], &[0, 0], &[1], &[1, 0], &[0, 1]].map(|runs| (runs, false));
     for (runs, name_server_restarts) in cases.into_iter().chain([(&[0][..], true)]) {
         let (mut fixture, master, old_disk) = Fixture::start_serving().await;
@@ -463,7 +463,7 @@ async fn a_master_returns_after_a_promotion_unless_the_promoted_slave_has_stored
                 assert_eq!(fixture.send_code(2).await, 0);
             }
             sleep(Duration::from_millis(50)).await;
-            // The name server hears nothing more of this run.
+            // The name server gets no further report from this run.
             fixture.memory_network.refuse(host(2), host(NAME_SERVER_HOST));
             stop(promoted).await;
             fixture.memory_network.repair(host(2), host(NAME_SERVER_HOST));
@@ -548,7 +548,7 @@ async fn of_two_masters_that_start_together_the_one_that_is_left_needs_no_comman
     fixture.memory_network.refuse(host(1), host(OTHER_NAME_SERVER_HOST));
     let master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;
     let second = fixture.start(2, &MemDisk::new(), &[BOTH_NAME_SERVERS]).await;
-    // Each has the name at one name server, and meets the other before it has served.
+    // Each master owns the name at one name server, and conflicts with the other before it has served.
     stop(master).await;
     fixture.memory_network.repair(host(1), host(OTHER_NAME_SERVER_HOST));
     let _master = fixture.start(1, &disk, &[BOTH_NAME_SERVERS]).await;

@@ -1,4 +1,4 @@
-//! Replicas whose configurations contradict their group, or each other.
+//! Replicas whose configuration contradicts their Raft group's membership, or each other.
 
 use std::sync::Arc;
 
@@ -55,10 +55,10 @@ async fn of_two_replicas_with_one_id_the_wrong_one_is_refused_and_its_key_is_nam
     let error = try_start_in(&second, &keys(&peers, "n0", "127.0.0.2")).await.err().expect("refused");
     let text = error.to_string();
     assert!(text.contains("dLegerSelfId=n0 is wrong") && text.contains("write dLegerSelfId=n1"), "{text}");
-    // With the right id it keeps the store that it has created meanwhile.
+    // With the right id, the replica reuses the store that the refused start created.
     let second = start_in(&second, &keys(&peers, "n1", "127.0.0.2")).await;
     let first = start_in(&directory(), &keys(&peers, "n0", "127.0.0.1")).await;
-    // Each replica has a port of its own, so that the address of the first one reveals the mistake.
+    // With distinct ports, only the first replica's address reveals the mistake.
     let peers = format!("n0-127.0.0.1:{port};n1-127.0.0.2:{other}");
     let error = try_start_in(&directory(), &keys(&peers, "n0", "127.0.0.3")).await.err().expect("refused");
     assert!(error.to_string().contains("n0 in dLegerPeers leads to another replica"), "{error}");
@@ -66,7 +66,7 @@ async fn of_two_replicas_with_one_id_the_wrong_one_is_refused_and_its_key_is_nam
     second.stop().await;
 }
 
-/// A container runtime sends this request without a signature before it restarts the next container.
+/// A container runtime sends this request unsigned before it restarts the next container.
 #[tokio::test(start_paused = true)]
 async fn a_replica_is_ready_when_it_votes_and_has_caught_up() {
     let mut cluster = TestCluster::unstarted(&[]);

@@ -1,4 +1,4 @@
-//! Compares the numbers that tools and Prometheus show with what really happened, in every mode.
+//! Compares the metrics that tools and Prometheus show with what really happened, in every mode.
 
 use crate::support::{Client, TestBroker, WAIT_MAX, pull_header, start, wait_until_async};
 use crate::test_cluster::TestCluster;
@@ -8,20 +8,19 @@ use protocol::{RemotingCommand, RequestCode, sys_flag};
 use std::collections::BTreeMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The page's port is a free one.
+/// Config keys that serve the metrics page on a free port.
 pub const METRICS_KEYS: [(&str, &str); 3] = [
     ("metricsExporterType", "PROM"),
     ("metricsPromExporterPort", "0"),
     ("metricsPromExporterHost", "127.0.0.1"),
 ];
 
-/// The current page.
+/// Fetches a broker's metrics page.
 pub async fn scrape(node: &TestBroker) -> String {
     let address = node.broker.parts().metrics_address().expect("the page is served");
     scrape_at(&net::Network::Tcp, &address.to_string()).await
 }
 
-/// The page at this address.
 pub async fn scrape_at(network: &net::Network, address: &str) -> String {
     let (mut reader, mut writer) = network.connect(address).await.expect("connected").into_split();
     writer.write_all(b"GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("asked");
@@ -47,7 +46,7 @@ async fn runtime_info(client: &Client) -> BTreeMap<String, String> {
     KVTable::decode(&response.body).expect("a table").table
 }
 
-/// Sends five messages of 1 KiB to a group, which commits two and holds three.
+/// Sends five 1 KiB messages. Group G pulls all and commits two, which leaves three in flight.
 async fn send_and_pull_five(client: &Client) {
     client.register_consumer("c1", "G", "Counted", "*").await;
     for _ in 0..5 {

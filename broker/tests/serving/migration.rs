@@ -1,4 +1,4 @@
-//! A store of RocketMQ moves in, in place or with `mqbroker import`, which rehearses the move.
+//! Migration of a RocketMQ store, in place or with `mqbroker import` and its rehearsal.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use crate::transactions::{COMMIT, end_transaction, send_half};
 
 const REVIVE: &str = "rmq_sys_REVIVE_LOG_DefaultCluster";
 const SEGMENT_BYTES: usize = 16 << 20;
-/// The properties of RocketMQ's lists of ended transactions, and those of ours.
+/// The properties of RocketMQ's op messages, which list ended transactions.
 const ROCKETMQ_OP_PROPERTIES: &str = "WAIT\u{1}true\u{2}TAGS\u{1}d\u{2}";
 const TRIREME_OP_PROPERTIES: &str = "TAGS\u{1}d\u{2}";
 const PROVIDER: (&str, &str) = (
@@ -49,7 +49,8 @@ struct RocketMqStore {
 }
 
 impl RocketMqStore {
-    /// Appends a message that bears this offset. As in RocketMQ, the queue drops it if it already has that many.
+    /// Appends a message with this stored offset. As in RocketMQ, the consume queue skips it if the offset is already
+    /// taken.
     fn append(
         &mut self,
         topic: &'static str,
@@ -89,7 +90,8 @@ impl RocketMqStore {
         self.append(TRANSACTION_HALF, offset, (body, &properties), None)
     }
 
-    /// The offset 1 was assigned twice. Returns the open transactions; one more is committed, and one is rolled back.
+    /// A store that assigned half-message offset 1 twice, and its open transactions. One more is committed, and one is
+    /// rolled back.
     fn with_transactions(list_properties: &str) -> (Self, Vec<SendResult>) {
         let mut store = Self::default();
         let mut open = vec![store.append_half(0, "open0")];
@@ -102,7 +104,8 @@ impl RocketMqStore {
         (store, open)
     }
 
-    /// Messages that bear these offsets, named by their order. `G` has popped all, and has not acknowledged RocketMQ's offset 3.
+    /// A store with messages `m0`, `m1`, … at these stored offsets. `G` has popped all, and has not acknowledged
+    /// RocketMQ's offset 3.
     fn with_pop(offsets: &[u64]) -> Self {
         let mut store = Self::default();
         for (nth, offset) in offsets.iter().enumerate() {
@@ -117,7 +120,7 @@ impl RocketMqStore {
         store
     }
 
-    /// Writes it as a broker leaves it that was shut down.
+    /// Writes the store to disk as a clean shutdown leaves it.
     fn write(&self) -> Migration {
         let migration = Migration(Arc::new(tempfile::tempdir().expect("a directory")));
         let first = "0".repeat(20);
@@ -140,7 +143,7 @@ impl RocketMqStore {
     }
 }
 
-/// Responds as a running RocketMQ broker does, to the requests that have a body here.
+/// A mock RocketMQ broker that serves only the listed request codes, each with a fixed body.
 struct FakeRocketMq(Vec<(RequestCode, &'static str)>);
 
 impl Handler for FakeRocketMq {
@@ -160,7 +163,7 @@ pub fn rocketmq_store() -> Arc<TempDir> {
     RocketMqStore::with_transactions(ROCKETMQ_OP_PROPERTIES).0.write().0
 }
 
-/// The directory with that store.
+/// A temporary directory with a RocketMQ store.
 struct Migration(Arc<TempDir>);
 
 impl Migration {
@@ -192,7 +195,8 @@ impl Migration {
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
-    /// The same beside a running broker.
+    /// Runs the import as a rehearsal against a mock broker that serves `bodies` and, by default, an empty
+    /// configuration.
     async fn rehearse(
         &self,
         keys: &[(&str, &str)],
@@ -201,7 +205,7 @@ impl Migration {
         self.rehearse_with_only(keys, &[bodies, &[(RequestCode::GetBrokerConfig, "")]].concat()).await
     }
 
-    /// The same beside one that serves no other request.
+    /// Like `rehearse`, but the mock broker serves only `bodies`.
     async fn rehearse_with_only(
         &self,
         keys: &[(&str, &str)],
@@ -219,7 +223,7 @@ impl Migration {
         let outcome =
             self.import(&[&[("listenPort", &*server.local_addr().port().to_string())], keys].concat()).await;
         drop(lock);
-        // The processes that other tests start hold the lock for a moment.
+        // Child processes of other tests can hold the lock for a moment.
         std::fs::remove_file(self.path("lock")).expect("removed");
         self.write("checkpoint", &(now_ms() - 3_600_000).to_be_bytes().repeat(3), 4096);
         outcome
@@ -317,7 +321,7 @@ async fn a_popped_message_is_redelivered_where_rocketmq_assigned_an_offset_twice
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_comparisons_catch_a_list_that_ends_another_transaction() {
-    // A broker takes the offsets of a list with these properties as they are.
+    // A broker does not correct the offsets in an op message with these properties.
     let migration = RocketMqStore::with_transactions(TRIREME_OP_PROPERTIES).0.write();
     let loss =
         Err("1 transactions that are open at RocketMQ would count as ended, such as that of message open2");
@@ -327,7 +331,7 @@ async fn both_comparisons_catch_a_list_that_ends_another_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_comparisons_catch_a_checkpoint_that_names_another_message() {
-    // Only RocketMQ's queue shows that it lacks a unit.
+    // Drop a unit from RocketMQ's consume queue. The log does not show the gap.
     let mut store = RocketMqStore::with_pop(&[0, 1, 2, 3, 4, 5]);
     store.queues.get_mut("TopicA").expect("a queue").drain(20..40);
     let (migration, loss) = (store.write(), Err("group G would not get 1 unacknowledged messages"));
@@ -342,7 +346,7 @@ async fn both_comparisons_catch_a_group_that_would_be_told_to_pull() {
     assert_output(migration.import(&[]).await.as_deref(), loss);
 }
 
-/// It asserts nothing else, so it fails with a planted bug only if the rehearsal catches that.
+/// Asserts nothing else, so a planted bug fails this test only if the rehearsal catches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rehearsal_is_ready_for_shifted_offsets_pop_by_default_and_users_of_a_proxy() {
     let migration = RocketMqStore::with_transactions(ROCKETMQ_OP_PROPERTIES).0.write();

@@ -14,7 +14,7 @@ use crate::test_cluster::TestCluster;
 const LOG: &str = "/store/commitlog";
 const SLAVE: [(&str, &str); 2] = [("brokerRole", "SLAVE"), ("brokerId", "1")];
 
-/// Every name on a disk, and the bytes of each file.
+/// Every path under `directory`, with the bytes of each file.
 pub fn disk_contents(disk: &dyn Disk, directory: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut found = Vec::new();
     for entry in disk.list(directory).expect("readable") {
@@ -26,7 +26,7 @@ pub fn disk_contents(disk: &dyn Disk, directory: &Path) -> Vec<(PathBuf, Option<
     found
 }
 
-/// Runs a broker that stores so many more messages of this size.
+/// Starts a broker, stores `count` messages of this size, and stops it.
 async fn store_messages(world: &SimWorld, count: usize, bytes: usize) {
     let (broker, client) = (world.start(&[]).await, world.client());
     for _ in 0..count {
@@ -39,7 +39,7 @@ async fn start_error(world: &SimWorld, keys: &[(&str, &str)]) -> String {
     let before = disk_contents(&*world.disk, Path::new("/"));
     let text = world.try_start(keys).await.expect_err("refused").to_string();
     assert!(disk_contents(&*world.disk, Path::new("/")) == before, "the refused start has written: {text}");
-    // Its listeners close at the next wait.
+    // The refused broker's listeners close at the next yield.
     sleep(Duration::from_millis(1)).await;
     text
 }
@@ -77,7 +77,7 @@ async fn a_log_is_missed_although_the_broker_was_killed_before_its_first_checkpo
 
 #[tokio::test(start_paused = true)]
 async fn an_older_copy_of_the_log_is_refused() {
-    // The copy ends in the last file, and several files earlier.
+    // The copy ends either in the last segment or several segments earlier.
     for bytes in [10, 30_000] {
         let (world, older) = (SimWorld::new(), MemDisk::new());
         store_messages(&world, 3, 10).await;

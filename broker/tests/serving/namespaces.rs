@@ -1,4 +1,4 @@
-//! Remoting consumers of one group that name different namespaces.
+//! Remoting consumers of one group that use different namespaces.
 
 use protocol::body::{Body, HeartbeatData, MessageModel};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
@@ -8,7 +8,7 @@ use crate::support::{Client, consumer_heartbeat, pull_header, stop};
 
 const TOPIC: &str = "TopicA";
 
-/// The heartbeat of a client that has its namespace as its id.
+/// The heartbeat of a client whose id is derived from its namespace.
 fn member(namespace: &str, group: &str) -> HeartbeatData {
     consumer_heartbeat(&format!("id-{namespace}"), group, TOPIC, "*", 1)
 }

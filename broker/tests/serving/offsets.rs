@@ -1,4 +1,4 @@
-//! Consumer offsets and the ends of queues.
+//! Consumer offsets, and the min and max offsets of queues.
 
 use crate::simulated::SimWorld;
 use crate::support::{commit_request, reset_header, start, stop, wait_until};
@@ -28,7 +28,7 @@ async fn an_offset_is_the_last_commit() {
     node.stop().await;
 }
 
-/// A leader that dies while it deletes a topic leaves offsets in the log that consumers had reported before.
+/// A leader that crashes while deleting a topic leaves earlier consumer offset commits in the log.
 #[tokio::test(start_paused = true)]
 async fn no_offset_of_a_deleted_topic_counts_for_the_next_one_of_that_name() {
     let cluster = TestCluster::start(&[]).await;
@@ -56,7 +56,7 @@ async fn an_offset_that_was_delayed_in_flight_goes_forwards_only() {
         client.oneway(request).await;
         assert_eq!(client.query_offset("G", "TopicA", None).await, (0, Some(expected)));
     }
-    // A client that expects an answer learns that its request came too late.
+    // A client that expects a response learns that its commit was stale.
     for (committed, code, expected) in [(8, 2, 9), (9, 0, 9), (10, 0, 10)] {
         let mut request = commit_request("G", "TopicA", 0, committed);
         request.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");

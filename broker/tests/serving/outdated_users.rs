@@ -1,4 +1,4 @@
-//! A replica that has missed a change of users or policies admits no message by its own tables.
+//! A replica that has missed a change of users or policies does not authorize access to messages from its stale copy.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::test_cluster::{TestCluster, host};
 const REFUSED: i32 = ResponseCode::NoPermission as i32;
 const UNAVAILABLE: i32 = ResponseCode::ServiceNotAvailable as i32;
 
-/// A group whose users `shop` and `guest` have the password `old`, and may use the topic `orders`.
+/// A Raft group whose users `shop` and `guest` have the password `old`, and may use the topic `orders`.
 struct Fixture {
     cluster: TestCluster,
     admin: Client,
@@ -29,7 +29,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start(extra: &[(&'static str, &'static str)]) -> Self {
-        // The test's own requests for the status are not signed.
+        // The test's own status requests are unsigned.
         let unsigned = [("authenticationWhitelist", "10101"), ("authorizationWhitelist", "10101")];
         let cluster = TestCluster::start(&[&AUTH_KEYS[..], &unsigned, extra].concat()).await;
         let leader = cluster.leader().await;
@@ -209,7 +209,7 @@ async fn a_full_replica_admits_repairs_by_its_own_users_only_if_its_leader_canno
     assert_eq!(former.call(delete()).await.code, REFUSED);
 
     fixture.cluster.stop_replica(fixture.leader).await;
-    // A leader that is elected after its start cannot commit without the full replica.
+    // A restarted replica that becomes leader cannot commit without the full replica.
     let other = (fixture.leader + 2) % 3;
     fixture.cluster.stop_replica(other).await;
     fixture.cluster.start_replica(other).await;

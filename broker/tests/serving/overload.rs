@@ -1,4 +1,4 @@
-//! More requests than a Raft group can serve one by one, or at all.
+//! A Raft group under overload: batching and load shedding.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::test_cluster::TestCluster;
 const TOPIC: &str = "TopicA";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A group whose topic has one message, and a client of its leader.
+/// Starts a Raft group, stores one message, and returns a client of the leader.
 async fn start() -> (TestCluster, Client) {
     let cluster = TestCluster::start(&[]).await;
     let client = cluster.client(cluster.leader().await);
@@ -31,7 +31,7 @@ async fn status(client: &Client) -> RaftStatusBody {
     RaftStatusBody::decode(&response.body).expect("a status")
 }
 
-/// Sends messages of 400 KB without waiting for their responses, and returns the codes of these.
+/// Sends 400 KB messages at this interval without waiting for responses. Returns the response codes.
 async fn send_paced(client: &Client, count: u32, interval: Duration) -> Vec<i32> {
     let body = "x".repeat(400_000);
     let send = async |number| {
@@ -41,7 +41,7 @@ async fn send_paced(client: &Client, count: u32, interval: Duration) -> Vec<i32>
     join_all((0..count).map(send)).await
 }
 
-/// Heals the disks, and returns how many messages the group has stored after its first one.
+/// Restores the disks' speed, and returns how many messages were stored after the first.
 async fn stored_count(cluster: &TestCluster, client: &Client) -> usize {
     slow_down(cluster, Duration::ZERO);
     sleep(5 * SECOND).await;
@@ -119,7 +119,7 @@ async fn the_first_pulls_of_a_group_create_it_once() {
     cluster.stop().await;
 }
 
-/// Together the responses exceed what may wait in a connection.
+/// Together, the responses exceed a connection's output buffer limit.
 #[tokio::test(start_paused = true)]
 async fn one_large_message_reaches_many_groups_through_the_link_of_a_follower() {
     let (cluster, client) = start().await;

@@ -1,4 +1,4 @@
-//! A user has two valid passwords for a while, and the brokers tell which of them still signs.
+//! Password rotation: a user has two valid passwords for a while, and brokers report which one is still in use.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::test_cluster::{CLIENT_HOST, Load, TestCluster, stored_bodies};
 use crate::unpack::unpack;
 
 const CREDENTIALS_KEY: &str = "innerClientAuthenticationCredentials";
-/// The test's own requests for the status and for a leadership transfer are not signed.
+/// Exempts the test's own status and leadership transfer requests from authentication.
 const UNSIGNED: [(&str, &str); 2] =
     [("authenticationWhitelist", "10101,10104"), ("authorizationWhitelist", "10101,10104")];
 
-/// A Raft group with the user `shop`, whose password is `old`, and a client of the administrator at the leader, replica 0.
+/// Starts a Raft group with user `shop` (password `old`). Returns an admin client at the leader, n0.
 async fn with_shop(extra: &[(&'static str, &'static str)]) -> (TestCluster, Client) {
     let cluster = TestCluster::start(&[&AUTH_KEYS[..], &UNSIGNED, extra].concat()).await;
     cluster.transfer_leader_to(0).await;
@@ -52,7 +52,7 @@ async fn add_password(admin: &Client, text: &str) -> Result<(), String> {
     if response.code == 0 { Ok(()) } else { Err(response.remark.unwrap_or_default()) }
 }
 
-/// Adds a password as a resource file does, but the former one expires after a minute.
+/// Adds a password as a resource file does, with a one-minute TTL on the former password.
 async fn rotate(admin: &Client, text: &str) {
     let request = user_request(RequestCode::AddPassword, "shop").with_ext(FORMER_PASSWORD_TTL, "60000");
     let response = admin.call(request.with_body(password(text).encode())).await;
@@ -217,7 +217,7 @@ async fn the_brokers_password_changes_in_three_rolling_restarts_without_a_failed
                 group_version(&cluster, replica).await == LATEST_VERSION
             })
             .await;
-            // Each replica leads in turn, so each follower proves its password to each leader.
+            // Each replica leads in turn, so every follower authenticates to every leader.
             for leader in 0..3 {
                 cluster.transfer_leader_to(leader).await;
                 let load =
@@ -261,7 +261,7 @@ async fn a_replica_that_has_missed_a_round_shows_as_a_user_of_the_brokers_former
     cluster.stop().await;
 }
 
-/// Checks which of the passwords `old` and `new` a super user of a stored table has.
+/// Asserts which of the passwords `old` and `new` are valid for a stored super user.
 async fn assert_stored(world: &SimWorld, user: &str, expected: [bool; 2]) {
     let is_valid = async |password| {
         world.signed_client(user, password).call(user_request(RequestCode::AuthGetUser, user)).await.code == 0
@@ -276,7 +276,7 @@ async fn a_file_of_users_with_a_former_password_opens_intact() {
     world.disk.create_dir_all(Path::new("/store/config")).expect("created");
     let text = include_bytes!("../stores/users-with-former-password.json");
     replace_file(&*world.disk, Path::new("/store/config/users.json"), text).expect("written");
-    // The first start adds the configured users, and so writes the file anew.
+    // The first start adds the configured users, and so rewrites the file.
     for _ in 0..2 {
         let broker = world.start(&AUTH_KEYS).await;
         assert_stored(&world, "saved", [true, true]).await;

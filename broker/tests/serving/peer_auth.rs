@@ -1,4 +1,4 @@
-//! With users on, only a slave or a replica that knows a password gets the log.
+//! With authentication on, only a slave or replica that knows a password can replicate the log.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::test_cluster::TestCluster;
 pub const CREDENTIALS_KEY: &str = AUTH_KEYS[3].0;
 pub const RIGHT_CREDENTIALS: &str = AUTH_KEYS[3].1;
 pub const WRONG_CREDENTIALS: &str = r#"{"accessKey":"broker","secretKey":"guess"}"#;
-/// Longer than any wait for a peer.
+/// Longer than any peer timeout.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// A group with users. The requests of the tests' helpers are not signed.
+/// An unstarted Raft group with authentication, which exempts the test helpers' requests.
 fn secured_group() -> TestCluster {
     let codes = [RequestCode::RaftStatus, RequestCode::RaftTransferLeader];
     let codes: &str = codes.map(|code| code.number().to_string()).join(",").leak();
@@ -137,7 +137,7 @@ async fn master_with_a_message(world: &SimWorld, extra: &[(&str, &str)]) -> Brok
     master
 }
 
-/// Whether a slave that speaks only RocketMQ's protocol gets a transfer within this time.
+/// Whether a slave that speaks only RocketMQ's HA protocol receives data within `time_limit`.
 async fn is_served(world: &SimWorld, host: IpAddr, time_limit: Duration) -> bool {
     let stream = world.host(host).connect(&format!("{MASTER}:10912")).await.unwrap();
     let (mut reading, mut writing) = stream.into_split();

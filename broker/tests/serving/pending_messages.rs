@@ -1,5 +1,5 @@
-//! Messages that wait in the broker until they are due or committed. Each one is delivered once, even if the broker loses tables,
-//! files or parts of its log meanwhile. On simulated time.
+//! Pending messages (delayed, timer, retry and half) are delivered once, even if the broker loses metadata, files or
+//! parts of its log meanwhile. Runs in simulated time.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -29,7 +29,7 @@ async fn sorted_bodies(client: &Client, topic: &str) -> Vec<String> {
     bodies
 }
 
-/// A consumer sends the first message of TopicA back, for another delivery after level 2.
+/// Sends the first message of TopicA back for a retry at delay level 2.
 pub async fn send_back(client: &Client) {
     client.register_consumer("c1", "G", "TopicA", "*").await;
     let first = client.pull("G", "TopicA", 0, 0).await.messages.remove(0);
@@ -58,7 +58,7 @@ async fn messages_for_topics_and_groups_that_a_new_master_does_not_know_are_ther
         let half = send_half(&client, "TopicB", 0, "half", "").await;
         sleep_secs(1).await;
         stop(broker).await;
-        // A slave that takes over has the log, but its tables are some seconds older.
+        // Simulate a promoted slave, which has the log but metadata that is some seconds older.
         for name in ["topics.json", "subscriptionGroup.json"] {
             for name in [name.to_owned(), format!("{name}.bak")] {
                 let path = Path::new("/store/config").join(name);

@@ -1,5 +1,5 @@
-//! The broker authorizes each request for all that it touches: the names in its header and body, and the topic of a message that
-//! it names by its offset.
+//! The broker authorizes a request for every resource that it touches: the names in its header and body, and the topic
+//! of a message that it addresses by offset.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};
@@ -23,10 +23,9 @@ use crate::simulated::SimWorld;
 use crate::support::{Client, SendResult, producer_heartbeat, send_header, send_request, stop};
 use crate::transactions::send_half;
 
-/// The code for a missing permission.
 const REFUSED: i32 = ResponseCode::NoPermission as i32;
 
-/// The world, its broker, an administrator, and the user `shop`, who may use only the topic and the group `mine`.
+/// Starts a broker. Returns clients of the admin and of the user `shop`, who may use only the topic and group `mine`.
 async fn start_with_shop(extra: &[(&str, &str)]) -> (SimWorld, broker::Broker, Client, Client) {
     let world = SimWorld::new();
     let broker = world.start(&[&AUTH_KEYS[..], extra].concat()).await;
@@ -136,7 +135,7 @@ async fn whatever_else_a_send_or_an_acknowledgement_names_counts_too() {
     let mut forged = send_request("%RETRY%victim", 0, "forged", "");
     forged.ext_fields.insert("a", "mine");
     assert_eq!(shop.call(forged).await.code, REFUSED);
-    // The broker reads two spellings of one header field.
+    // The broker accepts two names for the topic field.
     let twice = send_request("mine", 0, "smuggled", "").with_ext("topic", "secret");
     assert_eq!(shop.call(twice).await.code, REFUSED);
     let mut reply = send_request("secret", 0, "an answer", "REPLY_TO_CLIENT\u{1}c\u{2}");
@@ -167,7 +166,7 @@ async fn whatever_else_a_send_or_an_acknowledgement_names_counts_too() {
     stop(broker).await;
 }
 
-/// The requests that a user without policies may send: they show only what is open to all users, or concern only himself.
+/// The requests that a user without policies may send. They expose only public data, or concern only that user.
 const UNRESTRICTED_CODES: &[RequestCode] = &[
     RequestCode::GetAllTopicConfig,
     RequestCode::GetBrokerConfig,

@@ -1,4 +1,4 @@
-//! The open messages of all groups stay within a budget, which holds back only new messages.
+//! The unacked POP messages of all groups stay within a memory budget, which blocks only new deliveries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ async fn with_backlog(memory_bytes: u64) -> (SimWorld, Broker, Client) {
     (world, broker, client)
 }
 
-/// Pops until nothing comes, and acknowledges nothing.
+/// Pops all available messages without acknowledging them.
 async fn pop_without_ack(world: &SimWorld, client: &Client, group: &'static str) -> Vec<PoppedMessage> {
     let mut all = Vec::new();
     while let Some(message) = pop(world, client, PopParams { group, ..POP_ONE }).await.pop() {

@@ -10,7 +10,7 @@ use crate::pop_support::{
 use crate::simulated::SimWorld;
 use crate::support::{Client, stop};
 
-/// These tests show what happens once members no longer leave messages to each other.
+/// Turns off the wait in which members leave messages to members with other filters.
 const NO_FILTER_WAIT: [(&str, &str); 1] = [("filterChangeWaitSeconds", "0")];
 
 async fn fill(client: &Client, messages: &[(&str, &str)]) {

@@ -1,5 +1,5 @@
-//! Pops that wait: the broker answers each one as soon as there is a message for it, even if other consumers wait or have closed
-//! their connections.
+//! POP long polling: a held pop gets a message as soon as there is one, even if other consumers are waiting or have
+//! disconnected.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -98,8 +98,8 @@ async fn one_matching_message_after_many_others_comes_at_once() {
     stop(broker).await;
 }
 
-/// The leader has no connection to the client of a follower. The follower tells it that the client has gone, and returns a message
-/// that was on its way.
+/// The leader has no connection to a follower's client. The follower reports the disconnect, and returns any message
+/// that was in flight.
 #[tokio::test(start_paused = true)]
 async fn what_a_follower_cannot_deliver_is_available_to_others_at_once() {
     let cluster = TestCluster::start(&[]).await;
@@ -113,7 +113,7 @@ async fn what_a_follower_cannot_deliver_is_available_to_others_at_once() {
     );
     acknowledge(&sender, &first[0]).await;
     let disconnecting = cluster.replica((leader + 1) % 3).client();
-    // Longer than any pop waits: only a message that is given back comes to the next consumer.
+    // Longer than any poll, so that the next consumer gets the message only if it is returned.
     let header = PopMessageRequestHeader { invisible_time: 3_600_000, ..pop_header(now_ms(), LONG_POLL) };
     let pending_call = disconnecting.call_with(RequestCode::PopMessage, &header);
     tokio::time::timeout(Duration::from_millis(300), pending_call).await.expect_err("there is nothing");

@@ -1,8 +1,8 @@
-//! A model of POP that runs beside a real broker: random pops, acknowledgements, resets, deletions, restarts and kills, on
+//! A model-based test of POP against a real broker: random pops, acks, resets, deletions, restarts and kills, in
 //! simulated time.
 //!
-//! No message is lost. No consumer gets a message that another one holds or that is acknowledged, except those of the last seconds
-//! before a kill. An ordered group gets each queue in order.
+//! Invariants: No message is lost. A held or acknowledged message is not redelivered, unless it was touched in the last
+//! seconds before a kill. An ordered group gets each queue in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,10 +22,10 @@ const TOPIC: &str = "TopicA";
 const QUEUES: i32 = 2;
 /// `POP_SEEDS=500 cargo test -p broker --test serving pop_model` runs more seeds.
 const SEEDS: u64 = 3;
-/// A killed classic broker forgets at most the last actions of its consumers, within this time.
+/// A killed classic broker loses at most the consumer actions of this last period.
 const LOSS_WINDOW_MS: i64 = 6_000;
 
-/// A generator that gives the same numbers for the same seed.
+/// A seeded linear congruential generator.
 struct Rng(u64);
 
 impl Rng {
@@ -38,7 +38,6 @@ impl Rng {
 /// A message's queue and offset.
 type Position = (i32, i64);
 
-/// A message that a consumer holds.
 #[derive(Debug, Clone)]
 struct HeldMessage {
     message: PoppedMessage,
@@ -52,7 +51,7 @@ struct GroupModel {
     is_ordered: bool,
     held: BTreeMap<Position, HeldMessage>,
     acked: BTreeSet<Position>,
-    /// When the group last popped, hid or acknowledged a message.
+    /// When the group last popped, acknowledged or changed the invisible time of each message.
     touched: BTreeMap<Position, i64>,
     /// Messages that the broker may deliver again although they are acknowledged or held.
     may_repeat: BTreeSet<Position>,
@@ -73,7 +72,7 @@ impl GroupModel {
             let position = (message.queue, message.offset);
             let may_repeat = self.may_repeat.remove(&position);
             let was_acked = self.acked.remove(&position);
-            // An ordered group gets the messages behind an open one again.
+            // An ordered group also redelivers the messages after an unacked one.
             assert!(!was_acked || may_repeat || self.is_ordered, "{position:?} was done: {self:?}");
             let until_ms = now_ms + INVISIBLE_TIME.as_millis() as i64;
             let before = self.held.insert(position, HeldMessage { message: message.clone(), until_ms });
@@ -85,7 +84,7 @@ impl GroupModel {
         }
     }
 
-    /// Checks that an ordered group gets a queue from its first open message on, without gaps.
+    /// Asserts that an ordered group gets each queue from its first unacked message on, without gaps.
     fn check_order(&self, received: &[PoppedMessage]) {
         for queue in 0..QUEUES {
             let offsets: Vec<i64> = received
@@ -223,7 +222,7 @@ impl Simulation {
             group.rewind(|position| position.0 == queue);
             group.acked.extend(older);
         } else {
-            // After a crash the broker's position may be lower, and then this reset goes forward.
+            // After a crash the broker's offset may be lower than the model's, which makes this a forward reset.
             if group.may_repeat.iter().any(|position| position.0 == queue && position.1 + 1 >= offset) {
                 group.held.retain(|position, _| position.0 != queue || position.1 >= offset);
                 group.acked.extend(older.clone());

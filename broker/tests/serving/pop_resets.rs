@@ -1,4 +1,4 @@
-//! Resets and clones of groups that pop, and that have messages which wait for a retry.
+//! Offset resets and clones of POP groups that have pending retries.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::support::{Client, reset_header, stop};
 use crate::test_cluster::TestCluster;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The delay of a retry.
 const RETRY_DELAY: Duration = Duration::from_secs(100);
 
-/// "hard" waits for its retry, and "early" and "late" are done. The time lies between those two.
+/// Leaves "hard" waiting for its retry, and "early" and "late" acknowledged. Also returns a timestamp between "early"
+/// and "late".
 async fn with_retry() -> (SimWorld, Broker, Client, i64) {
     let (world, broker, client) = SimWorld::start_serving(&[]).await;
     client.send("TopicA", 0, "hard", "").await;

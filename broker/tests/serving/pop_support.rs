@@ -1,4 +1,4 @@
-//! Pop consumers of the tests, and their topics.
+//! Test helpers for POP consumers and their topics.
 
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ pub struct PoppedMessage {
     pub receipt: String,
 }
 
-/// The parameters of a pop.
 #[derive(Clone, Copy)]
 pub struct PopParams<'a> {
     pub group: &'static str,
@@ -37,7 +36,7 @@ pub struct PopParams<'a> {
     pub queue: i32,
     pub count: i32,
     pub wait: Duration,
-    /// The attempt id of an ordered group.
+    /// Makes the pop ordered, with this attempt id unless it is empty.
     pub attempt_id: Option<&'a str>,
     pub tags: &'a str,
 }
@@ -156,7 +155,7 @@ pub async fn delete_topic(client: &Client, topic: &str) {
     assert_eq!(client.call_with(RequestCode::DeleteTopicInBroker, &header).await.code, 0);
 }
 
-/// The bodies, each with its number of earlier deliveries.
+/// The sorted bodies, each with its number of earlier deliveries.
 pub fn bodies(messages: &[PoppedMessage]) -> Vec<(&str, i32)> {
     let mut bodies: Vec<_> =
         messages.iter().map(|message| (message.body.as_str(), message.reconsume_times)).collect();

@@ -101,7 +101,7 @@ async fn an_ordered_group_advances_in_a_queue_when_every_message_is_done() {
         acknowledge(&other, &first[1]).await;
     });
     assert_eq!((bodies(&next), (world.runtime.unix_ms() - started) / 1_000), (vec![("c", 0), ("d", 0)], 1));
-    // The consumer received no answer and repeats its attempt.
+    // The consumer got no response and retries with the same attempt id.
     let named = PopParams { attempt_id: Some("attempt"), ..two };
     sleep_for(INVISIBLE_TIME).await;
     assert_eq!(bodies(&pop(&world, &client, named).await), [("c", 1), ("d", 1)]);

@@ -1,4 +1,4 @@
-//! Pop consumers hold messages while topics, groups and brokers change, on simulated time.
+//! POP consumers hold messages while topics, groups and brokers change. Runs in simulated time.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::simulated::SimWorld;
 use crate::support::{Client, stop};
 use crate::test_cluster::TestCluster;
 
-/// Longer than the time whose acknowledgements a killed broker may forget.
+/// Longer than the period whose acks a killed broker may lose.
 const PERSIST_WAIT: Duration = Duration::from_secs(6);
 
 async fn send_all(client: &Client, bodies: &[&str]) {
@@ -187,7 +187,8 @@ async fn acknowledgements_recreate_nothing() {
     stop(broker).await;
 }
 
-/// RocketMQ's proxy differs from RocketMQ's client in these three points.
+/// RocketMQ's proxy differs from its client: it queries the group first, sends a zero or no `bornTime`, and appends a
+/// field to receipts.
 #[tokio::test(start_paused = true)]
 async fn rocketmqs_proxy_is_served() {
     let world = SimWorld::new();
@@ -268,7 +269,7 @@ async fn a_change_of_leaders_keeps_the_end_of_a_pop_whatever_the_consumers_clock
     send_all(&cluster.client(0), &["a"]).await;
     let params = PopParams { tags: "other", wait: Duration::from_secs(5), ..POP_ALL };
     for (ahead_ms, expected_ms) in [(0, 5_000), (1_000, 5_000), (10_000, 5_000), (-1_000, 4_000)] {
-        // The consumer asks the leader, the next leader, and the third replica.
+        // The consumer polls the leader, the next leader, and the third replica.
         for distance in 0..3 {
             let leader = cluster.leader().await;
             let client = cluster.client((leader + distance) % 3);

@@ -299,7 +299,7 @@ async fn a_consumer_whose_heartbeat_is_late_is_queried_for_its_subscription() {
 async fn the_leader_queries_the_consumer_of_a_forwarded_pull_for_its_subscription() {
     let cluster = TestCluster::start(&[]).await;
     cluster.transfer_leader_to(0).await;
-    // The replicas announce their addresses to each other.
+    // Wait until the replicas have exchanged their addresses.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     let (bystander, at_leader, at_follower) = (cluster.client(1), cluster.client(0), cluster.client(1));
     at_leader.send("TopicA", 0, "a", "").await;

@@ -1,4 +1,4 @@
-//! A topic that is deleted with `purge=true` leaves nothing to the next topic of its name, and that one loses nothing.
+//! After a topic is deleted with `purge=true`, a new topic of that name inherits no message and loses none of its own.
 
 use futures_util::future::join_all;
 use protocol::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
@@ -16,12 +16,12 @@ use crate::test_cluster::TestCluster;
 use crate::timers::send_timer;
 use crate::transactions::{COMMIT, bodies, end_request, end_transaction, open_transactions, send_half};
 
-/// Level 2 waits for ten minutes, and nothing expires.
+/// Delay level 2 is ten minutes, and no segment expires.
 const LEVELS: [(&str, &str); 2] = [("messageDelayLevel", "1s 10m"), ("fileReservedTime", "72")];
-/// What consumers get of `send_waiting(.., "new", ..)`.
+/// The bodies that `send_pending(.., "new", ..)` produces.
 const NEW_BODIES: [&str; 3] = ["new-half", "new-level", "new-timer"];
 
-/// Returns the remark of the response.
+/// Deletes a topic with `purge=true`, and returns the response's remark.
 async fn purge(client: &Client, topic: &str) -> String {
     let request = RemotingCommand::request(RequestCode::DeleteTopicInBroker).with_ext("topic", topic);
     let response = client.call(request.with_ext("purge", "true")).await;
@@ -29,7 +29,7 @@ async fn purge(client: &Client, topic: &str) -> String {
     response.remark.unwrap_or_default()
 }
 
-/// Sends TopicA a message with a level and a timer, which wait for ten minutes, and a half message, which it returns.
+/// Sends TopicA a delay-level message and a timer, both due in ten minutes, and a half message, which it returns.
 async fn send_pending(client: &Client, name: &str, now_ms: i64) -> SendResult {
     let level = format!("{name}-level");
     client.send("TopicA", 0, &level, &format!("UNIQ_KEY\u{1}{level}\u{2}DELAY\u{1}2\u{2}")).await;
@@ -37,7 +37,7 @@ async fn send_pending(client: &Client, name: &str, now_ms: i64) -> SendResult {
     send_half(client, "TopicA", 0, &format!("{name}-half"), "").await
 }
 
-/// Lets messages wait for a TopicA that is then purged, and for the next one. Returns the two half messages.
+/// Sends pending messages to TopicA, purges and recreates it, and sends more. Returns the old and the new half message.
 async fn recreate(client: &Client, now_ms: i64) -> [SendResult; 2] {
     let old = send_pending(client, "old", now_ms).await;
     assert_eq!(purge(client, "TopicA").await, "");
@@ -45,10 +45,10 @@ async fn recreate(client: &Client, now_ms: i64) -> [SendResult; 2] {
     [old, send_pending(client, "new", now_ms).await]
 }
 
-/// Commits the half messages, and returns all that TopicA has when the others are due.
+/// Commits the half messages, waits until the delayed ones are due, and returns all bodies of TopicA.
 async fn commit_and_collect(client: &Client, half_messages: &[SendResult]) -> Vec<String> {
     for half in half_messages {
-        // Retention may have deleted a purged one.
+        // Ignore the result: retention may have deleted a purged half message.
         end_transaction(client, half, COMMIT).await;
     }
     sleep_secs(610).await;
@@ -172,7 +172,7 @@ async fn purged_messages_stay_purged_when_retention_passes_them_and_their_purge(
     for has_timer_files in [true, false] {
         let (mut world, broker, client) = SimWorld::start_serving(&RETENTION_KEYS).await;
         let store = &broker.parts().store;
-        // Only a move ends the purged transaction here.
+        // This transaction is never checked, so only the move of pending messages can end it.
         let immune = "CHECK_IMMUNITY_TIME_IN_SECONDS\u{1}3600\u{2}";
         let unchecked = send_half(&client, "TopicA", 0, "unasked", immune).await;
         let [old, new] = recreate(&client, world.now_plus_ms(0)).await;
@@ -202,7 +202,7 @@ async fn a_log_that_has_lost_a_purge_discards_no_message_at_the_same_positions()
     fill(&world.client(), &broker.parts().store, 1).await;
     purge(&world.client(), "TopicA").await;
     stop(broker).await;
-    // The tables are those from after the purge, and the log is from before it.
+    // Combine the metadata from after the purge with the log from before it.
     earlier.remove_dir_all("/store/config".as_ref()).expect("there were tables");
     copy_dir(&*world.disk, &*earlier, "/store/config".as_ref());
     world.disk = earlier;

@@ -112,7 +112,7 @@ async fn more_topics_than_a_frame_has_space_for_are_registered_compressed() {
     let topic_config_list = (0..20_000).map(named).collect();
     let body = CreateTopicListRequestBody { topic_config_list }.encode();
     let request = RemotingCommand::request(RequestCode::UpdateAndCreateTopicList).with_body(body);
-    // On a slow machine the answer may be a timeout; what counts is the registration at the name server.
+    // On a slow machine the request may time out. Only the registration matters.
     node.client().call(request).await;
     let header =
         |request: &RemotingCommand| request.header::<RegisterBrokerRequestHeader>().expect("a header");
@@ -134,7 +134,7 @@ async fn of_many_topics_only_the_changed_ones_are_registered_where_the_name_serv
         RecordingNameServer::listen_on(&world.host(CLIENT), &format!("{CLIENT}:9876"));
     let broker = world.start(&[("namesrvAddr", &address)]).await;
     let client = world.client();
-    // The numbers of topics in the registrations since the last call.
+    // The topic count of each registration since the last call.
     let registered = || -> Vec<usize> {
         let body = |request: RemotingCommand| RegisterBrokerBody::decode(&request.body).expect("a body");
         let bodies = std::mem::take(&mut *names.requests.lock()).into_iter().map(body);
@@ -165,7 +165,7 @@ async fn of_many_topics_only_the_changed_ones_are_registered_where_the_name_serv
     stop(broker).await;
 }
 
-/// All topics under a new version would undo `wipeWritePerm`.
+/// A full registration under a new data version would undo `wipeWritePerm`.
 #[tokio::test(start_paused = true)]
 async fn a_new_version_comes_only_with_the_changed_topics_however_few_a_broker_has() {
     let world = SimWorld::new();
@@ -174,7 +174,7 @@ async fn a_new_version_comes_only_with_the_changed_topics_however_few_a_broker_h
     names.supports_incremental.store(true, Ordering::Relaxed);
     let broker = world.start(&[("namesrvAddr", &address)]).await;
     let client = world.client();
-    // Changes without a pause, across the moment at which all topics are due.
+    // Create topics continuously while the periodic full registration falls due.
     tokio::time::sleep(Duration::from_millis(29_900)).await;
     let settled = names.requests.lock().len() - 1;
     for number in 0..100 {

@@ -1,4 +1,4 @@
-//! A replica that returns with an empty store, or with an earlier one, votes again without a command.
+//! A replica that returns with an empty or outdated store becomes a voter again without operator action.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::standbys::{is_ready, remove_replica, start_with_standbys, status};
 use crate::support::{send_request, wait_until_async};
 use crate::test_cluster::{TestCluster, host, stored_bodies};
 
-/// Long enough for any rejoining here.
+/// Long enough for any rejoin in these tests.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// A group of so many voters that n0 leads, with the message "first".
+/// Starts a Raft group of `size` voters with leader n0 and the message "first".
 async fn start_group(size: usize, extra: &[(&'static str, &'static str)]) -> TestCluster {
     let mut cluster = TestCluster::start(extra).await;
     cluster.transfer_leader_to(0).await;
@@ -42,7 +42,7 @@ async fn send(cluster: &TestCluster, body: &str) {
     cluster.client(cluster.leader().await).send("TopicA", 0, body, "").await;
 }
 
-/// Restarts a replica on this volume, or on an empty one. Returns the volume that it had.
+/// Restarts a replica on this volume, or on an empty one. Returns its old volume.
 async fn restart_on(cluster: &mut TestCluster, number: usize, volume: Option<Arc<MemDisk>>) -> Arc<MemDisk> {
     cluster.stop_replica(number).await;
     let before = cluster.swap_disk(number, volume.unwrap_or_else(|| Arc::new(MemDisk::new())));
@@ -50,7 +50,7 @@ async fn restart_on(cluster: &mut TestCluster, number: usize, volume: Option<Arc
     before
 }
 
-/// Whether the log of `asked` names the store that `number` runs on.
+/// Whether `observer`'s log records the store that replica `number` runs on.
 fn knows_store(cluster: &TestCluster, observer: usize, number: usize) -> bool {
     let log = |number: usize| cluster.replica(number).broker.parts().raft_log().expect("a replica");
     log(observer).store_of(number as u64) == Some(log(number).store_identity())
@@ -236,7 +236,7 @@ async fn the_store_of_another_group_is_not_taken_in() {
     assert_eq!(classic.client().call(send_request("TopicA", 0, "other", "")).await.code, 0);
     classic.stop().await;
     let all = cluster.peers.clone();
-    // First it has the records of a classic store, then a group of its own.
+    // The store first has a classic broker's records, and then a Raft group of its own.
     for peers in [all.clone(), format!("n2-{}:40911", host(2))] {
         cluster.peers = peers;
         cluster.start_replica(2).await;

@@ -26,7 +26,7 @@ fn assert_refused(response: &RemotingCommand) {
     assert!(remark.contains("authenticationEnabled=true") && remark.contains("openToAll=true"), "{remark}");
 }
 
-/// Whether the port for slaves sends anything to one on this network.
+/// Whether the HA port sends any data to a slave on this network.
 async fn replicates_to(network: &Network) -> bool {
     let Ok(stream) = network.connect(&port(10912)).await else { return false };
     let (mut reader, mut writer) = stream.into_split();
@@ -89,7 +89,7 @@ fn proxy_header(client: &str) -> bytes::BytesMut {
     format!("PROXY TCP4 {client} {MASTER} 5000 10911\r\n").as_str().into()
 }
 
-/// The response to a request that a balancer on the host `proxy` passes on for `client`.
+/// The response to a request that a load balancer on host `proxy` forwards for `client`.
 async fn through_proxy(proxy: &Network, client: &str, request: &RemotingCommand) -> String {
     let mut bytes = proxy_header(client);
     protocol::frame::encode(request, &mut bytes);

@@ -114,7 +114,7 @@ async fn with_certificates_a_slave_follows_and_an_untrusted_peer_gets_nothing_of
     let directory = Arc::new(TempDir::new().expect("a directory"));
     let follower = slave_in(&directory, &names, &keys).await;
     wait_until_caught_up(&first, &follower).await;
-    // The report of a slave with an empty log.
+    // An empty slave's first offset report, in plaintext.
     let port = first.broker.identity().ha_address.port();
     assert_eq!(plaintext_response(&Network::Tcp, &format!("127.0.0.1:{port}"), &[0; 8]).await, b"");
     // A slave with certificates of another authority.
@@ -159,7 +159,7 @@ async fn a_slave_that_is_ahead_is_refused_and_nothing_is_cut() {
     wait_until_caught_up(&first, &follower).await;
     first.stop().await;
     let ahead = log_end(&follower);
-    // A master with an empty disk takes its place.
+    // A master with an empty disk replaces the first one.
     let other = master(&names, "ASYNC_MASTER", &[]).await;
     send_many(&other, "T", 3).await;
     let ha = other.broker.identity().ha_address;
@@ -186,7 +186,7 @@ async fn a_master_that_lost_its_tail_and_kept_writing_is_not_followed() {
     wait_until_caught_up(&first, &follower).await;
     let short = log_end(&first);
     first.stop().await;
-    // The store as the power cut will leave it.
+    // Snapshot the store, to simulate a later power cut.
     let copy = TempDir::new().expect("a directory");
     copy_directory(&master_directory.path().join("store"), &copy.path().join("store"));
     let first = start_in(&master_directory, &master_keys).await;
@@ -263,7 +263,7 @@ async fn a_foreign_log_is_not_joined_to_ours() {
     wait_until_caught_up(&first, &follower).await;
     let own = log_end(&follower);
     let directory = follower.stop().await;
-    // A master whose log is longer than ours, and has no record where ours ends.
+    // A master whose log is longer than the slave's, and has no record where the slave's ends.
     let foreign = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = foreign.local_addr().expect("an address").to_string();
     let follower = slave_in(&directory, &names, &[("haMasterAddress", &address)]).await;
@@ -421,7 +421,7 @@ async fn a_slave_refuses_sends_and_serves_consumers_when_its_master_is_gone() {
     let response = at_slave.call_with(RequestCode::QueryConsumerOffset, &query).await;
     assert_eq!(offset(response.code, &response), Some(7));
     let directory = follower.stop().await;
-    // The fetched tables are in the slave's files: as a master it continues from them.
+    // The slave has persisted the fetched metadata, and continues from it as a master.
     let promoted = start_in(&directory, &[]).await;
     let response = promoted.client().call_with(RequestCode::QueryConsumerOffset, &query).await;
     assert_eq!(offset(response.code, &response), Some(7));
@@ -429,8 +429,8 @@ async fn a_slave_refuses_sends_and_serves_consumers_when_its_master_is_gone() {
     promoted.stop().await;
 }
 
-/// A group commits 8 of 10 messages at the slave. Meanwhile the master does `away` without its slave. Returns the group's offset at
-/// the master afterwards.
+/// While the master is down, a group commits 8 of 10 messages at the slave, and `while_away` changes the master's
+/// store. Returns the group's offset at the returned master.
 async fn offset_after_master_returns(
     while_away: impl AsyncFnOnce(Arc<TempDir>) -> Arc<TempDir>,
 ) -> Option<i64> {
@@ -523,7 +523,8 @@ async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
     let empty = start(&keys).await;
     send_many(&empty, "T", 1).await;
     empty.client().register_consumer("c1", "G", "T", "*").await;
-    // A hand-over shows that the slave has talked to the new master, and a second one that it has finished that round.
+    // The first forwarded commit shows that the slave has reached the new master, and the second that it has finished
+    // that sync round.
     for queue in [1, 2] {
         assert_eq!(at_slave.commit("G", "T", queue as i32, 0).await, 0);
         wait_until("the master has it", || {
@@ -536,7 +537,7 @@ async fn a_master_that_returns_on_an_empty_disk_leaves_its_slave_the_tables() {
     empty.stop().await;
 }
 
-/// Sends ten messages to a store that was a slave's, and returns where a consumer at this offset continues.
+/// Promotes a slave's store and sends ten messages. Returns the code and next offset of a pull at `offset`.
 async fn continued_after_takeover(directory: &Arc<TempDir>, offset: i64) -> (i32, i64) {
     let promoted = start_in(directory, &[]).await;
     send_many(&promoted, "T", 10).await;
@@ -645,7 +646,7 @@ async fn a_consumer_far_behind_is_sent_to_a_slave_and_comes_back_when_it_has_cau
         .await;
     let (at_master, at_slave) = (first.client(), follower.client());
     assert_eq!(at_master.pull("G", "T", 0, 0).await.suggested_broker_id, 0, "all of it is in memory");
-    // Some twenty messages are in memory, and a pull gets eight of the others.
+    // About twenty messages count as in memory, and a pull of older ones returns eight.
     set_memory_span(&first, log_end(&first) / 5);
     set_memory_span(&follower, log_end(&first) / 5);
     let slow = at_master.pull("G", "T", 0, 0).await;
@@ -695,7 +696,7 @@ async fn a_slow_group_is_sent_to_its_configured_broker_unless_slaves_may_not_be_
         assert_eq!(client.pull("G", "T", 0, 0).await.suggested_broker_id, when_fast);
         set_memory_span(&node, 1);
         assert_eq!(client.pull("G", "T", 0, 0).await.suggested_broker_id, when_slow);
-        // No message is left to read, so that the group is not slow.
+        // With no backlog left, the group does not count as slow.
         assert_eq!(client.pull("G", "T", 0, 20).await.suggested_broker_id, when_fast);
         node.stop().await;
     }

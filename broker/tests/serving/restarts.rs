@@ -1,4 +1,4 @@
-//! What a broker keeps over a restart, and what prevents its start.
+//! What survives a broker restart, and what prevents a start.
 
 use crate::support::{properties, start, start_in, try_start_in, wait_until};
 use crate::test_cluster::TestCluster;
@@ -10,8 +10,8 @@ use protocol::header::DeleteTopicRequestHeader;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// A copy of a running broker's store can have a log that is older than its tables. A group that kept its offset would miss the
-/// next messages.
+/// A copy of a running broker's store can have a log that is older than its metadata. A group that kept its offset
+/// would miss the next messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_never_starts_past_the_end_of_its_queue() {
     let node = start(&[]).await;
@@ -120,7 +120,7 @@ async fn a_replica_that_lost_its_queues_follows_a_topic_that_was_made_again() {
         let _ = disk.remove(&root.join(file));
     }
     cluster.start_replica(follower).await;
-    // The first message of the new topic follows the deletion, not the messages of the old one.
+    // The new topic's queue starts at 0, not after the old topic's messages.
     cluster.client(leader).send("TopicA", 0, "new", "").await;
     wait_until("the follower has the message", || {
         cluster.replica(follower).broker.parts().store.max_offset("TopicA", 0) == 1

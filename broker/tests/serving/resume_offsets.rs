@@ -1,4 +1,4 @@
-//! Where a group continues after queues were added, after a reset, and after it sent a message back.
+//! Where a consumer group resumes after queues were added, after a reset, and after a send-back.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::pop_support::{
 use crate::simulated::SimWorld;
 use crate::support::{Client, consumer_heartbeat, reset_header, stop, wait_until, wait_until_async};
 
-/// Leaves a queue with three messages, behind an expired one: a new group begins at its end.
+/// Leaves three messages after an expired one in a queue, so that a new group starts at the end.
 async fn fill_old_queue(broker: &Broker, client: &Client, queue: i32) {
     client.send("TopicA", queue, "expired", "").await;
     for _ in 0..8 {
@@ -83,7 +83,7 @@ async fn a_group_that_pulls_starts_an_added_queue_at_its_first_message_and_a_new
     client.send("TopicA", 0, "last", "").await;
     for (group, offset, expected_offset) in [("G", 1, Some(1)), ("New", 2, None)] {
         client.register_consumer("c1", group, "TopicA", "*").await;
-        // As every client does, a new group asks before it commits.
+        // Like every client, a new group queries its offset before it commits.
         if expected_offset.is_none() {
             client.query_offset(group, "TopicA", None).await;
         }
@@ -145,7 +145,7 @@ async fn a_group_without_offsets_pops_every_message_since_the_log_has_lost_its_e
     for _ in 0..3 {
         client.send("TopicA", 0, "w", "").await;
     }
-    // The queue has passed the offset that showed the loss, and a kill must not hide it.
+    // The queue has grown past the offset that revealed the loss. A kill must not hide the loss.
     world.kill(broker).await;
     let (broker, client) = (world.start(&[]).await, world.client());
     assert_eq!(pop_from_end(&world, &client, POP_ALL).await, ["x", "y", "z", "w", "w", "w"]);
@@ -163,7 +163,7 @@ async fn a_reset_outlives_lost_responses_and_restarts_until_the_consumer_has_mov
         0
     );
     world.kill(broker).await;
-    // The offset of each pull, its code, and where it continues.
+    // Each pull's offset, expected code and next offset.
     for pulls in [[(1, 21, 0), (1, 21, 0)], [(1, 21, 0), (0, 0, 1)], [(1, 19, 1), (1, 19, 1)]] {
         let broker = world.start(&[]).await;
         let client = world.client();
@@ -176,7 +176,6 @@ async fn a_reset_outlives_lost_responses_and_restarts_until_the_consumer_has_mov
     }
 }
 
-/// A new member of the group G.
 async fn broadcasting_member(world: &SimWorld, id: &str, consume_type: ConsumeType) -> Client {
     let (member, mut heartbeat) = (world.client(), consumer_heartbeat(id, "G", "TopicA", "*", 1));
     heartbeat.consumer_data_set[0].message_model = MessageModel::Broadcasting;
@@ -289,7 +288,7 @@ async fn cloned_offsets_replace_a_pending_reset_and_the_deliveries_of_pops() {
 async fn a_message_that_a_group_with_a_long_name_sends_back_is_stored_or_refused() {
     let (_world, broker, client) = SimWorld::start_serving(&[]).await;
     client.send("TopicA", 0, "a", "").await;
-    // The prefixes have 7 and 5 characters, and a topic at most 255.
+    // The prefixes have 7 and 5 characters, and a topic name at most 255.
     for (length, delay_level, is_stored) in
         [(248, 1, true), (249, 1, false), (250, -1, true), (251, -1, false)]
     {

@@ -1,4 +1,5 @@
-//! Retention deletes no message that waits: it moves forward in the log, or sends are refused. On simulated time, but for the slave.
+//! Retention never deletes a pending message: the broker moves it forward in the log, or refuses sends. All but the
+//! slave's test run in simulated time.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 const LEVEL_2: &str = "DELAY\u{1}2\u{2}";
 const DELETE_ANY_HOUR: (&str, &str) =
     ("deleteWhen", "00;01;02;03;04;05;06;07;08;09;10;11;12;13;14;15;16;17;18;19;20;21;22;23");
-/// Segments expire at once, and level 2 is long.
+/// Segments expire immediately, and delay level 2 is ten minutes.
 pub const RETENTION_KEYS: [(&str, &str); 7] = [
     DELETE_ANY_HOUR,
     ("fileReservedTime", "0"),
@@ -57,7 +58,8 @@ fn position(sent: &SendResult) -> u64 {
     OffsetMessageId::parse(&sent.id).expect("an offset message id").physical_offset
 }
 
-/// Sends ordinary messages, slowly enough for retention, until the log has grown by so many segments. None may be refused.
+/// Sends ordinary messages, slowly enough for retention, until the log has grown by `segments`. Panics if one is
+/// refused.
 pub async fn fill(client: &Client, store: &MessageStore, segments: u64) {
     let (end, body) = (store.commit_log_max() + segments * store.segment_bytes(), store.segment_bytes() / 10);
     while store.commit_log_max() < end {
@@ -84,7 +86,7 @@ fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{n:03}")).collect()
 }
 
-/// Sends one message of each kind that waits for ten minutes, and some whose wait ends early. Returns two half messages.
+/// Sends pending messages of each kind, due in ten minutes, and a timer that it recalls. Returns two half messages.
 pub async fn send_each_kind(client: &Client, now_ms: i64) -> [SendResult; 2] {
     client.send("TopicA", 0, "retry", "").await;
     send_back(client).await;
@@ -97,12 +99,12 @@ pub async fn send_each_kind(client: &Client, now_ms: i64) -> [SendResult; 2] {
     [send_half(client, "Paid", 0, "committed", "").await, send_half(client, "Paid", 0, "dropped", "").await]
 }
 
-/// Demands those messages from a log that has lost its first segment.
+/// Asserts that the messages of `send_each_kind` are delivered although the first segment was deleted.
 async fn expect_each_kind(client: &Client, half_messages: &[SendResult; 2]) {
     expect_each_kind_after(client, half_messages, &[]).await;
 }
 
-/// The same from a log that has kept these messages of `TopicA`.
+/// Like `expect_each_kind`, for a log that still has the `retained` messages of `TopicA`.
 pub async fn expect_each_kind_after(
     client: &Client,
     [committed, dropped]: &[SendResult; 2],
@@ -131,7 +133,7 @@ async fn pending_messages_outlive_expiry_and_a_full_disk_again_and_again() {
         sleep_secs(10).await;
         assert!(store.commit_log_min() > segments / 2 * SEGMENT_BYTES, "retention continues: {retention:?}");
         world.kill(broker).await;
-        // The log alone has everything.
+        // The log alone must be enough to recover.
         world.disk.remove_dir_all("/store/timers".as_ref()).expect("there were timers");
         let broker = world.start(&keys).await;
         expect_each_kind(&world.client(), &half_messages).await;
@@ -214,7 +216,7 @@ async fn a_level_keeps_its_order_when_only_its_head_has_moved() {
     let keys = [&RETENTION_KEYS[..], &[LONG_RETENTION]].concat();
     let broker = world.start(&keys).await;
     let (client, store) = (world.client(), &broker.parts().store);
-    // Earlier timers keep the moved messages waiting.
+    // Timers that are due earlier delay the moved messages.
     for n in 0..5_000 {
         send_timer(&client, &n.to_string(), world.now_plus_ms(500_000)).await;
     }
@@ -271,7 +273,7 @@ async fn a_disk_full_of_pending_messages_refuses_sends_delivers_all_and_recovers
         let (client, store) = (world.client(), &broker.parts().store);
         let mut count = 0;
         loop {
-            // Timers are due in no order, so no segment becomes free by itself.
+            // The due times are shuffled, so no segment becomes free by itself.
             let timer = format!("TIMER_DELAY_SEC\u{1}{}\u{2}", 600 + count * 37 % 100);
             let response = client
                 .call(send_request("Later", 0, &"x".repeat(10_000), if is_timer { &timer } else { LEVEL_2 }))
@@ -309,7 +311,7 @@ async fn a_burst_between_two_checks_of_the_disk_leaves_space_for_a_move() {
     stop(broker).await;
 }
 
-/// Lets another program leave so many bytes of a disk, and sends until the log takes no more.
+/// Shrinks the disks to `free_bytes` of free space, and sends until a send is refused.
 async fn exhaust_disks(client: &Client, disks: &[&MemDisk], free_bytes: u64, body_bytes: usize) {
     for disk in disks {
         disk.set_capacity(Some(disk.space("/".as_ref()).expect("measured").used + free_bytes));
@@ -356,7 +358,7 @@ async fn a_group_with_less_than_a_free_segment_frees_itself_although_the_oldest_
     }
 }
 
-/// The properties of a delayed message by its number: timers that are due in order, timers in no order, and a level.
+/// Delay properties by message number: timers in due order, shuffled timers, and a delay level.
 const DELAYS: [fn(u64) -> String; 3] = [
     |_| "TIMER_DELAY_SEC\u{1}60\u{2}".to_owned(),
     |number| format!("TIMER_DELAY_SEC\u{1}{}\u{2}", 60 + number * 37 % 60),
@@ -365,7 +367,7 @@ const DELAYS: [fn(u64) -> String; 3] = [
 const SMALL_SEGMENTS: [(&str, &str); 2] =
     [("mappedFileSizeCommitLog", "1048576"), ("messageDelayLevel", "1s 1m")];
 
-/// Sends delayed messages until one is refused. Returns whether all of them arrive, and sends are accepted again.
+/// Sends delayed messages until one is refused. Fails unless all are delivered and sends are accepted again.
 async fn check_recovery_from_full_disk(
     client: &Client,
     store: &MessageStore,
@@ -396,7 +398,7 @@ async fn check_recovery_from_full_disk(
 #[tokio::test(start_paused = true)]
 async fn a_small_disk_full_of_delayed_messages_delivers_them_and_recovers() {
     let mut stuck = Vec::new();
-    // The reserve takes the space of one segment.
+    // The space reserve takes one segment.
     for quarters in [16, 19, 22, 25, 32, 43, 60] {
         for delay in DELAYS {
             let world = world_with_disk_of(quarters);
@@ -434,7 +436,7 @@ async fn a_group_whose_small_disks_are_full_of_delayed_messages_delivers_them_an
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_takes_no_further_segment_below_its_limit_deletes_only_then_and_refuses_no_send() {
     for has_timer in [false, true] {
-        // Three segments and the reserve are 81 % of it.
+        // Three segments and the reserve fill 81 % of the disk.
         let mut world = SimWorld::new();
         let disk = MemDisk::with_clock(Arc::clone(world.runtime.clock()));
         disk.set_capacity(Some(5_200_000));
@@ -483,7 +485,7 @@ async fn an_index_rebuild_that_meets_a_full_disk_continues_when_there_is_space()
     stop(broker).await;
 }
 
-/// A disk with the log of this store up to a position in its second segment, as a crash leaves it.
+/// A simulation whose disk has this store's log up to `position` in the second segment, as after a crash.
 fn world_with_log_before(store: &MessageStore, position: u64) -> SimWorld {
     let world = SimWorld::new();
     world.disk.create_dir_all("/store/config".as_ref()).expect("a root directory");
@@ -582,7 +584,7 @@ async fn a_popped_message_is_kept_for_its_redelivery_and_not_for_ever() {
     }
 }
 
-/// Disks at the limits of the default configuration.
+/// The default disk watermarks and retention time.
 const DISK_LIMITS: [(&str, &str); 3] =
     [LONG_RETENTION, ("diskSpaceCleanForciblyRatio", "85"), ("diskSpaceWarningLevelRatio", "90")];
 const RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -780,7 +782,7 @@ async fn a_disk_full_of_pop_retries_dead_letters_the_oldest_and_takes_sends() {
     stop(broker).await;
 }
 
-/// A broker with a small disk, and a lite group that gets all these messages.
+/// Starts a broker with a small disk and a wildcard lite group, and sends these messages.
 async fn serving_lite(keys: &[(&str, &str)], bodies: &[&str]) -> (SimWorld, Broker, Client) {
     let world = world_with_disk_of(64);
     let broker = world.start(&[&RETENTION_KEYS[..], &lite::LMQ_ENABLED, keys].concat()).await;
@@ -967,7 +969,7 @@ async fn a_slave_keeps_pending_messages_until_its_master_has_moved_them() {
     fill(&client, &master.broker.parts().store, 1).await;
     wait_until("it pins the slave's log", || store.pinned_before().is_some()).await;
     assert_eq!(store.commit_log_min(), 0);
-    // The slave asks with its next request for the master's tables.
+    // The slave requests the move with its next metadata fetch.
     let deleted = async {
         while store.commit_log_min() == 0 {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! Messages that POP consumers had not acknowledged at the RocketMQ broker that wrote the store.
+//! Redelivery of POP messages that were unacked when the store was migrated from RocketMQ.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::test_cluster::TestCluster;
 
 const REVIVE: &str = "rmq_sys_REVIVE_LOG_DefaultCluster";
 const INVISIBLE_MS: i64 = 60_000;
-/// Longer than the broker takes to notice a record and to wait for its acknowledgements.
+/// Longer than the broker takes to read a revive record and to wait for its acks.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// Pops what is there, and acknowledges it.
@@ -30,7 +30,7 @@ async fn pop_and_ack(client: &Client, now_ms: i64, group: &'static str) -> Vec<P
     messages
 }
 
-/// The groups `G` and `H` have their offsets after m0 to m5, as RocketMQ has them after the delivery.
+/// Sends m0 to m5 and moves the offsets of groups `G` and `H` past them, as RocketMQ does on delivery.
 async fn fill(client: &Client, now_ms: i64) {
     create_topic(client, "TopicA", 1).await;
     for number in 0..6 {
@@ -75,11 +75,11 @@ async fn pop_at_rocketmq(store: &MessageStore, now_ms: i64) {
     put_revive_record(store, now_ms, ("ck", "TopicA"), &checkpoint).await;
     put_revive_record(store, now_ms, ("ack", "TopicA"), r#""ao":2"#).await;
     put_revive_record(store, now_ms, ("bAck", "TopicA"), r#""ao":-1,"aol":[4]"#).await;
-    // This one belongs to another pop.
+    // This ack belongs to another pop.
     put_revive_record(store, now_ms - 1, ("ack", "TopicA"), r#""ao":5"#).await;
 }
 
-/// Copies a message of `TopicA` to a retry topic. With another body, it is one whose original has expired.
+/// Copies a message of `TopicA` to a retry topic. A different `body` simulates a retry whose original has expired.
 async fn put_retry(store: &MessageStore, topic: &str, offset: u64, body: Option<&str>) {
     let bytes = store.message_in_queue("TopicA", 0, offset).expect("read").expect("a message");
     let original = MessageView::parse(&bytes).expect("a record");
@@ -229,7 +229,8 @@ async fn a_retry_topic_belongs_to_the_group_that_has_an_offset_in_it() {
     stop(broker).await;
 }
 
-/// Founds the group on a store with m1 in a retry topic and m3 and m5 in flight, and lets their invisible time pass.
+/// Bootstraps a Raft group on a store with m1 in a retry topic and m3 and m5 in flight, and lets their invisible time
+/// pass.
 async fn bootstrap_group(cluster: &mut TestCluster) {
     let node = cluster.start_classic(0).await;
     fill(&node.client(), cluster.now_ms()).await;

@@ -1,4 +1,4 @@
-//! What an administrator has revoked stays revoked, whatever the brokers' files say.
+//! A user, password or rule that an administrator has revoked stays revoked, whatever the brokers' config files say.
 
 use std::path::Path;
 
@@ -17,9 +17,9 @@ const FILE: &str = "/conf/plain_acl.yml";
 const ACCOUNT: &str =
     "accounts:\n- accessKey: shop-app\n  secretKey: old-secret\n  topicPerms: [a=PUB, b=PUB, c=PUB]\n";
 
-/// A Raft group that has migrated the account `shop-app`, and a client of its administrator at the leader, replica 0.
+/// Starts a Raft group that migrates the account `shop-app`. Returns an admin client at the leader, n0.
 async fn migrated() -> (TestCluster, Client) {
-    // The test's own requests for the status and for a leadership transfer are not signed.
+    // The test's own status and leadership transfer requests are unsigned.
     let unsigned =
         format!("{},{}", RequestCode::RaftStatus.number(), RequestCode::RaftTransferLeader.number());
     let unsigned: &str = unsigned.leak();
@@ -50,7 +50,7 @@ fn write_accounts(cluster: &TestCluster, replica: usize, text: &str) {
     replace_file(cluster.disk(replica), Path::new(FILE), text.as_bytes()).expect("written");
 }
 
-/// The remark of the success, or that of the refusal.
+/// Deletes a user. Returns the response's remark, as an error if the request was refused.
 async fn delete_user(admin: &Client, name: &str) -> Result<String, String> {
     let response = admin
         .call_with(RequestCode::AuthDeleteUser, &UserRequestHeader { username: Some(name.into()) })
@@ -150,7 +150,7 @@ async fn an_initial_user_can_be_deleted_as_soon_as_its_line_is_gone() {
         let client = Client::signed(&broker.local_addr().to_string(), "broker", "broker-secret");
         assert!(delete_user(&client, "admin").await.is_err_and(|refusal| refusal.contains(key)));
         std::fs::write(&file, "").expect("written");
-        // A key of the command line is there again at the next start.
+        // A key from the command line would recreate the user at the next start.
         assert_eq!(delete_user(&client, "admin").await.is_ok(), is_from_file);
         stop(broker).await;
     }

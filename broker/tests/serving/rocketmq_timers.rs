@@ -13,7 +13,7 @@ use crate::simulated::SimWorld;
 use crate::support::stop;
 use crate::timers::{delivered, send_timer};
 
-/// Leaves a store with these timer messages, each a body, a TIMER_OUT_MS and more properties, and with this checkpoint.
+/// Writes a store with these timers (body, `TIMER_OUT_MS`, extra properties) and this timer checkpoint.
 async fn write_store(world: &SimWorld, timers: &[(&str, i64, &str)], (read_ms, offset): (i64, i64)) {
     let broker = world.start(&[]).await;
     create_topic(&world.client(), "TopicA", 1).await;

@@ -1,4 +1,5 @@
-//! A request fails in the way that is safe in the client that sent it.
+//! Some client libraries misread error responses, so the broker fails each request in the way that is safe for its
+//! client.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ fn with_client_version((language, version): ClientVersion, request: RemotingComm
     RemotingCommand { language, version, ..request }
 }
 
-/// The code of the response; `None` without one.
+/// The response code, or `None` if the broker withholds its response for 20 s.
 async fn code(client: &Client, library: ClientVersion, request: RemotingCommand) -> Option<i32> {
     let response = timeout(Duration::from_secs(20), client.call(with_client_version(library, request))).await;
     response.ok().map(|response| response.code)
@@ -50,7 +51,7 @@ fn members() -> RemotingCommand {
     RemotingCommand::request(RequestCode::GetConsumerListByGroup).with_ext("consumerGroup", "G")
 }
 
-/// A group that n0 leads, and the position of its one message.
+/// Starts a Raft group with leader n0 and one message, and returns that message's log position.
 async fn start() -> (TestCluster, i64) {
     let cluster = TestCluster::start(&[]).await;
     cluster.transfer_leader_to(0).await;

@@ -1,4 +1,4 @@
-//! Send limits. One byte a second lets one send pass and refuses all later ones, however slow the machine is.
+//! Send limits. A limit of one byte per second admits one send and refuses all later ones, however slow the machine is.
 
 use bytes::BytesMut;
 use protocol::header::SendMessageRequestHeader;

@@ -1,5 +1,5 @@
-//! A client that gets no answer sends again with the same unique key. A send that the broker knows to be such a retry is stored once.
-//! Every other send is stored.
+//! A client that gets no response retries with the same unique key. The broker deduplicates a send that it knows to be
+//! such a retry, and stores every other send.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::test_cluster::{CLIENT_HOST, TestCluster, host, stored_bodies};
 use crate::timers::{delivered, recall, send_timer};
 use crate::transactions::{COMMIT, ROLLBACK, end_transaction};
 
-/// A send of a message with this key, as RocketMQ's clients repeat it: to another queue, and with the current time.
+/// A send with this unique key. As in RocketMQ's clients, each attempt has another queue and a later born time.
 fn request(key: &str, attempt: i32, extra: &str) -> RemotingCommand {
     let mut header = send_header("TopicA", attempt, &format!("UNIQ_KEY\u{1}{key}\u{2}{extra}"));
     header.born_timestamp += i64::from(attempt);
@@ -26,7 +26,7 @@ async fn send(client: &Client, key: &str, attempt: i32) -> SendResult {
     expect_sent(&client.call(request(key, attempt, "")).await)
 }
 
-/// The retry of a client that makes a new id for each send, and says so.
+/// Marks a request as coming from a client that generates a new id for each send.
 fn with_id_per_send(request: RemotingCommand) -> RemotingCommand {
     request.with_ext(trireme_fields::ID_PER_SEND, "1")
 }
@@ -64,7 +64,7 @@ pub fn message_count(cluster: &TestCluster, number: usize) -> u64 {
     (0..4).map(|queue| cluster.replica(number).broker.parts().store.max_offset("TopicA", queue)).sum()
 }
 
-/// Sends these to the leader, which stores them, and loses its power before a client has an answer. Returns the next leader.
+/// The leader stores these sends and loses power before the client gets a response. Returns the next leader.
 async fn lose_responses(cluster: &mut TestCluster, requests: Vec<RemotingCommand>) -> usize {
     let leader = cluster.leader().await;
     let (network, before) = (cluster.memory_network().clone(), message_count(cluster, leader));
@@ -80,7 +80,7 @@ async fn lose_responses(cluster: &mut TestCluster, requests: Vec<RemotingCommand
 
 pub async fn cut_power(cluster: &mut TestCluster, network: &MemoryNetwork, leader: usize) -> usize {
     network.power_off(host(leader));
-    // It goes on in its dark room.
+    // Leak the replica: it keeps running, cut off from the network, and never shuts down cleanly.
     std::mem::forget(cluster.replicas[leader].take());
     cluster.leader().await
 }
@@ -95,7 +95,7 @@ async fn a_message_whose_ack_was_lost_with_the_leader_keeps_its_offset() {
     let again = retry(&client, "lost", 1).await;
     assert_eq!((again.queue, again.offset, message_count(&cluster, next)), (0, 1, 2));
     assert_eq!(stored_bodies(&client).await, ["before", "lost"]);
-    // That was answered. What the program sends now is a new message.
+    // The retry was acknowledged, so a further send with this key is a new message.
     let new = send(&client, "lost", 2).await;
     assert_eq!((new.queue, new.offset, message_count(&cluster, next)), (2, 0, 3));
 }
@@ -108,7 +108,7 @@ async fn an_object_that_a_program_sends_again_and_again_is_stored_each_time() {
     for attempt in 0..3 {
         send(&client, "loop", attempt).await;
     }
-    // Also from another connection, and when several are in progress.
+    // Sends from another connection, and concurrent sends, are stored too.
     let other = cluster.client(leader);
     tokio::join!(send(&client, "loop", 3), send(&client, "loop", 3), send(&other, "loop", 3));
     assert_eq!(message_count(&cluster, leader), 6);
@@ -155,7 +155,7 @@ async fn a_client_that_comes_back_during_its_send_gets_the_offset_of_the_first_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_the_disks_stalled_for_longer_than_a_client_waits_keeps_its_offset() {
-    // A disk that hangs needs threads of its own.
+    // Runs in real time, because a stalled disk blocks threads.
     let cluster = TestCluster::start_local(&[("flushDiskType", "SYNC_FLUSH")]).await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
@@ -204,7 +204,7 @@ async fn messages_of_all_kinds_keep_their_offsets() {
     for request in all(0) {
         first_results.push(expect_sent(&cluster.client(leader).call(request).await));
     }
-    // For the next leader it is as if nothing had been answered.
+    // The next leader cannot know that these sends were acknowledged.
     let next = cut_power(&mut cluster, &network, leader).await;
     let client = cluster.client(next);
     for (request, first) in all(1).into_iter().zip(first_results) {
@@ -214,7 +214,7 @@ async fn messages_of_all_kinds_keep_their_offsets() {
     }
 }
 
-/// The physical offsets in the ids, whose other half names the broker.
+/// The physical offsets in a list of offset message ids, without the broker's address.
 pub fn positions(ids: &str) -> Vec<&str> {
     ids.split(',').map(|id| &id[16..]).collect()
 }
@@ -231,7 +231,7 @@ async fn a_killed_master_knows_what_it_may_not_have_acknowledged() {
     let new = send(&world.client(), "lost", 2).await;
     assert_eq!(new.queue, 2);
     stop(broker).await;
-    // Everything was answered before the stop.
+    // A clean stop leaves no send unacknowledged.
     let broker = world.start(&[]).await;
     assert_eq!(retry(&world.client(), "lost", 3).await.queue, 3);
     stop(broker).await;
@@ -250,10 +250,10 @@ async fn a_killed_leader_that_leads_again_scans_past_its_persisted_position() {
     let mut world = SimWorld::new();
     let broker = world.start(&keys).await;
     let first = send(&world.client(), "lost", 0).await;
-    // The broker saves every two seconds how far its log is applied.
+    // The broker persists its applied position every two seconds.
     tokio::time::sleep(Duration::from_secs(5)).await;
     world.kill(broker).await;
-    // The simulated tasks of a log end during the next wait.
+    // Let the old log's simulated tasks end.
     tokio::time::sleep(Duration::from_millis(1)).await;
     let broker = world.start(&keys).await;
     let again = retry(&world.client(), "lost", 1).await;
@@ -345,7 +345,7 @@ async fn a_retry_is_stored_when_its_first_copy_can_no_longer_be_delivered() {
     expect_sent(&client.call(with_id_per_send(request("recalled", 0, &due))).await);
     tokio::time::sleep(Duration::from_secs(21)).await;
     assert_eq!(delivered(&client, 0).await, ["deleted", "rolled back", "recalled"]);
-    // The answer to a check may be a rollback that is still on its way.
+    // The reply to a transaction check may be a rollback that is still in flight.
     assert_ne!(expect_sent(&client.call(with_id_per_send(half("asked about"))).await).offset, checked.offset);
     stop(broker).await;
 }

@@ -1,4 +1,4 @@
-//! Sending, in all forms.
+//! Sends: request formats, batches, refusals and ordering.
 
 use crate::support::{parse_messages, parse_send_result, send_header, send_request, start, wait_until};
 use bytes::BytesMut;
@@ -206,7 +206,7 @@ async fn many_sends_in_flight_keep_their_order_in_each_queue() {
     node.stop().await;
 }
 
-/// One flag makes a send wait for the disk and for the slave.
+/// One flag makes a send wait for both the disk and the slave, so testing the slave covers both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_with_wait_false_is_acknowledged_no_earlier_than_others() {
     let node = start(&[("brokerRole", "SYNC_MASTER")]).await;

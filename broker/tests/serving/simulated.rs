@@ -1,4 +1,4 @@
-//! One broker and its clients on simulated time, network and disk: hours pass immediately.
+//! One broker and its clients on simulated time, network and disk, where hours pass instantly.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -19,7 +19,7 @@ pub const START_MS: i64 = 1_767_225_600_000;
 pub const MASTER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
-/// The parts of a machine that a broker needs.
+/// The simulated environment of a broker.
 pub struct SimWorld {
     pub runtime: Runtime,
     pub network: MemoryNetwork,
@@ -81,7 +81,7 @@ impl SimWorld {
         Client::signed_on(self.host(CLIENT), &format!("{MASTER}:10911"), user, password)
     }
 
-    /// Kills the process: what it has written stays, and nothing follows.
+    /// Simulates a process kill: the disk keeps what was written so far, and no later write.
     pub async fn kill(&mut self, broker: Broker) {
         let surviving_disk: Arc<dyn Disk> = Arc::new(MemDisk::with_clock(Arc::clone(self.runtime.clock())));
         copy_dir(&*self.disk, &*surviving_disk, Path::new("/store"));

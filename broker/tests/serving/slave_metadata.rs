@@ -1,4 +1,4 @@
-//! What a slave takes from the tables of its master, when masters answer late, refuse it or change.
+//! The metadata that a slave copies from its master, when masters respond late, refuse it or are replaced.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,18 +23,18 @@ use crate::support::{Client, send_request, stop};
 const SLAVE: [(&str, &str); 3] =
     [("brokerRole", "SLAVE"), ("brokerId", "1"), ("namesrvAddr", "10.0.0.9:9876")];
 
-/// A master whose port for slaves is closed: a slave gets its tables and nothing of its log.
+/// A mock master without an HA port: a slave gets its metadata, but not its log.
 #[derive(Debug, Default)]
 struct FakeMaster {
     /// The offset of the group `G` in the topic `T`.
     offset: AtomicI64,
     log_end: u64,
-    /// Whether it leaves questions about the topic `U` without an answer.
+    /// Whether to ignore queries about the topic `U`.
     is_unresponsive: AtomicBool,
     query_count: AtomicUsize,
 }
 
-/// Names the current master to slaves.
+/// A mock name server that gives slaves the current master's address.
 #[derive(Debug, Default)]
 struct FakeNameServer {
     master: Mutex<&'static str>,
@@ -167,7 +167,7 @@ async fn a_master_that_leaves_one_query_pending_is_queried_again_where_its_queue
     master.is_unresponsive.store(false, Ordering::Relaxed);
     sleep_for(Duration::from_secs(60)).await;
     stop(slave).await;
-    // As a master it gives out no offset again that consumers saw.
+    // The promoted slave must not reuse an offset that consumers have seen.
     let promoted = world.start(&[]).await;
     let client = world.client();
     for topic in ["T", "U"] {
@@ -286,7 +286,7 @@ pub async fn start_real_master(world: &SimWorld, host: &str, extra: &[(&str, &st
 #[tokio::test(start_paused = true)]
 async fn a_slave_neither_copies_nor_acknowledges_the_log_of_another_broker() {
     let misconfigured = [&SLAVE[..], &[("haMasterAddress", "10.0.0.6:10912")]].concat();
-    // The messages of its own master: those that the slave has copied, and those after them.
+    // How many of its own master's messages the slave has copied, and how many it has not.
     for (copied, later) in [(0, 0), (0, 2), (2, 0), (2, 2)] {
         let world = SimWorld::new();
         let _name_server =
@@ -305,7 +305,7 @@ async fn a_slave_neither_copies_nor_acknowledges_the_log_of_another_broker() {
             at_own.send("T", 0, "own", "").await;
         }
         let slave = world.start(&misconfigured).await;
-        // With messages of one size, the records of both logs begin at the same positions.
+        // With equal message sizes, the records of both logs start at the same positions.
         for _ in 0..30 {
             assert_ne!(at_other.call(send_request("T", 0, "its", "")).await.code, 0, "{copied} {later}");
             sleep_for(Duration::from_secs(1)).await;
@@ -347,12 +347,13 @@ async fn a_slave_needs_no_credentials_for_a_master_that_has_it_in_the_white_list
         world.disk.create_dir_all("/conf".as_ref()).expect("created");
         disk::replace_file(&*world.disk, "/conf/acl.yml".as_ref(), file.as_bytes()).expect("written");
         let mut keys = vec![("aclEnable", "true"), ("plainAclFile", "/conf/acl.yml")];
-        // Outside the white list, only this key gets the slave the log.
+        // Outside the white list, the slave gets the log only with `haTrustedSlaves`.
         keys.extend((!has_tables).then_some(("haTrustedSlaves", "10.0.0.1")));
         let _name_server =
             listen(&world, "10.0.0.9:9876", Arc::new(FakeNameServer { master: Mutex::new("10.0.0.5") }));
         let (_master, client) = start_real_master(&world, "10.0.0.5", &keys).await;
-        // In the second round the slave has a message to ask about: a refusal must not pass for another log.
+        // In the second round the slave has a message to compare with its master. A refusal must not be mistaken for a
+        // different log.
         for count in 1..=2 {
             client.send("T", 0, "body", "").await;
             let slave = world.start(&[&SLAVE[..], &keys].concat()).await;

@@ -1,4 +1,4 @@
-//! Standbys at a second site, and changes of the members that would stop a group.
+//! Standbys at a second site, and membership changes that would stop a Raft group.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::test_cluster::{Load, TestCluster, assert_acked_are_stored, host, stor
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(40);
 
-/// A group that n0 leads, with so many standbys at another site.
+/// Starts a Raft group with leader n0 and `count` standbys at another site.
 pub async fn start_with_standbys(count: usize) -> TestCluster {
     let mut cluster = TestCluster::start(&[("mappedFileSizeCommitLog", "5246976")]).await;
     cluster.transfer_leader_to(0).await;
@@ -281,7 +281,7 @@ async fn a_standby_that_takes_over_first_copies_what_only_another_one_has() {
     let mut cluster = start_with_standbys(2).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     cluster.stop_replica(3).await;
-    // They reach into the next segment.
+    // These messages reach into the next segment.
     for _ in 0..6 {
         cluster.client(0).send("TopicA", 1, &"x".repeat(1 << 20), "").await;
     }

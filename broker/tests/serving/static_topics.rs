@@ -14,7 +14,7 @@ use crate::support::{
 };
 use crate::test_cluster::TestCluster;
 
-/// The broker name that clients give logical queues.
+/// The broker name that clients use for logical queues.
 const LOGICAL: &str = "__syslo__global__";
 /// This broker has the logical queues 1 and 4 of six.
 const QUEUES: [i32; 2] = [1, 4];
@@ -48,7 +48,7 @@ fn topic_request(code: RequestCode, topic: &str) -> RemotingCommand {
         .fold(RemotingCommand::request(code), |request, (key, value)| request.with_ext(key, value))
 }
 
-/// The remark of a refusal.
+/// Creates or updates a static topic. The error is the refusal's remark.
 async fn put(client: &Client, topic: &str, detail: String) -> Result<(), String> {
     let response =
         client.call(topic_request(RequestCode::UpdateAndCreateStaticTopic, topic).with_body(detail)).await;
@@ -72,7 +72,7 @@ async fn logical_bodies(client: &Client, queue: i32) -> Vec<String> {
     pulled.messages.into_iter().map(|message| message.body).collect()
 }
 
-/// The offset in the answer to a question about a logical queue.
+/// The offset in the response to this request for a logical queue.
 async fn logical_offset(client: &Client, code: RequestCode, queue: i32) -> Option<i64> {
     let request = topic_request(code, "S").with_ext("consumerGroup", "G").with_ext("bname", LOGICAL);
     let request =
@@ -313,7 +313,7 @@ async fn every_replica_serves_logical_queues_also_after_a_failover_and_a_power_c
     cluster.stop().await;
 }
 
-/// The tables of the founder reach the others as a snapshot.
+/// The bootstrapping replica's metadata reaches the others as a snapshot.
 #[tokio::test(start_paused = true)]
 async fn a_group_that_is_bootstrapped_on_rocketmqs_store_has_its_static_topics_on_every_replica() {
     let mut cluster = TestCluster::unstarted(&[]);

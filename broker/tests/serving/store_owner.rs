@@ -1,4 +1,4 @@
-//! A store has one owner. A command that is refused changes no byte, whatever the mode and the state of the store.
+//! A store has one owner. A refused command changes no byte, whatever the broker's mode and the store's state.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -25,8 +25,9 @@ use crate::mismatched_stores::disk_contents;
 use crate::support::{properties, start_in, wait_until};
 use crate::test_cluster::{TestCluster, free_port};
 
-/// A store, what is done to it, and the refusals of: a classic start, a replica's start, `--beginNewGroup`, `import`, and `restore` from a
-/// bucket, from a backup, and with `--replace`. `+` adds a file, `-` removes one, and `!` overwrites one.
+/// Left of `|`: a store and changes to it (`+` adds a file, `-` removes one, `!` overwrites one). Right: the expected
+/// refusal (`.` for none) of a classic start, a replica's start, `--beginNewGroup`, `import`, and `restore` from a
+/// bucket, from a backup, and with `--replace`.
 const TABLE: &str = "
     nothing                             | .         .         NoGroup   .            .        .        .
     nothing +notes                      | .         .         NoGroup   NoImport     NotEmpty NoStore  NoStore
@@ -63,7 +64,7 @@ enum Command {
     FromBackup { replace: bool },
 }
 
-/// The stores, and what the commands read.
+/// The stores under test, and the RocketMQ store that `import` reads.
 struct Fixture {
     home: Arc<TempDir>,
     rocketmq: Arc<TempDir>,
@@ -171,7 +172,7 @@ impl Fixture {
     }
 }
 
-/// Every name below a path with its size, the time of its last change, and its first bytes, after which these files have only zeros.
+/// Every path below `path` with its size, modification time and first 64 KiB. The rest of these files is zeros.
 fn files(path: &Path) -> Vec<(PathBuf, u64, SystemTime, Vec<u8>)> {
     let Ok(metadata) = fs::metadata(path) else { return Vec::new() };
     let (mut found, mut bytes) = (Vec::new(), Vec::new());
@@ -244,7 +245,7 @@ async fn a_take_over_that_the_members_refuse_changes_no_byte() {
     let mut cluster = TestCluster::start(&[REWRITES_MANIFEST]).await;
     cluster.client(cluster.leader().await).send("TopicA", 0, "kept", "").await;
     cluster.stop_replica(2).await;
-    // Opening the log would set the first aside, and create the second.
+    // Opening the log would move the corrupt manifest aside and recreate the lock file.
     cluster.disk(2).corrupt(&cluster.root(2).join("raft/manifest"), 20);
     cluster.disk(2).remove(&cluster.root(2).join("lock")).unwrap();
     let start = cluster.start_params(2, &cluster.properties(2)).await;
@@ -348,7 +349,7 @@ async fn a_broker_ends_when_its_store_is_moved_and_the_store_opens_again() {
     start_in(&home, &[("storePathRootDir", moved.to_str().unwrap())]).await.stop().await;
 }
 
-/// A rename changes where a path leads as a mount does, and needs no privileges.
+/// A rename simulates a mount without needing privileges.
 #[cfg(all(target_os = "linux", not(portable)))]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_appears_at_the_path_of_a_running_broker_is_not_changed() {

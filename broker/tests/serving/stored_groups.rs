@@ -1,4 +1,5 @@
-//! Raft groups of three replicas that earlier releases wrote open completely. `tests/stores/README.md` describes their content.
+//! Three-replica Raft groups that earlier releases wrote must open intact. `tests/stores/README.md` describes their
+//! content.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,23 +23,24 @@ const SEGMENT_BYTES: u64 = 5_246_976;
 /// Each segment has a large message and six orders.
 const SEGMENTS: i64 = 4;
 const MINUTE_MS: i64 = 60_000;
-/// Of the machine that wrote the stores of the versions 1 and 4.
+/// The boot id of the machine that wrote `VERSION_1` and `VERSION_4`.
 const BOOT_ID: &[u8] = b"821ed208-2529-414e-bed1-049b25b59cf4";
 
 /// The stores of a stopped group.
 pub struct StoredGroup {
     replicas: [&'static [u8]; 3],
     bucket: Option<&'static [u8]>,
-    /// The time that `write.py` has printed.
+    /// The stop time that `write.py` printed.
     stopped_ms: i64,
     /// The first segment whose messages the group still has: in the bucket, or on a majority of the disks.
     first_segment: i64,
-    /// Of the machine that wrote it. A killed replica takes another id for a power cut, and then needs all members to elect a leader.
+    /// The boot id of the machine that wrote the stores. A killed replica treats a different id as a power cut, and
+    /// then needs all members for an election.
     boot_id: &'static [u8],
     has_users: bool,
 }
 
-/// The logs of its replicas begin at the segments 0, 1 and 2.
+/// A group whose replicas' logs start at segments 0, 1 and 2.
 pub const VERSION_1: StoredGroup = StoredGroup {
     replicas: [
         include_bytes!("../stores/group-version1/n0"),
@@ -52,7 +54,7 @@ pub const VERSION_1: StoredGroup = StoredGroup {
     has_users: false,
 };
 
-/// Its first segment is only in the bucket.
+/// A group whose first segment is only in the bucket.
 pub const VERSION_4: StoredGroup = StoredGroup {
     replicas: [
         include_bytes!("../stores/group-version4/n0"),
@@ -66,7 +68,7 @@ pub const VERSION_4: StoredGroup = StoredGroup {
     has_users: false,
 };
 
-/// Release 0.10.0 has written it. Its replicas have demanded no proof of each other.
+/// A group written by release 0.10.0, whose replicas did not authenticate each other.
 pub const VERSION_7: StoredGroup = StoredGroup {
     replicas: [
         include_bytes!("../stores/group-version7/n0"),
@@ -96,7 +98,7 @@ impl StoredGroup {
         }
         if self.has_users {
             AUTH_KEYS.into_iter().for_each(|(key, value)| cluster.set_config(key, value));
-            // The helpers do not sign their requests for the status and for a leadership transfer.
+            // The helpers' status and leadership transfer requests are unsigned.
             cluster.set_config("authenticationWhitelist", "10101,10104");
             cluster.set_config("authorizationWhitelist", "10101,10104");
         }
@@ -109,7 +111,8 @@ impl StoredGroup {
         cluster
     }
 
-    /// Waits for a leader that serves, and compares everything in it. This changes nothing that it compares, so it can be repeated.
+    /// Waits for a serving leader and checks all stored content. Can be repeated, because it changes nothing that it
+    /// checks.
     pub async fn assert_intact(&self, cluster: &TestCluster) {
         let leader = serving_leader(cluster).await;
         let client = admin(cluster, leader);
@@ -147,7 +150,7 @@ impl StoredGroup {
         }
     }
 
-    /// Compares everything with each of the three replicas as the leader, and then ends what waits.
+    /// Runs `assert_intact` with each replica as the leader, and then delivers the pending messages.
     pub async fn assert_intact_on_each_replica(&self, cluster: &TestCluster) {
         for number in 0..3 {
             let store = &cluster.replica(number).broker.parts().store;
@@ -208,7 +211,7 @@ async fn bucket_with(packed: &[u8]) -> MemoryBucket {
     bucket
 }
 
-/// A replica that is elected with an incomplete log first fetches the rest, or hands over.
+/// Waits until a leader serves pulls. One with an incomplete log first fetches the rest, or transfers leadership.
 async fn serving_leader(cluster: &TestCluster) -> usize {
     let mut leader = 0;
     wait_until_async("a leader serves", async || {

@@ -1,4 +1,4 @@
-//! Stores that earlier releases wrote open completely. `tests/stores/README.md` describes their content.
+//! Stores that earlier releases wrote must open intact. `tests/stores/README.md` describes their content.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -31,7 +31,7 @@ use crate::unpack::unpack;
 const TWO_HOUR_LEVEL: u32 = 18;
 const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 
-/// The keys with which `write.py` made the stores. No message expires, whenever a test runs.
+/// The config keys with which `write.py` made the stores. No message expires, whenever a test runs.
 const CLASSIC: [(&str, &str); 3] = [
     ("mappedFileSizeCommitLog", "65536"),
     ("mappedFileSizeConsumeQueue", "2000"),
@@ -49,7 +49,7 @@ fn directory_with(store: &[u8]) -> Arc<TempDir> {
     directory
 }
 
-/// The keys of a group with one replica.
+/// The config keys of a single-replica Raft group.
 pub fn single_replica_keys(peers: &str) -> Vec<(&str, &str)> {
     let mut keys = RAFT.to_vec();
     keys.extend([("enableDLegerCommitLog", "true"), ("dLegerGroup", "broker-a"), ("dLegerSelfId", "n0")]);
@@ -70,7 +70,7 @@ async fn bodies(client: &Client, topic: &str, queue: i32) -> Vec<String> {
     }
 }
 
-/// Checks what the stores have in common, and the additional messages of this one.
+/// Checks the content that all stores share, and this store's messages in `Notes`.
 async fn assert_intact(node: &TestBroker, notes: &[&str], is_raft: bool) {
     let (client, parts) = (node.client(), node.broker.parts());
     wait_until_async("it serves", async || client.pull("Reader", "Orders", 0, 0).await.code == 0).await;
@@ -123,7 +123,7 @@ async fn commit(client: &Client, offset: usize, position: i64) {
     assert_eq!(client.call_with(RequestCode::EndTransaction, &header).await.code, 0);
 }
 
-/// One transaction is open: its producer commits it now.
+/// Commits the store's one open transaction.
 async fn commit_open_transaction(node: &TestBroker) {
     let (client, parts) = (node.client(), node.broker.parts());
     assert_eq!(parts.transaction.table.open_count(), 1);
@@ -260,7 +260,7 @@ async fn a_store_with_tiered_storage_opens_intact_also_without_its_cache_and_is_
     for ((store, keys), lost) in
         stores.iter().flat_map(|item| ["", "store/tiered", "store"].map(|lost| (item, lost)))
     {
-        // The store with a page has thousands of files.
+        // Skip these cases for the store with a catalog page, which has thousands of files.
         if store.len() > 100_000 && !lost.is_empty() {
             continue;
         }
@@ -309,7 +309,7 @@ async fn a_group_that_has_recorded_the_start_of_its_log_opens_intact_also_withou
 
 /// Opens a store before its retry is due, and ten years later. The clock is simulated, so today's date does not matter.
 async fn assert_redelivers_moved_retry(store: &[u8], keys: &[(&str, &str)], large_bytes: usize) {
-    /// When `write.py` popped the message, which it then hid for ten minutes.
+    /// When `write.py` popped the message and made it invisible for ten minutes.
     const POPPED_MS: i64 = 1_798_714_474_000;
     const MINUTE_MS: i64 = 60_000;
     let params = PopParams { group: "Billing", topic: "Orders", ..POP_ALL };
@@ -422,7 +422,7 @@ async fn a_store_with_purged_topics_opens_intact_and_their_messages_stay_purged(
 
 #[tokio::test(start_paused = true)]
 async fn a_store_with_dated_epochs_and_appended_locks_opens_with_both() {
-    /// When `write.py` stopped for the later store. The locks of both last for most of another minute.
+    /// When `write.py` stopped writing the later store. The locks of both stores last almost another minute.
     const STOPPED_MS: i64 = 1_799_523_333_579;
     let peers = format!("n0-{MASTER}:40911");
     let stores: [(&[u8], _); 2] = [
@@ -433,7 +433,7 @@ async fn a_store_with_dated_epochs_and_appended_locks_opens_with_both() {
         let world = SimWorld::new();
         world.runtime.set_wall_clock_forward(STOPPED_MS - START_MS);
         unpack(store, &*world.disk, Path::new("/store"));
-        // This file would mark the store as a copy, which starts an epoch of its own.
+        // This file would identify the store as a copy, which starts a new loss epoch.
         let _ = world.disk.remove(Path::new("/store/origin"));
         let broker = world.start(&keys).await;
         let client = world.client();
@@ -495,7 +495,7 @@ async fn a_group_that_was_bootstrapped_on_an_import_from_dledger_opens_intact() 
     node.stop().await;
 }
 
-/// Runs the command as an operator does.
+/// Runs `mqbroker --beginNewGroup`.
 pub async fn start_new_group(directory: &TempDir, file: &Properties) {
     let path = directory.path().join("broker.conf");
     std::fs::write(&path, file.to_text()).expect("written");

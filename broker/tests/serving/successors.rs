@@ -1,4 +1,4 @@
-//! Whatever makes a leader step down, the rank chooses the next one.
+//! Whatever makes a leader step down, the best-ranked replica succeeds it.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn term(cluster: &TestCluster, number: usize) -> u64 {
     cluster.replica(number).broker.parts().raft_log().expect("a replica").status().borrow().term
 }
 
-/// A group that replica 0 leads, in which another program has filled the disk of `full`.
+/// Starts a Raft group with leader n0, and fills the disk of replica `full`.
 async fn with_full_disk(full: usize) -> TestCluster {
     let cluster =
         TestCluster::start(&[("diskSpaceCleanForciblyRatio", "85"), ("diskSpaceWarningLevelRatio", "90")])

@@ -1,4 +1,4 @@
-//! A broker on a free port, and its client.
+//! Test helpers: a broker on a free port, a remoting client, and mock name servers.
 
 use broker::{Broker, BrokerError, Config, StartParams};
 use bytes::Bytes;
@@ -26,7 +26,6 @@ use tokio::time::Instant;
 /// Longer than any step takes, unless it hangs.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A test's broker.
 pub struct TestBroker {
     pub broker: Broker,
     pub directory: Arc<TempDir>,
@@ -36,7 +35,8 @@ pub struct TestBroker {
     _keep_on_panic: KeepDirOnPanic,
 }
 
-/// Keeps a directory when a test fails: a broker that loses its files ends the process before the test can say why.
+/// Keeps a directory when a test panics: a broker that loses its files exits the process before the test can report its
+/// failure.
 struct KeepDirOnPanic(Arc<TempDir>);
 
 impl Drop for KeepDirOnPanic {
@@ -93,7 +93,6 @@ pub async fn start(extra: &[(&str, &str)]) -> TestBroker {
 }
 
 impl TestBroker {
-    /// A running broker, and where its clients find it.
     pub fn new(broker: Broker, directory: &Arc<TempDir>, address: String, network: Network) -> Self {
         let directory = Arc::clone(directory);
         let keep_on_panic = KeepDirOnPanic(Arc::clone(&directory));
@@ -110,16 +109,16 @@ impl TestBroker {
     }
 }
 
-/// Stops a broker, and checks that its store is freed. The memory of all stopped brokers would not fit into a laptop.
+/// Stops a broker and asserts that its store is freed. Leaked stores would exhaust a laptop's memory.
 pub async fn stop(broker: Broker) {
     let store = Arc::downgrade(&broker.parts().store);
     broker.stop().await.expect("the broker stops cleanly");
-    // The last tasks of the broker end at their next step.
+    // Let the broker's last tasks end.
     tokio::task::yield_now().await;
     wait_until("the store of the stopped broker is freed", || store.strong_count() == 0).await;
 }
 
-/// Keeps the requests that the broker sends, and answers them.
+/// Records the requests that the broker sends to a client, and responds with success.
 #[derive(Debug, Default)]
 pub struct PushRecorder {
     requests: Mutex<Vec<RemotingCommand>>,
@@ -138,7 +137,6 @@ impl Handler for PushRecorder {
     }
 }
 
-/// A request that commits an offset.
 pub fn commit_request(group: &str, topic: &str, queue_id: i32, commit_offset: i64) -> RemotingCommand {
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group: group.into(),
@@ -161,7 +159,6 @@ impl Client {
         Self::with_network(Network::Tcp, address)
     }
 
-    /// A client on this network.
     pub fn with_network(network: Network, address: &str) -> Self {
         Self::with_config(network, address, ClientConfig::default())
     }
@@ -191,12 +188,12 @@ impl Client {
         self.call(RemotingCommand::request_with(code, header)).await
     }
 
-    /// Commits an offset; returns the code of the answer.
+    /// Commits an offset and returns the response code.
     pub async fn commit(&self, group: &str, topic: &str, queue_id: i32, offset: i64) -> i32 {
         self.call(commit_request(group, topic, queue_id, offset)).await.code
     }
 
-    /// The code of the answer, and the group's offset in queue 0 of a topic.
+    /// The response code, and the group's offset in queue 0 of a topic.
     pub async fn query_offset(
         &self,
         group: &str,
@@ -243,7 +240,7 @@ impl Client {
         self.recorder.requests.lock().iter().filter(|request| code == request.code).count()
     }
 
-    /// Sends a message; returns its position.
+    /// Sends a message and asserts success.
     pub async fn send(&self, topic: &str, queue: i32, body: &str, properties: &str) -> SendResult {
         let response = self.call(send_request(topic, queue, body, properties)).await;
         assert_eq!(response.code, 0, "{:?}", response.remark);
@@ -305,7 +302,7 @@ pub fn send_request(topic: &str, queue: i32, body: &str, properties: &str) -> Re
     RemotingCommand::request_with(RequestCode::SendMessageV2, &header).with_body(body.to_owned())
 }
 
-/// The answer to a send.
+/// The response to a send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendResult {
     pub id: String,
@@ -326,7 +323,7 @@ pub fn parse_send_result(response: &RemotingCommand) -> SendResult {
     }
 }
 
-/// Resets all queues to their beginning.
+/// Resets all queues to their earliest offset.
 pub fn reset_header(group: &str, topic: &str) -> ResetOffsetRequestHeader {
     ResetOffsetRequestHeader {
         group: group.into(),
@@ -351,7 +348,7 @@ pub fn pull_header(group: &str, topic: &str, queue: i32, offset: i64) -> PullMes
     }
 }
 
-/// The answer to a pull.
+/// The response to a pull.
 #[derive(Debug, Clone)]
 pub struct PullResult {
     pub code: i32,
@@ -363,7 +360,6 @@ pub struct PullResult {
     pub messages: Vec<Message>,
 }
 
-/// A message that was pulled.
 #[derive(Debug, Clone)]
 pub struct Message {
     pub topic: String,
@@ -468,7 +464,7 @@ pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 #[derive(Debug, Default)]
 pub struct RecordingNameServer {
     pub requests: Mutex<Vec<RemotingCommand>>,
-    /// Whether it answers that it takes registrations with only the changed topics.
+    /// Whether it advertises support for incremental registrations.
     pub supports_incremental: AtomicBool,
 }
 
@@ -479,7 +475,7 @@ pub struct PairingNameServer {
 }
 
 impl PairingNameServer {
-    /// Listens; returns its address.
+    /// Starts the server and returns it with its address.
     pub fn listen() -> (Server, String) {
         let config = ServerConfig {
             drain_max: Duration::from_millis(200),
@@ -512,12 +508,12 @@ impl Handler for PairingNameServer {
 }
 
 impl RecordingNameServer {
-    /// Listens; returns its address.
+    /// Starts the server on TCP. Also returns its bound address.
     pub fn listen(address: &str) -> (Arc<Self>, Server, String) {
         Self::listen_on(&Network::Tcp, address)
     }
 
-    /// Listens on this network; returns its address.
+    /// Starts the server on this network. Also returns its bound address.
     pub fn listen_on(network: &Network, address: &str) -> (Arc<Self>, Server, String) {
         let this = Arc::new(Self::default());
         let config = ServerConfig {
@@ -560,7 +556,7 @@ impl Handler for RecordingNameServer {
     }
 }
 
-/// Creates certificates for brokers, signed by a new authority, below this directory; returns the keys that name them.
+/// Creates a CA and a broker certificate in this directory, and returns the config keys that name them.
 pub fn member_tls_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)> {
     let mut params = CertificateParams::new([]).expect("parameters");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -569,7 +565,7 @@ pub fn member_tls_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)>
     let issuer = Issuer::new(params, key);
     let signed =
         CertificateParams::new(["broker".to_owned()]).expect("parameters").signed_by(&member_key, &issuer);
-    // The keys of the brokers may live as long as the test's process.
+    // Leak the paths, because the config keys are `'static`.
     let put = |name: &str, text: String| -> &'static str {
         let path = directory.path().join(name);
         std::fs::write(&path, text).expect("written");
@@ -583,7 +579,7 @@ pub fn member_tls_keys(directory: &TempDir) -> Vec<(&'static str, &'static str)>
     ]
 }
 
-/// Sends these bytes without TLS; returns the answer of the port up to the end of the connection.
+/// Sends these bytes without TLS, and returns everything received until the connection closes.
 pub async fn plaintext_response(network: &Network, address: &str, bytes: &[u8]) -> Vec<u8> {
     let (mut reader, mut writer) = network.connect(address).await.expect("connected").into_split();
     writer.write_all(bytes).await.expect("sent");

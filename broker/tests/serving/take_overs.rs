@@ -1,4 +1,5 @@
-//! A take-over reads only the end of the log. The new group checks the rest while it serves, and superseded replicas repair it.
+//! A take-over reads only the tail of the log. The new group verifies the rest while it serves, and repairs it from
+//! superseded replicas.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use crate::test_cluster::{TestCluster, host, stored_bodies};
 const SEGMENT_BYTES: u64 = 5_246_976;
 /// A position in the third large message of a segment.
 const CORRUPT_POSITION: u64 = 2_500_000;
-/// Longer than the check of a sound log takes, and than a request waits for a repair.
+/// Longer than the verification of an intact log, and than a request waits for a repair.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
 
-/// Standbys n3 and n4, whose logs have 13 messages in three segments.
+/// Starts a Raft group with standbys n3 and n4, and 13 messages in three segments.
 async fn second_site() -> TestCluster {
     let cluster = start_with_standbys(2).await;
     send_large(&cluster, 0, "x", 12).await;
@@ -58,7 +59,7 @@ async fn wait_for_advice(cluster: &TestCluster, number: usize, expected_text: &s
         .await;
 }
 
-/// Checks that a consumer at this offset gets no message, and is not moved on.
+/// Asserts that a pull at this offset fails instead of skipping ahead.
 async fn assert_blocked(consumer: &Client, offset: i64) {
     let response = consumer.call_with(RequestCode::PullMessage, &pull_header("G", "TopicA", 0, offset)).await;
     assert_eq!((response.code, response.body.len()), (1, 0), "{:?}", response.remark);
@@ -172,14 +173,15 @@ async fn what_a_superseded_standby_got_later_never_replaces_a_message_of_the_new
     send_large(&cluster, 0, "o", 6).await;
     sleep(SETTLE_TIME).await;
     stop(&mut cluster, &[0, 1, 2, 4]).await;
-    // This damage keeps the check from ending. It is not in the middle entry of the log, which a start reads in its search for terms.
+    // This corruption keeps the verification from finishing. It avoids the log's middle entry, which a start reads when
+    // it searches for terms.
     for standby in [3, 4] {
         cluster.disk(standby).corrupt(&segment(&cluster, standby, 0), 500_000);
     }
     take_over(&mut cluster, RecoveryOptions::default()).await;
     send_large(&cluster, 3, "n", 6).await;
     sleep(SETTLE_TIME).await;
-    // A consumer continues where the new group began.
+    // A consumer resumes at the new group's first message.
     let consumer = cluster.client(3);
     consumer.pull_until_found("G", "TopicA", 0, 13).await;
     // Both logs have a message of that size at the start of the fourth segment.

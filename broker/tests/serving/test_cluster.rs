@@ -1,6 +1,6 @@
-//! Three replicas on simulated time, network and disks, and producers that keep sending to them.
+//! A three-replica Raft group, usually on simulated time, network and disks, and producers that keep sending to it.
 //!
-//! Time passes only when no replica has anything to do, so that a busy machine causes no change of leaders.
+//! Simulated time advances only when all replicas are idle, so a busy test machine causes no leader change.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -26,10 +26,10 @@ use crate::support::{
     Client, TestBroker, parse_messages, parse_send_result, pull_header, send_request, wait_until_async,
 };
 
-/// A port below the range from which the system takes ports for outgoing connections.
+/// A free port below the ephemeral range.
 ///
-/// A broker also listens on the ports two below and one above. The UDP port of the same number, which this process keeps, says to
-/// tests in other processes that all four are taken.
+/// A broker also listens on `port - 2` and `port + 1`. This process keeps the UDP port of the same number bound, which
+/// reserves all four ports against tests in other processes.
 pub fn free_port() -> u16 {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
     static TAKEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
@@ -52,11 +52,11 @@ pub const SMALL_FILES: [(&str, &str); 2] =
 enum Environment {
     /// Simulated machines, each with its own address.
     Simulated { network: MemoryNetwork, runtimes: Vec<Runtime> },
-    /// This machine; each replica has its own port, and a disk in memory unless it needs files.
+    /// This machine. Each replica has its own port, and an in-memory disk unless `has_files` is set.
     Local { ports: Vec<u16>, has_files: bool },
 }
 
-/// A group of three replicas; a stopped one is `None`.
+/// A Raft group of three replicas. A stopped replica is `None` in `replicas`.
 pub struct TestCluster {
     environment: Environment,
     directories: Vec<Arc<TempDir>>,
@@ -78,12 +78,13 @@ pub fn host(number: usize) -> IpAddr {
 pub const CLIENT_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 200));
 
 impl TestCluster {
-    /// A simulated group with a leader. The test's tokio runtime must have one thread, and its time must be paused.
+    /// Starts a simulated group and waits for a leader. Needs a single-threaded tokio runtime with paused time.
     pub async fn start(extra: &[(&'static str, &'static str)]) -> Self {
         Self::unstarted(extra).start_all().await
     }
 
-    /// A simulated group for a test in which many minutes pass. A fifth of the usual heartbeats saves most of an idle group's work.
+    /// Like `start`, for tests that span many minutes. A fifth of the usual heartbeat rate saves most of an idle
+    /// group's work.
     pub async fn start_with_slow_heartbeats(extra: &[(&'static str, &'static str)]) -> Self {
         let slow_heartbeats = [
             ("raftHeartbeatInterval", "250"),
@@ -93,7 +94,7 @@ impl TestCluster {
         Self::start(&[&slow_heartbeats[..], extra].concat()).await
     }
 
-    /// A group on the time and the network of this machine, for what a simulation does not have.
+    /// Starts a group on real time and sockets, for tests that need real threads or ports.
     pub async fn start_local(extra: &[(&'static str, &'static str)]) -> Self {
         Self::new_local(&[&SMALL_FILES[..], extra].concat(), false).start_all().await
     }
@@ -115,7 +116,7 @@ impl TestCluster {
         Self::new(Environment::Simulated { network: MemoryNetwork::new(7), runtimes }, peers, extra)
     }
 
-    /// A group on the time, the network and the disk of this machine whose replicas have never run.
+    /// An unstarted group on real time, sockets and files.
     pub fn unstarted_local(extra: &[(&'static str, &'static str)]) -> Self {
         Self::new_local(extra, true)
     }
@@ -150,7 +151,7 @@ impl TestCluster {
         }
     }
 
-    /// Starts a simulated replica on a further machine, with all before it as its peers. Returns its number.
+    /// Starts a simulated replica on a new machine, with all earlier replicas as its peers. Returns its number.
     pub async fn add_replica(&mut self) -> usize {
         let number = self.replicas.len();
         let Environment::Simulated { runtimes, .. } = &mut self.environment else {
@@ -165,23 +166,21 @@ impl TestCluster {
         number
     }
 
-    /// Sets a key of the replicas that start from now on.
+    /// Sets a config key for the replicas that start from now on.
     pub fn set_config(&mut self, key: &'static str, value: &'static str) {
         self.overrides.retain(|(existing, _)| *existing != key);
         self.overrides.push((key, value));
     }
 
-    /// The directory of a replica's files.
     pub fn directory(&self, number: usize) -> &TempDir {
         &self.directories[number]
     }
 
-    /// The disk in memory of a replica.
     pub fn disk(&self, number: usize) -> &MemDisk {
         &self.disks[number]
     }
 
-    /// Gives a stopped replica another disk, and returns the one that it had.
+    /// Gives a stopped replica another disk, and returns its old one.
     pub fn swap_disk(&mut self, number: usize, disk: Arc<MemDisk>) -> Arc<MemDisk> {
         assert!(self.replicas[number].is_none(), "it must not run");
         std::mem::replace(&mut self.disks[number], disk)
@@ -192,7 +191,6 @@ impl TestCluster {
         self.runtime(number).set_wall_clock_forward(ms);
     }
 
-    /// The runtime of a simulated replica.
     pub fn runtime(&self, number: usize) -> &Runtime {
         let Environment::Simulated { runtimes, .. } = &self.environment else {
             panic!("only a simulated replica has a runtime of its own")
@@ -216,7 +214,6 @@ impl TestCluster {
         self.directories[number].path().join("store")
     }
 
-    /// The configuration of a replica.
     pub fn properties(&self, number: usize) -> Properties {
         let id = format!("n{number}");
         let keys = [
@@ -243,7 +240,7 @@ impl TestCluster {
         crate::support::properties(&self.directories[number], &keys)
     }
 
-    /// Starts a single broker on a replica's disk.
+    /// Starts a classic broker on a replica's disk.
     pub async fn start_classic(&self, number: usize) -> TestBroker {
         self.start_from(number, &self.properties_with(number, &[])).await
     }
@@ -252,7 +249,7 @@ impl TestCluster {
         self.try_start_from(number, properties).await.expect("the replica starts")
     }
 
-    /// What a program on a replica's machine runs with.
+    /// The start parameters of a process on a replica's machine.
     pub async fn start_params(&self, number: usize, properties: &Properties) -> StartParams {
         let (config, bound) = Config::parse(properties).expect("valid");
         assert!(bound.unknown.is_empty(), "{:?}", bound.unknown);
@@ -264,7 +261,7 @@ impl TestCluster {
             Environment::Simulated { network, runtimes } => {
                 let (disk, runtime) =
                     (Arc::clone(&self.disks[number]) as Arc<dyn Disk>, runtimes[number].clone());
-                // The last tasks of a stopped replica end at the next wait.
+                // Let the last tasks of a stopped replica end.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 let network = Network::Memory { network: network.clone(), host: host(number) };
                 StartParams { disk, runtime, network, ..StartParams::new(config) }
@@ -283,7 +280,7 @@ impl TestCluster {
         Ok(TestBroker::new(broker, &self.directories[number], self.address(number), self.network()))
     }
 
-    /// Milliseconds since 1970 by the clocks of the replicas.
+    /// The replicas' current Unix time in milliseconds.
     pub fn now_ms(&self) -> i64 {
         match &self.environment {
             Environment::Local { .. } => Runtime::system().unix_ms(),
@@ -291,7 +288,7 @@ impl TestCluster {
         }
     }
 
-    /// The address of a replica for clients.
+    /// A replica's client address.
     pub fn address(&self, number: usize) -> String {
         match &self.environment {
             Environment::Local { ports, .. } => format!("127.0.0.1:{}", ports[number]),
@@ -309,7 +306,6 @@ impl TestCluster {
         }
     }
 
-    /// The simulated network.
     pub fn memory_network(&self) -> &MemoryNetwork {
         match &self.environment {
             Environment::Local { .. } => panic!("this group is not simulated"),
@@ -353,8 +349,8 @@ impl TestCluster {
         found.expect("a leader")
     }
 
-    /// Transfers the leadership to this replica. Tries again when a busy machine exceeds the time limit, and while the replica is
-    /// incomplete, as a new one is until it has learned where its group's log starts.
+    /// Transfers leadership to this replica. Retries after a timeout on a busy machine, and while the replica is
+    /// incomplete, as a new replica is until it learns the group's log start.
     pub async fn transfer_leader_to(&self, number: usize) {
         let header = RaftTransferLeaderRequestHeader { node: Some(format!("n{number}").into()) };
         wait_until_async("it leads", async || {
@@ -376,7 +372,7 @@ impl TestCluster {
         .await;
     }
 
-    /// Transfers the leadership without holding or finishing requests first, as if the leader had been cut off.
+    /// Transfers leadership without draining requests first, as if the leader had been cut off.
     pub async fn force_leader_change(&self) {
         let leader = self.leader().await;
         let target = (leader + 1) % 3;
@@ -390,7 +386,7 @@ impl TestCluster {
         self.replicas[number].take().expect("it runs").stop().await;
     }
 
-    /// Stops a replica as after a second signal.
+    /// Stops a replica as a second shutdown signal does.
     pub async fn stop_replica_hurried(&mut self, number: usize) {
         let shutdown = daemon::Shutdown::new();
         shutdown.request();
@@ -399,7 +395,7 @@ impl TestCluster {
         broker.stop_gracefully(&shutdown).await.expect("the broker stops cleanly");
     }
 
-    /// Cuts the power of all simulated replicas, at a moment when everything that they have written is on their disks.
+    /// Simulates a power cut of all replicas, in which no write is lost.
     pub async fn cut_power(&mut self) {
         for number in 0..3 {
             let Environment::Simulated { runtimes, .. } = &self.environment else {
@@ -408,7 +404,7 @@ impl TestCluster {
             let (surviving_disk, root) =
                 (MemDisk::with_clock(Arc::clone(runtimes[number].clock())), self.root(number));
             copy_dir(self.disk(number), &surviving_disk, &root);
-            // A replica recognises a power cut by another boot id.
+            // A replica detects a power cut by a changed boot id.
             let random = std::path::Path::new("/proc/sys/kernel/random");
             surviving_disk.create_dir_all(random).expect("made");
             let boot_id = self.now_ms().to_string();
@@ -435,7 +431,7 @@ impl TestCluster {
     }
 }
 
-/// Producers that keep sending to the addresses they know, one message after the other.
+/// Background producers. Each worker sends one message at a time through its own client.
 pub struct Load {
     is_stopped: Arc<AtomicBool>,
     acked: Arc<AtomicUsize>,
@@ -447,7 +443,7 @@ impl Load {
         Self::start_with(clients, false)
     }
 
-    /// Retries a send with an unknown outcome, as producers do; a refused send is a failure.
+    /// Like `start`, but retries a send with an unknown outcome, as producers do. A refused send still fails the test.
     pub fn start_allowing_unknown(clients: Vec<Client>) -> Self {
         Self::start_with(clients, true)
     }
@@ -479,14 +475,14 @@ impl Load {
     pub async fn wait_for_progress(&self) {
         let before = self.acked.load(Ordering::Relaxed);
         wait_until_async("sends flow", async || {
-            // A failed lane never recovers, and its own panic explains more than our timeout.
+            // A failed worker never recovers, and its panic says more than a timeout here.
             self.tasks.iter().any(|task| task.is_finished())
                 || self.acked.load(Ordering::Relaxed) > before + 50
         })
         .await;
     }
 
-    /// Ends the load; returns the acknowledged messages of each lane, in order.
+    /// Stops the load and returns each worker's acknowledged bodies, in order.
     pub async fn finish(self) -> Vec<Vec<String>> {
         self.is_stopped.store(true, Ordering::Relaxed);
         let mut acked_bodies = Vec::new();
@@ -497,7 +493,7 @@ impl Load {
     }
 }
 
-/// All messages of the queue, in order.
+/// The bodies in queue 0 of `TopicA`, in order.
 pub async fn stored_bodies(client: &Client) -> Vec<String> {
     let (mut bodies, mut offset) = (Vec::new(), 0);
     loop {
@@ -513,7 +509,7 @@ pub async fn stored_bodies(client: &Client) -> Vec<String> {
     }
 }
 
-/// Checks that every acknowledged message is stored, and that those of one lane are in order.
+/// Asserts that every acknowledged message is stored, and that each worker's messages are in order.
 pub fn assert_acked_are_stored(stored: &[String], acked_bodies: &[Vec<String>]) {
     let mut seen = HashSet::new();
     let first_copies: Vec<&String> = stored.iter().filter(|body| seen.insert(*body)).collect();

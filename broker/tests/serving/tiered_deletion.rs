@@ -1,4 +1,4 @@
-//! Deletion in the object store is deliberate and can be undone, and a prefix has one owner.
+//! Deletion in the object store is explicit and reversible, and a key prefix has one owner.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ const MINUTE: Duration = Duration::from_secs(60);
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 8_760 * HOUR_MS;
 const RETENTION_KEY: &str = "tieredStoreFileReservedTime";
-/// Another address of the name server makes another site.
+/// A broker with another name server address counts as another site.
 const OTHER_SITE: (&str, &str) = ("namesrvAddr", "10.0.0.9:9876");
 
-/// Runs a command as `mqadmin` does. Returns its lines, or its refusal.
+/// Runs a tiered storage command as `mqadmin` does. Returns its output, or its refusal as the error.
 pub async fn run_tiered_command(
     client: &Client,
     action: &str,
@@ -50,7 +50,7 @@ pub async fn run_tiered_command(
     }
 }
 
-/// Lets a restored broker write. A busy machine may make it refuse at first.
+/// Makes a restored broker the bucket's writer. Retries, because it may refuse at first on a busy machine.
 pub async fn take_over(client: &Client) {
     wait_until_async("it has taken over", async || {
         run_tiered_command(client, "takeOver", "", true).await.is_ok()
@@ -92,7 +92,8 @@ fn sibling_world(world: &SimWorld) -> SimWorld {
     SimWorld { bucket: world.bucket.clone(), runtime: world.runtime.clone(), ..SimWorld::new() }
 }
 
-/// A copy of a store. A disk in memory does not tell a file from its copy, so this stands in for that.
+/// Copies a store, and edits its origin file to mark it as a copy, because an in-memory disk cannot tell a file from
+/// its copy.
 fn copy_as_backup(world: &SimWorld) -> Arc<dyn Disk> {
     let (backup, origin) = (sibling_world(world).disk, Path::new("/store/tiered-origin"));
     copy_dir(&*world.disk, &*backup, Path::new("/store"));
@@ -267,7 +268,7 @@ async fn a_group_without_space_for_its_next_segment_finishes_its_uploads_and_fre
         client.send("Large", 0, &"l".repeat(bytes), "").await;
     }
     sleep_for(MINUTE / 10).await;
-    // The log asks for its next segment when the present one is half full.
+    // The log requests its next segment when the current one is half full.
     for disk in (0..3).map(|number| cluster.disk(number)) {
         disk.set_capacity(Some(disk.space(Path::new("/")).unwrap().used + 100_000));
     }
@@ -428,7 +429,7 @@ fn edit_catalog(disk: &dyn Disk, edit: fn(&mut serde_json::Value)) {
     disk::replace_file(disk, path, catalog.to_string().as_bytes()).unwrap();
 }
 
-/// `edit` changes the catalog of the backup.
+/// Restores a backup after the grace period of its objects. `edit` changes the backup's catalog.
 async fn restore_after_the_grace_period(edit: fn(&mut serde_json::Value)) {
     let local = keys(&[(RETENTION_KEY, "1000"), ("fileReservedTime", "1000")]);
     let (mut world, broker, client) = SimWorld::start_serving(&local).await;
@@ -500,7 +501,7 @@ async fn local_messages_that_an_earlier_release_has_let_expire_are_uploaded_agai
     assert_eq!(all_bodies(&client, "TopicA").await, bodies(0..200));
 }
 
-/// `TopicA` was deleted with 600 messages, and exists again.
+/// Deletes `TopicA` with 600 uploaded messages, recreates it, and makes the bucket full.
 async fn with_deleted_topic_and_full_bucket() -> (SimWorld, Broker, Client) {
     let (world, broker, client) = with_history().await;
     send(&client, "TopicA", 0, 200..600).await;

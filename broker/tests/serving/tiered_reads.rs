@@ -43,7 +43,7 @@ pub async fn send(client: &Client, topic: &str, queue: i32, numbers: std::ops::R
     }
 }
 
-/// Fills the segment, and waits until everything before is only in the bucket.
+/// Fills the current segment, and waits until all earlier messages are only in the bucket.
 pub async fn move_to_bucket(broker: &Broker, client: &Client) {
     let (parts, filler) = (broker.parts(), "f".repeat(30_000));
     let end = parts.store.commit_log_max();
@@ -77,7 +77,7 @@ pub fn bodies(numbers: impl Iterator<Item = usize>) -> Vec<String> {
     numbers.map(body).collect()
 }
 
-/// A master with 200 messages in the bucket, and 5 behind them.
+/// Starts a master with 200 messages in the bucket and 5 later ones in the local log.
 async fn with_history() -> (SimWorld, Broker, Client) {
     let (world, broker, client) = SimWorld::start_serving(&TIERED).await;
     create_topic(&client, "TopicA", 2).await;
@@ -317,7 +317,7 @@ async fn a_store_that_knows_only_the_end_of_its_light_queues_gets_the_rest_from_
     lite_groups::send(&client, &["a2"]).await;
     sleep_for(SECOND).await;
     stop(broker).await;
-    // As at a slave that began with the last segment.
+    // Simulate a slave that started replicating at the last segment.
     world.disk.remove_dir_all(Path::new("/store/light")).unwrap();
     world.disk.open(Path::new("/store/light-incomplete"), disk::OpenMode::Create).unwrap();
     stop(world.start(&keys).await).await;
@@ -348,7 +348,7 @@ async fn an_expired_lite_topic_does_not_come_back_below_offsets_that_it_has_used
     assert_eq!(replay(&client, pull_header("G", "%LMQ%$P$a", 0, 0)).await, ["a new"]);
 }
 
-/// The time is simulated: it counts round trips.
+/// Simulated time counts the round trips to the bucket.
 #[tokio::test(start_paused = true)]
 async fn the_first_old_message_takes_one_request_and_the_rest_is_read_ahead() {
     let (world, broker, client) = SimWorld::start_serving(&TIERED).await;

@@ -1,4 +1,4 @@
-//! `mqbroker restore`: a broker that has lost all its disks goes on from its bucket.
+//! `mqbroker restore`: a broker that has lost all its disks resumes from its bucket.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -31,7 +31,7 @@ const LARGE_BYTES: usize = 3_500_000;
 
 type Keys = Vec<(&'static str, &'static str)>;
 
-/// The keys of a broker whose bucket is this directory.
+/// The config keys of a broker whose bucket is this directory.
 pub fn tiered_keys(directory: &Path) -> Keys {
     vec![
         ("messageStorePlugIn", "org.apache.rocketmq.tieredstore.TieredMessageStore"),
@@ -40,7 +40,7 @@ pub fn tiered_keys(directory: &Path) -> Keys {
     ]
 }
 
-/// A bucket, and the keys of its broker.
+/// A bucket, and its broker's config keys.
 struct BucketFixture {
     directory: TempDir,
     keys: Keys,
@@ -68,7 +68,8 @@ impl BucketFixture {
         [&self.keys[..], &[(key, value)]].concat()
     }
 
-    /// Uploads one segment, with tables in which consumers have passed its end. Uploads must be disabled until then.
+    /// Uploads one segment, with metadata whose consumer offsets lie beyond it. The broker must start with uploads
+    /// disabled.
     async fn fill(&self, client: &Client) {
         lite_groups::create(client, &[]).await;
         lite_groups::subscribe(client, "x", &["a"]).await;
@@ -160,7 +161,7 @@ async fn bodies(client: &Client, group: &str, queue: i32, mut offset: i64) -> Ve
     }
 }
 
-/// Runs the command as an operator does; returns whether it succeeded.
+/// Runs `mqbroker restore` with these config files, and returns whether it succeeded.
 pub async fn restore(files: &[Properties]) -> bool {
     let directory = TempDir::new().expect("a directory");
     let mut arguments = ["mqbroker", "restore"].map(OsString::from).to_vec();
@@ -342,7 +343,7 @@ async fn after_a_power_cut_at_any_step_a_store_is_intact_or_refused_and_can_be_r
             break disk;
         }
         let is_complete = disk.exists(&root.join("restored"));
-        // The lock comes before the first write, and its file alone is no part of a store.
+        // The lock file is created before the first write, and alone does not count as a store.
         if !is_complete
             && disk.list(&root).is_ok_and(|entries| entries.iter().any(|entry| entry.name != "lock"))
         {

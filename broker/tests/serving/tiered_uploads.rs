@@ -19,7 +19,7 @@ use crate::tiered_reads::{TIERED, bodies, move_to_bucket, replay, send};
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR_MS: i64 = 3_600_000;
 
-/// Moves the clock in steps that a broker follows.
+/// Advances the wall clock in steps small enough that the broker trusts it.
 pub async fn advance_hours(world: &SimWorld, hours: i64) {
     for elapsed in (0..hours).step_by(20) {
         world.runtime.set_wall_clock_forward((hours - elapsed).min(20) * HOUR_MS);
@@ -106,7 +106,7 @@ async fn a_corrupt_manifest_stops_uploads_only_if_it_may_name_an_object_that_the
     let [.., corrupt, unwritten] = &manifests(&world.bucket)[..] else { panic!("too few manifests") };
     world.bucket.remove(unwritten);
     world.bucket.put(corrupt, "00000000\n{}".into()).await.unwrap();
-    // It may name an object of another broker.
+    // The corrupt manifest may name another broker's object.
     let revision: u64 = corrupt["manifests/".len()..][..20].parse().unwrap();
     let foreign = format!("segments/{:020}-{}-{:016x}", 0, revision - 1, 7);
     world.bucket.put(&foreign, "foreign".into()).await.unwrap();
@@ -204,7 +204,7 @@ async fn the_prefix_of_another_cluster_is_left_alone() {
     move_to_bucket(&broker, &client).await;
     stop(broker).await;
     let second = SimWorld { bucket: first.bucket.clone(), ..SimWorld::new() };
-    // The identity of a catalog is random.
+    // Advance the generator, so that the second catalog gets another random id.
     second.runtime.random();
     let (keys, broker) = (first.bucket.keys(), second.start(&TIERED).await);
     send(&second.client(), "TopicA", 0, 0..100).await;
@@ -221,7 +221,7 @@ async fn a_store_that_is_behind_its_bucket_continues_only_if_it_has_the_same_mes
         move_to_bucket(&broker, &client).await;
         world.bucket.set_fault(Some(Fault::Busy));
         send(&client, "TopicA", 0, 100..if has_same_messages { 300 } else { 100 }).await;
-        // The original goes on, and its backup is started later.
+        // Run the original further, and start its backup later.
         let (original, backup) = (world.disk.clone(), {
             world.kill(broker).await;
             world.disk.clone()
@@ -307,7 +307,7 @@ async fn a_copy_that_has_diverged_leaves_the_objects_of_the_original_alone() {
         sleep_for(MINUTE).await;
         stop(copy).await;
         world.bucket.set_fault(None);
-        // As an operator does who gives the copy's messages up.
+        // Discard the copy's messages as an operator would.
         world
             .bucket
             .keys()

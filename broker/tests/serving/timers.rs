@@ -10,7 +10,7 @@ use protocol::{RecallHandle, RemotingCommand, RequestCode, topic};
 use crate::simulated::SimWorld;
 use crate::support::{Client, parse_messages, parse_pull_result, pull_header, send_request, stop};
 
-/// The greatest delay of a delivery on an otherwise idle broker.
+/// The maximum lateness of a delivery on an otherwise idle broker.
 const LATENESS_MAX_MS: i64 = 100;
 
 async fn sleep_secs(seconds: u64) {
@@ -38,7 +38,7 @@ pub async fn recall(client: &Client, handle: &str) -> (i32, String) {
     (response.code, recalled.unwrap_or_default())
 }
 
-/// The bodies in queue 0 from this offset on, each with its delay. Fails if a message came early.
+/// The bodies in queue 0 from this offset on, each with its lateness in ms. Panics if a message came early.
 async fn deliveries(client: &Client, from: i64) -> Vec<(String, i64)> {
     let (mut found, mut offset) = (Vec::new(), from);
     loop {
@@ -199,7 +199,7 @@ async fn pending_timers_outlive_the_log_that_they_came_with() {
     }
     assert!(first_left(&broker) >= COUNT as u64, "the log has forgotten the first copies");
     stop(broker).await;
-    // A broker without its timer files finds all waiting messages in the rest of the log.
+    // Without its timer files, the broker recovers all pending timers from the remaining log.
     world.disk.remove_dir_all(Path::new("/store/timers")).expect("there were timers");
     let broker = world.start(&[]).await;
     sleep_secs(600).await;

@@ -1,4 +1,4 @@
-//! Checks of transactions: which producer gets them, and what its answer decides.
+//! Transaction checks: which producer gets them, and what its reply decides.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn check_count(client: &Client) -> usize {
     client.push_count(RequestCode::CheckTransactionState)
 }
 
-/// Waits for the next check, and answers it as a checker does that finds no order.
+/// Waits for the next transaction check and replies with a rollback.
 async fn roll_back_next_check(client: &Client, half: &SendResult) {
     respond_to_next_check(client, "shop", half, ROLLBACK).await;
 }
@@ -117,7 +117,8 @@ async fn a_checkers_rollback_is_stored_as_rocketmqs_record_with_a_flag() {
     assert_eq!((record.flag, record.body, record.properties), (1, &b"0"[..], "TAGS\u{1}d\u{2}"));
 }
 
-/// Transactions that a checker has rolled back. The sender has since committed the first and rolled back the second.
+/// Four transactions that a checker has rolled back. The sender has since committed the first and rolled back the
+/// second.
 async fn rolled_back_by_checker(client: &Client) -> Vec<SendResult> {
     let mut half_messages = Vec::new();
     for body in ["committed", "failed", "slow", "too slow"] {
@@ -175,7 +176,8 @@ async fn a_new_leader_keeps_a_checkers_rollback_and_the_rest_of_its_minute() {
     }
 }
 
-/// The producer has one thread and a queue, as Java's has, and needs longer for all checks than `transactionCheckMax` rounds take.
+/// Like Java's, this producer has one checker thread and a queue. All checks together take it longer than
+/// `transactionCheckMax` rounds.
 #[tokio::test(start_paused = true)]
 async fn a_busy_producer_gets_checks_as_fast_as_it_responds_and_no_transaction_is_given_up() {
     const OPEN: usize = 700;
@@ -263,7 +265,8 @@ async fn a_check_without_a_response_is_repeated_while_its_producer_responds_to_o
     }
 }
 
-/// Behind the proxy, a gRPC client sends no answer for an unknown outcome. Java's remoting client is only silent when it is busy.
+/// Behind the proxy, a gRPC client does not reply if the outcome is unknown. Java's remoting client fails to reply only
+/// when it is busy.
 #[tokio::test(start_paused = true)]
 async fn an_unresponsive_proxy_of_rocketmq_gets_all_checks_of_a_round_only_for_grpc_clients() {
     const PROXY: &str = "rmq-proxy-producer-client";
@@ -324,7 +327,7 @@ async fn only_the_sender_gets_checks_while_it_is_connected_to_any_replica() {
         assert_checked_again(&sender, 2).await;
         cluster.transfer_leader_to((first + 2) % 3).await;
         assert_checked_again(&sender, 2).await;
-        // The same client on another connection.
+        // The sender reconnects through another replica.
         let moved = cluster.client((first + 1 - distance) % 3);
         moved.heartbeat(&producer_heartbeat("shop", "PG")).await;
         sender.connection().await.close();
@@ -479,7 +482,7 @@ async fn a_committed_message_that_a_consumer_passes_on_arrives_at_once() {
     assert_eq!(end_transaction(&client, &half, COMMIT).await, 0);
     let committed = client.pull("G", "TopicA", 0, 0).await.messages.remove(0).properties;
     assert!(!committed.contains("__SENDER") && !committed.contains("TRAN_MSG"), "{committed}");
-    // RocketMQ and 0.9.0 keep the property, and Java's client sets the flag of a half message for whatever has it.
+    // RocketMQ and release 0.9.0 keep `TRAN_MSG`, and Java's client flags any message with it as a half message.
     let marked = format!("{committed}TRAN_MSG\u{1}true\u{2}");
     for (group, properties, flag) in [("PG", &committed, "0"), ("shipping", &marked, "4")] {
         let forwarded = |code, kind: &str, properties: &str| {

@@ -1,4 +1,4 @@
-//! Transactional messages, from the view of producers and consumers.
+//! Transactional messages, as producers and consumers see them.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::test_cluster::TestCluster;
 pub const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
 pub const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
 
-/// The broker checks back soon and often.
+/// Makes transaction checks start at once and repeat often.
 const FAST_CHECKS: [(&str, &str); 2] = [("transactionTimeOut", "0"), ("transactionCheckInterval", "300")];
 
 /// Sends a half message as RocketMQ's producers do.
@@ -177,7 +177,7 @@ async fn a_transaction_that_stays_open_is_parked_and_can_be_ended_later() {
     let client = node.client();
     client.heartbeat(&producer_heartbeat("p", "PG")).await;
     client.send("TopicA", 0, "plain", "").await;
-    // One after the other: the first waits for the creation of the topic, and the second could overtake it.
+    // Park them one at a time: the first waits for the topic's creation, and the second could overtake it.
     let mut half_messages = Vec::new();
     for body in ["late", "resumed"] {
         half_messages.push(send_half(&client, "TopicA", 0, body, "").await);
@@ -236,8 +236,8 @@ async fn a_restart_loses_nothing_and_checks_again() {
     node.stop().await;
 }
 
-/// A Java broker lists an ended half message up to 3 s later. Before that it may check back with the producer, and then writes a
-/// copy of the half message for the next check.
+/// A Java broker writes the op message for an ended transaction up to 3 s later. Until then it may check the
+/// transaction, which writes a copy of the half message.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_a_java_broker_checked_is_one_and_stays_ended() {
     let node = start(&[("transactionOpBatchInterval", "100")]).await;
@@ -253,7 +253,7 @@ async fn a_transaction_that_a_java_broker_checked_is_one_and_stays_ended() {
     }
     let directory = node.stop().await;
     let config = directory.path().join("store/config");
-    // The Java broker's offsets in the half messages and in the lists.
+    // The Java broker's offsets in the half topic and the op topic.
     for (half, lists) in [(0, 0), (2, 1)] {
         for name in ["transactions", "transactions.bak", "consumerOffset.json.bak"] {
             let _ = std::fs::remove_file(config.join(name));
@@ -294,7 +294,7 @@ async fn a_broker_may_refuse_transactions_and_no_batch_begins_one() {
     node.stop().await;
 }
 
-/// A Java broker can continue with our store: it reads the lists of ended half messages and the offsets of its system group.
+/// A Java broker can continue with a Trireme store: it reads the op messages and its system group's offsets.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_java_broker_finds_how_transactions_ended() {
     let node: TestBroker = start(&[("transactionOpBatchInterval", "100")]).await;
@@ -380,7 +380,7 @@ async fn a_producer_at_a_follower_gets_checks_of_megabytes_of_transactions_in_on
     cluster.stop().await;
 }
 
-/// The leadership changes again and again while several requests at once commit each transaction.
+/// Leadership changes repeatedly while concurrent requests commit each transaction.
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_meets_a_change_of_leaders_is_delivered_once() {
     let cluster = TestCluster::start(&[]).await;
@@ -421,7 +421,7 @@ async fn a_commit_that_meets_a_change_of_leaders_is_delivered_once() {
     cluster.stop().await;
 }
 
-/// Services of the broker read these numbers. A panic of one would end the process, at this start and at every later one.
+/// Background services parse these numbers. A panic there would end the process, now and at every later start.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_number_in_a_property_stops_the_broker() {
     let node = start(&FAST_CHECKS).await;
@@ -448,7 +448,7 @@ async fn no_number_in_a_property_stops_the_broker() {
             }
         }
     }
-    // The checks go on behind them.
+    // Transaction checks continue past those messages.
     send_half(&client, "TopicA", 0, "after all", "").await;
     wait_until("the last one is asked about", || {
         let checked = client.pushed_requests(RequestCode::CheckTransactionState);

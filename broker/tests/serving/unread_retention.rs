@@ -21,7 +21,7 @@ const SEGMENT_BYTES: u64 = 65_536;
 const WEEKEND_MS: i64 = 80 * 3_600_000;
 const DELETE_ANY_HOUR: (&str, &str) =
     ("deleteWhen", "0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23");
-/// Segments expire at once, and otherwise follow the default rule.
+/// Segments expire immediately, but the `+` retains unread messages, as by default.
 const KEYS: [(&str, &str); 5] = [
     DELETE_ANY_HOUR,
     ("fileReservedTime", "+0"),
@@ -55,7 +55,7 @@ fn names(readers: &[UnreadMessages]) -> Vec<String> {
     readers.iter().map(|reader| format!("{} {}", reader.group, reader.topic)).collect()
 }
 
-/// Writes two more segments, and returns whether retention then keeps the part of the log that was last before them.
+/// Writes two more segments, and returns whether retention then keeps the earlier ones.
 async fn is_retained(broker: &Broker, client: &Client) -> bool {
     let store = &broker.parts().store;
     let (start, end) = (store.commit_log_min(), store.commit_log_max());
@@ -186,7 +186,7 @@ async fn messages_that_tiered_storage_keeps_longer_do_not_hold_the_log() {
     }
 }
 
-/// A group with the default retention, after a long weekend. `G` has read the first of its three full segments.
+/// A Raft group with the default retention, 80 hours after it filled three segments. `G` has read the first.
 async fn group_after_a_weekend() -> TestCluster {
     let cluster = TestCluster::start(&[("mappedFileSizeCommitLog", "5246976"), DELETE_ANY_HOUR]).await;
     cluster.transfer_leader_to(0).await;

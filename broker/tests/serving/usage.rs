@@ -1,4 +1,4 @@
-//! A broker says what a deletion, fewer readable queues, or the reset of a lite group would cost.
+//! Usage queries: the impact of a deletion, of fewer readable queues, or of a lite group's reset.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Unpacks the output of `write.py`: one zlib stream of files, each with its parts that are not zero.
+//! Unpacks the output of `write.py`: one zlib stream of files, each stored as its non-zero ranges.
 
 use std::io::Read;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The log as the rest of the broker sees it.
+//! [`BrokerLog`]: the interface through which the broker appends messages and changes its tables.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use super::local::SlaveRole;
 use super::raft::{RaftReplica, RequestGuard, TransferGuard};
 use crate::state::{Change, ChangeStamp};
 
-/// How long a change may take: clients give up after 3 s, tools after 5 s.
+/// The timeout of a table change. Clients time out after 3 s, tools after 5 s.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
-/// How long a fence may take: clients give up after 3 s.
+/// The timeout of a fence. Clients time out after 3 s.
 pub const FENCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Receives the outcome of an append, once. Called on a thread of the log, so it must not block.
@@ -31,15 +31,15 @@ pub trait AppendCallback: store::OnPut {
     /// Takes the outcome.
     fn complete(self: Box<Self>, outcome: Result<PutResult, LogError>);
 
-    /// Called instead when the outcome takes too long. Returns the receiver of the late outcome, if there is one.
+    /// Called instead of `complete` on a timeout. May return a callback for the late outcome.
     fn on_timeout(self: Box<Self>, cause: UnknownCause) -> Option<OnAppended>;
 }
 
 /// The receiver of an append's outcome.
 pub type OnAppended = Box<dyn AppendCallback>;
 
-/// A closure that receives the outcome; the store can call it directly. When that is [`LogError::Unknown`], it may return the receiver
-/// of the late outcome.
+/// Adapts a closure, which the store can call directly. On [`LogError::Unknown`], the closure may return a callback for
+/// the late outcome.
 struct FnAppendCallback<F>(F);
 
 impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> AppendCallback
@@ -64,14 +64,14 @@ impl<F: FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send> store:
     }
 }
 
-/// Makes a receiver from a closure that may still want an outcome that comes too late for its client.
+/// Wraps a closure that, after a timeout, may return a callback for the late outcome.
 pub fn on_appended_or_late(
     receiver: impl FnOnce(Result<PutResult, LogError>) -> Option<OnAppended> + Send + 'static,
 ) -> OnAppended {
     Box::new(FnAppendCallback(receiver))
 }
 
-/// Makes a receiver of an append's outcome from a closure.
+/// Wraps a closure as an append callback.
 pub fn on_appended(receiver: impl FnOnce(Result<PutResult, LogError>) + Send + 'static) -> OnAppended {
     on_appended_or_late(move |outcome| {
         receiver(outcome);
@@ -79,7 +79,7 @@ pub fn on_appended(receiver: impl FnOnce(Result<PutResult, LogError>) + Send + '
     })
 }
 
-/// Called once with the outcome of a change, after the change is in force here. Runs on a thread of the log.
+/// Called once with the outcome of a change, after it is applied locally. Runs on a thread of the log.
 pub type OnApplied = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 /// Messages for one queue.
@@ -88,7 +88,7 @@ pub struct MessageAppend {
     pub queue: Arc<ConsumeQueue>,
     /// Encoded records, back to back.
     pub records: BytesMut,
-    /// Whether the producer's answer waits for the disk and the slave, where the configuration asks for that.
+    /// Whether the ack waits for the flush and the slave, if so configured.
     pub wait: bool,
     /// Whether a producer waits for the outcome. The log then refuses messages that it cannot acknowledge in time.
     pub is_awaited: bool,
@@ -98,12 +98,12 @@ pub struct MessageAppend {
     pub done: OnAppended,
 }
 
-/// What it means that a consumer asks for an offset that is not in the queue.
+/// How to interpret a pull offset that is not in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingOffset {
     /// The offset is wrong.
     Invalid,
-    /// An offset beyond the end, which another replica may have shown already: after a fence it is either wrong or present.
+    /// Another replica may already have exposed this offset. After a fence it is either present or invalid.
     MayBeAhead,
     /// The master may have it. The consumer should ask there, as long as the master is connected.
     MasterMayHaveIt {
@@ -117,9 +117,9 @@ pub enum MissingOffset {
 pub struct Registration {
     /// 0 for the broker that accepts messages.
     pub broker_id: i64,
-    /// The id that stays when the leader changes.
+    /// This broker's id regardless of leadership.
     pub own_id: i64,
-    /// The term, of a replica: a name server refuses id 0 from an older one.
+    /// A replica's Raft term. A name server refuses id 0 from an older term.
     pub term: Option<i64>,
 }
 
@@ -128,36 +128,36 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
     /// Appends messages.
     fn append(&self, append: MessageAppend);
 
-    /// Changes tables: all of these changes are made, or none.
+    /// Changes tables atomically.
     fn propose(&self, changes: &[Change], done: OnApplied);
 
-    /// Calls `done` once everything that was acknowledged anywhere before this call is in force here, and this broker is known to
-    /// still lead. Noted changes are proposed with it.
+    /// A read barrier: calls `done` once everything acknowledged anywhere before this call is applied locally, and
+    /// leadership is confirmed. Also proposes the buffered changes.
     fn fence(&self, done: OnApplied);
 
-    /// Proposes the noted changes. Called a few times a second.
+    /// Proposes the buffered changes, such as consumer offsets. Called a few times a second.
     fn flush_buffered(&self);
 
-    /// Makes the changes of these tables durable that were applied so far, and blocks until then. A group's are durable already.
+    /// Blocks until the applied changes of these tables are durable. In a Raft group they already are.
     fn write_tables(&self, _tables: &[crate::state::TableId]) -> Result<(), LogError> {
         Ok(())
     }
 
-    /// Like [`Self::write_tables`] for one table, but appends to its journal if it is large. For callers that are frequent.
+    /// Like [`Self::write_tables`] for one table, but appends to its journal if it is large. For frequent callers.
     fn write_changes(&self, _table: crate::state::TableId) -> Result<(), LogError> {
         Ok(())
     }
 
-    /// Whether this broker makes changes itself.
+    /// Whether this broker accepts writes.
     fn is_leader(&self) -> bool;
 
-    /// Whether this broker leads, and may answer clients from its memory: a majority of its group has acknowledged it within an
-    /// election timeout. The lease can expire and return within one term, so work that passes through the log asks `is_leader`.
+    /// Whether this leader may serve reads from memory: a quorum has acknowledged it within an election timeout. The
+    /// lease can expire and return within one term, so work that goes through the log checks `is_leader` instead.
     fn has_lease(&self) -> bool {
         self.is_leader()
     }
 
-    /// The version whose kinds of entries and file formats may be written now.
+    /// The group version, which limits the entry kinds and file formats that may be written.
     fn group_version(&self) -> GroupVersion {
         GroupVersion::LATEST
     }
@@ -165,7 +165,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
     /// The current leader, and every change of it.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// What an offset means that is not in its queue.
+    /// How to interpret an offset that is not in its queue.
     fn missing_offset(&self) -> MissingOffset {
         MissingOffset::Invalid
     }
@@ -187,7 +187,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
     /// Starts the log's background work.
     fn start(self: Arc<Self>, tasks: &Tasks) -> Result<(), OperationError>;
 
-    /// Stops, as the last part of the broker. Everything is on the disk when this returns.
+    /// Closes the log, as the last step of a shutdown. Everything is durable on return.
     fn close(&self) -> BoxFuture<'_, Result<(), OperationError>>;
 
     /// The replica, if this broker is one of a Raft group.
@@ -195,7 +195,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
         None
     }
 
-    /// A slave has signed a request from this host, so a master serves the host on its replication port.
+    /// Records that a slave has signed a request from this host, which admits the host to the replication port.
     fn record_slave_host(&self, _host: std::net::IpAddr) {}
 
     /// What this broker knows of its master, if it is a slave.
@@ -210,18 +210,19 @@ impl dyn BrokerLog {
         self.replica().is_some()
     }
 
-    /// Held while a request is on its way to the log. A planned leadership transfer waits for it.
+    /// Returns a guard to hold until a request reaches the log. A planned leadership transfer waits for it.
     pub fn admit_request(&self) -> Option<RequestGuard<'_>> {
         self.replica().map(RaftReplica::admit_request)
     }
 
-    /// The same for work of several steps that no other broker must repeat. It ends within milliseconds, or is abandoned.
+    /// Like `admit_request`, for multi-step work that no other broker may repeat. The work must finish within
+    /// milliseconds, or is abandoned.
     pub fn defer_transfer(&self) -> Option<TransferGuard> {
         self.replica().map(RaftReplica::defer_transfer)
     }
 }
 
-/// Changes tables, and waits until the change is in force here.
+/// Proposes table changes, and waits until they are applied locally.
 pub async fn commit_changes(log: &dyn BrokerLog, changes: &[Change]) -> Result<(), LogError> {
     let (sender, receiver) = oneshot::channel();
     log.propose(changes, Box::new(move |outcome| drop(sender.send(outcome))));
@@ -238,8 +239,8 @@ pub(crate) async fn wait_for_change(
     }
 }
 
-/// Deletes a topic or a group. Offsets that consumers reported before may still be on their way to the log, and must not count for
-/// the next topic or group of this name. Behind the fence the log has them, and the second deletion removes them.
+/// Deletes a topic or a group. Buffered consumer offsets must not carry over to a new one of the same name, so a fence
+/// flushes them to the log, and a second deletion removes them.
 pub async fn delete_with_buffered(log: &dyn BrokerLog, deletions: &[Change]) -> Result<(), LogError> {
     commit_changes(log, deletions).await?;
     fence(log).await?;
@@ -260,8 +261,8 @@ pub async fn await_append<E: From<LogError>>(
     Ok(receiver.await.unwrap_or(Err(LogError::Unknown(UnknownCause::Interrupted)))?)
 }
 
-/// Waits until everything that was acknowledged anywhere before this call is in force here. A timeout means that this broker may
-/// no longer lead.
+/// Waits until everything acknowledged anywhere before this call is applied locally. A timeout means that this broker
+/// may no longer lead.
 pub async fn fence(log: &dyn BrokerLog) -> Result<(), LogError> {
     let (sender, receiver) = oneshot::channel();
     log.fence(Box::new(move |outcome| drop(sender.send(outcome))));

@@ -1,8 +1,7 @@
-//! Why the log did not do what was requested: [`LogError`] for the requests of clients, [`OperationError`] for what concerns the
-//! log as a whole.
+//! [`LogError`] for client requests, and [`OperationError`] for operations on the log as a whole.
 //!
-//! Always true: [`LogError::Unknown`] and [`LogError::Unfinished`] mean that it may have happened, every other error that it did
-//! not and will not.
+//! Invariant: after [`LogError::Unknown`] or [`LogError::Unfinished`] the request may have taken effect. After any
+//! other error it has not and never will.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,13 +19,13 @@ use crate::state::StateError;
 /// A failure of the log.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LogError {
-    /// The request belongs to another broker.
+    /// The request must go to the leader.
     #[error("not the leader; the request was not served")]
     NotLeader {
         /// `host:port` of the leader, if it is known.
         leader: Option<String>,
     },
-    /// A classic broker met this error after it had begun to write a change of its tables.
+    /// A classic broker hit this error after it had started to write a table change.
     #[error("{0}; the outcome is unknown: correct the cause, and repeat the request")]
     Unfinished(Box<LogError>),
     /// The request may have taken effect, or may still do so.
@@ -35,7 +34,7 @@ pub enum LogError {
     /// The fence before a read did not commit in time.
     #[error("{}; the request was not served", UnknownCause::CommitTimeout)]
     FenceTimeout,
-    /// Too many requests wait already.
+    /// Too many requests are pending.
     #[error("[OVERLOAD]system busy, start flow control for a while")]
     Busy,
     /// A send has waited too long to be written.
@@ -49,20 +48,20 @@ pub enum LogError {
         "the disk is full: messages are refused until space is freed. The limit is diskSpaceWarningLevelRatio"
     )]
     DiskFull,
-    /// The Raft group has no majority without a follower whose disk accepts no more messages.
+    /// The Raft group needs a follower with a full disk for its quorum.
     #[error(
         "the disk is full on replica n{node}, and the Raft group has no majority without it: messages are refused. Run `mqadmin doctor`"
     )]
     FollowerFull {
-        /// The number of that follower.
+        /// The follower's node id.
         node: u64,
     },
     /// The data does not fit into one entry or file of the log.
     #[error("{bytes} bytes exceed the log's limit of {bytes_max} for one append")]
     TooLarge {
-        /// Its size.
+        /// The size of the data.
         bytes: usize,
-        /// The most that fits.
+        /// The limit.
         bytes_max: u64,
     },
     /// A message, or a later copy of it, would not fit into a segment of a Raft group.
@@ -128,7 +127,7 @@ pub enum UnknownCause {
 }
 
 impl LogError {
-    /// Whether the same request would also be refused at any later time.
+    /// Whether the error is permanent, so that a retry would fail too.
     pub fn is_final(&self) -> bool {
         match self {
             Self::TooLarge { .. } | Self::TooLargeForSegment { .. } => true,

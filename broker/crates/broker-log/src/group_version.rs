@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::LogError;
 
-/// What every member of a group can read.
+/// The format version that every member of a group can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GroupVersion(pub u32);
 
@@ -19,7 +19,7 @@ impl GroupVersion {
     /// The latest version that this release reads.
     pub const LATEST: Self = Self::V8;
 
-    /// Refuses a feature that needs a later version than this one, in words that tell the operator what to do.
+    /// Refuses a feature that needs a later version. The error tells the operator what to do.
     pub fn require(self, needed: Self, feature: &'static str) -> Result<(), LogError> {
         if self >= needed { Ok(()) } else { Err(LogError::GroupVersion { feature, needed, current: self }) }
     }

@@ -3,7 +3,7 @@
 /// The role of this broker for requests that change something.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leadership {
-    /// It makes changes itself.
+    /// This broker accepts writes.
     Leader {
         /// The term in which it leads; 0 in modes without terms.
         term: u64,

@@ -1,8 +1,8 @@
-//! A part of the server, which may change: programs that embed a broker use `broker`.
+//! The log of a broker, which orders its messages and the changes to its metadata tables. Internal to the server, and
+//! unstable: programs that embed a broker use `broker`.
 //!
-//! The log of a broker keeps messages and the changes of all tables, in order. There are two implementations: `local` for a broker
-//! that keeps its own log (a single master, a master with slaves, a slave), and `raft` for a replica of a Raft group. The broker
-//! asks the log for what it needs to know: who leads, what an offset that is not here means, whether something was kept.
+//! There are two implementations of `BrokerLog`: `local` for a classic broker (a master or a slave), and `raft` for a
+//! replica of a Raft group.
 
 mod broker_log;
 mod error;

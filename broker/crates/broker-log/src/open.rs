@@ -19,7 +19,8 @@ use super::raft::{
 };
 use crate::state::Tables;
 
-/// The reserve of a store is this part of a segment, and no less than these bytes. It holds a checkpoint, and new files of some queues.
+/// The disk reserve is a segment divided by this, and at least `RESERVE_BYTES_MIN`. It fits a checkpoint and some new
+/// queue files.
 const RESERVE_DIVISOR: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 1 << 20;
 
@@ -27,12 +28,12 @@ const RESERVE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub struct LogPorts {
     ha: Option<Listener>,
-    /// What a replica that waits shows on its ports and to the name servers, also before its log is open.
+    /// Why a replica is waiting to start, as reported on its ports and to the name servers.
     pub wait_diagnostics: WaitDiagnostics,
 }
 
 impl LogPorts {
-    /// Binds them; `port` is the one that clients connect to.
+    /// Binds the ports; `port` is the client port.
     pub fn bind(config: &Config, port: u16, network: &Network) -> Result<Self, OperationError> {
         // A replica has no slaves. Its Raft port is configured, and bound when its log starts.
         let ha =
@@ -46,23 +47,23 @@ impl LogPorts {
     }
 }
 
-/// What a log is opened with.
+/// The parameters of [`open`].
 pub struct OpenParams {
     /// The configuration, as it changes.
     pub config: Arc<LiveConfig>,
     /// The broker's name and addresses.
     pub identity: Identity,
-    /// The store, owned in order to serve it.
+    /// The locked store directory.
     pub directory: Arc<OwnedStore>,
-    /// What the store calls.
+    /// The store's callbacks.
     pub hooks: StoreHooks,
     /// Everything that the log keeps besides messages.
     pub tables: Arc<Tables>,
-    /// One of the tables: a replica's log looks up in it where the other replicas serve clients.
+    /// The table of the replicas' client addresses.
     pub addresses: Arc<ReplicaAddresses>,
-    /// One of the tables: the version of a replica's group.
+    /// The table of the group version.
     pub version: Arc<VersionTable>,
-    /// One of the tables: the start of the log of a replica's group.
+    /// The table of the group's log start.
     pub log_start: Arc<LogStart>,
     /// The clock of the store, which a replica compares with those of its group.
     pub clock: Arc<GroupClock>,
@@ -86,7 +87,7 @@ pub struct OpenedLog {
     pub store: Arc<MessageStore>,
 }
 
-/// What the store of this configuration is served as.
+/// The mode in which this configuration serves its store.
 pub fn mode(config: &Config, identity: &Identity) -> Result<ServeMode, OperationError> {
     if config.raft.enabled {
         return Ok(ServeMode::Replica(raft::configured_replica(config, &identity.broker)?));
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
     use crate::store_config::store_config;
 
-    /// Where a checkpoint of this broker has its mark.
+    /// The offset of Trireme's marker in a checkpoint.
     const MARKER_OFFSET: usize = 2048;
 
     fn disk_with(files: &[&str]) -> MemDisk {

@@ -11,8 +11,8 @@ use super::error::OperationError;
 use super::recovery::RecoveryKind;
 use crate::state::{Change, ChangeStamp};
 
-/// How many batches of noted changes are taken at most in one go. Consumers keep adding notes meanwhile; the tables have no room
-/// for more than this.
+/// The most batches of buffered changes in one flush. Consumers keep adding changes meanwhile, but the buffers hold no
+/// more than this at once.
 pub(crate) const BUFFERED_BATCHES_MAX: usize = 64;
 
 /// Which kind of broker wrote a store.
@@ -20,7 +20,7 @@ pub(crate) const BUFFERED_BATCHES_MAX: usize = 64;
 pub enum StoreKind {
     /// A classic broker, ours or Java's.
     Classic,
-    /// The replicas of a group. The store before this position was a classic one: the tables learn its content through the log.
+    /// A Raft group. If it was converted from a classic store, the tables learn that store's content through the log.
     Group {
         /// Where the classic store ended.
         classic_until: u64,
@@ -29,15 +29,15 @@ pub enum StoreKind {
 
 /// The broker, as its log sees it. Called on threads of the log, which wait for the result.
 pub trait LogOwner: Send + Sync + 'static {
-    /// The store is open and the tables are loaded. Neither receives anything before this returns. The tables that follow the
-    /// messages themselves catch up with the store now.
+    /// Called once the store is open and the tables are loaded, before either receives a write. Tables derived from
+    /// messages catch up with the store here.
     fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError>;
 
     /// The topics and groups that every broker has. They are proposed each time this broker becomes the leader, before it serves
     /// requests; existing ones stay as they are.
     fn bootstrap_changes(&self, stamp: ChangeStamp) -> Vec<Change>;
 
-    /// What a classic store keeps outside the files of its tables, for the group that begins with it.
+    /// The state of a classic store outside its table files, for a Raft group converted from it.
     fn inherited_changes(&self, _classic: &MessageStore) -> Vec<Change> {
         Vec::new()
     }
@@ -47,25 +47,26 @@ pub trait LogOwner: Send + Sync + 'static {
         None
     }
 
-    /// The changes that bring the tables into line with a log that may have lost its end. They are in force before the first request.
-    /// Called at each start of a classic broker, and by the first leader of a group after a loss.
+    /// Returns the changes that reconcile the tables with a log that may have lost its tail. They are applied before
+    /// the first request. Called at each start of a classic broker, and by a group's first leader after data loss.
     fn reconcile(&self, store: &MessageStore, recovery: RecoveryKind) -> Vec<Change>;
 
-    /// The oldest noted changes, in batches of limited size; empty once all notes are taken. Notes are dropped when this broker
-    /// loses the leadership.
+    /// Takes the oldest batch of buffered changes; empty once all are taken. The buffers are dropped when this broker
+    /// loses leadership.
     fn take_buffered_changes(&self) -> Vec<Change>;
 
-    /// This leader admits no more requests, and is about to transfer the leadership: the next noted changes hold nothing back.
+    /// This leader admits no more requests, and is about to transfer leadership. The next `take_buffered_changes` must
+    /// hold nothing back.
     fn before_leader_transfer(&self) {}
 
-    /// This broker became the leader, or stopped leading. State that only a leader has is dropped, and waiting pulls are answered.
+    /// This broker gained or lost leadership. The owner drops leader-only state, and responds to held pulls.
     fn leadership_changed(&self);
 
-    /// This broker becomes the leader, and has not served a request yet. Its predecessor may not have answered the messages behind
-    /// `answered`.
+    /// Called on a new leader before its first request. The previous leader may not have acknowledged the messages
+    /// after the watermark.
     fn before_leading(&self, _store: &MessageStore, _ack_watermark: u64) {}
 
-    /// Whether the group's settings that this replica has applied from the log are in force. They take effect a little later.
+    /// Whether the group settings applied from the log have taken effect, which happens a little later.
     fn uses_group_settings(&self) -> bool {
         true
     }

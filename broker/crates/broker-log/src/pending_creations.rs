@@ -1,4 +1,4 @@
-//! Lets the requests that need the same new topics or groups share one change. A consumer's first pulls of all its queues arrive
+//! Coalesces concurrent requests to create the same topics or groups. A consumer's first pulls of all its queues arrive
 //! together, and each finds its group missing.
 
 use std::collections::HashMap;
@@ -13,12 +13,13 @@ use crate::state::Change;
 
 type Waiter = oneshot::Sender<Result<(), LogError>>;
 
-/// The creations in one table that are on their way through the log, by the names that they create.
+/// The in-flight creations in one table, by the names that they create.
 #[derive(Debug, Default)]
 pub struct PendingCreations(Arc<Mutex<HashMap<Vec<String>, Vec<Waiter>>>>);
 
 impl PendingCreations {
-    /// Proposes the changes that create these names, unless another request has just done so. Returns when they are in force here.
+    /// Proposes the changes that create these names, unless they are already in flight. Returns once they are applied
+    /// locally.
     pub async fn create(
         &self,
         log: &dyn BrokerLog,

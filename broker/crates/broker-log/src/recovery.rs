@@ -1,8 +1,8 @@
-//! How a log has come to its present end (docs/design/consumers.md#when-the-log-loses-its-end).
+//! Why a log may have lost its tail (docs/design/consumers.md#when-the-log-loses-its-end).
 
 use store_dir::StoreProvenance;
 
-/// What is known of a log that begins to serve. Its owner decides from this what happens to the progress of consumers.
+/// The origin of a log that starts to serve. Its owner reconciles consumer progress accordingly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryKind {
     /// A master starts on the store that it last ran on.
@@ -11,13 +11,13 @@ pub enum RecoveryKind {
     Slave,
     /// No master has marked the store as its own: it was imported, taken over from RocketMQ, or is new.
     Import,
-    /// The store is a copy, was a slave's, or has taken its group over. Nothing in it says whether the original went on.
+    /// The store is a copy, was a slave's, or has taken over its group. The original may have continued.
     Copy,
     /// An operator has declared that the store replaces a later one: it is a backup, or a copy that begins a new group.
     Restore,
     /// The group takes its broker name from another one, whose offsets consumers may hold.
     Succession,
-    /// A majority of a group has lost entries that were not on its disks yet. Its tables have lost the same entries.
+    /// A majority of the group has lost unsynced entries, from both log and tables.
     PowerCut,
 }
 

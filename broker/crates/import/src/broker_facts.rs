@@ -1,6 +1,7 @@
-//! What the RocketMQ broker says about itself while it runs, and which of its settings block a move.
+//! The settings and statistics of the running RocketMQ broker, and which of them block a migration.
 //!
-//! Always true: the last step judges by what the last rehearsal has heard, so it passes nothing that a rehearsal would refuse.
+//! Invariant: the final step uses the facts from the last rehearsal, so it accepts nothing that a rehearsal would
+//! refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ pub(crate) const DEFAULT_MODE: &str = "defaultMessageRequestMode";
 pub(crate) const POPS_IN_ROCKSDB: &str = "with popConsumerKVServiceEnable=true, only RocketMQ knows which popped messages are not \
     acknowledged. Set the key to false with mqadmin updateBrokerConfig, run RocketMQ's mqadmin exportPopRecord, and repeat this \
     command beside the running broker";
-/// Keys with which RocketMQ keeps waiting messages where no import finds them. Removing one from the file does not move these.
+/// Keys with which RocketMQ keeps pending messages where no import finds them. Removing a key from the file does not
+/// move the messages.
 const IN_ROCKSDB: [&str; 2] = ["timerRocksDBEnable", "transRocksDBEnable"];
 /// The RocksDB of popped messages, and the file with which an operator says that it is empty. Source: RocketMQ `PopConsumerService`.
 const POP_DIRECTORY: &str = "kvStore";
@@ -29,16 +31,16 @@ const CHECKS_ACCOUNTS: &str = "aclEnable";
 const ACCOUNTS_IN_DOUBT: &str = "aclEnable=true is ignored by RocketMQ from 5.3.3 on, and the release of this one is unknown. If \
     its clients sign with the accounts of plain_acl.yml, set plainAclFile to that file. Otherwise set aclEnable to false";
 
-/// The default stands for a broker that was never asked.
+/// The default stands for a broker that was never queried.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct BrokerFacts {
-    /// Its value of [`DEFAULT_MODE`].
+    /// The value of [`DEFAULT_MODE`].
     pub(crate) default_mode: Option<String>,
     has_pops_in_rocksdb: bool,
-    /// Those of its settings that a move should keep.
+    /// The settings that a migration should preserve.
     #[serde(default)]
     settings: BTreeMap<String, String>,
-    /// Those of [`IN_ROCKSDB`] that it has turned on.
+    /// The enabled keys of [`IN_ROCKSDB`].
     #[serde(default)]
     in_rocksdb: Vec<String>,
     /// Such as `V5_3_3`.
@@ -109,7 +111,7 @@ impl BrokerFacts {
         }
     }
 
-    /// What blocks a move, each with what to do. The copy of the log begins at `copied_from`, and the broker has these topics.
+    /// What blocks a migration, each with its remedy. The copied log starts at `copied_from`.
     pub(crate) fn blockers(
         &self,
         disk: &dyn Disk,

@@ -71,8 +71,8 @@ pub(crate) fn committed_index(disk: &dyn Disk, directory: &Path) -> Option<u64> 
     read(&path).or_else(|| read(&bak_path(&path)))
 }
 
-/// Whether DLedger's index has this entry at `position`, in `term_min` or later. It writes the unit after the entry. The units
-/// that a truncation leaves behind have earlier terms.
+/// Whether DLedger's index has this entry at `position`, in `term_min` or later. DLedger writes the index unit after
+/// the entry. Stale units left by a truncation have earlier terms.
 pub(crate) fn is_indexed(
     disk: &dyn Disk,
     directory: &Path,

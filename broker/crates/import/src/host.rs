@@ -1,4 +1,4 @@
-//! What an import needs from the program that runs it.
+//! [`ImportHost`]: the environment in which an import runs.
 
 use protocol::RemotingCommand;
 
@@ -8,9 +8,9 @@ use crate::rehearsal::{Rehearsal, RehearsalResult};
 pub trait ImportHost {
     /// Prints a line for the operator.
     fn print(&self, line: &str);
-    /// Sends a request to a server of RocketMQ. The error says why there is no response.
+    /// Sends a request to a RocketMQ server. The error says why there is no response.
     fn call(&self, address: &str, request: RemotingCommand) -> Result<RemotingCommand, String>;
-    /// Whether the address refuses connections. Silence is no refusal.
+    /// Whether the address refuses connections. A timeout is not a refusal.
     fn refuses_connections(&self, address: &str) -> bool;
     /// Waits between two passes over the log of a running broker.
     fn pause(&self);

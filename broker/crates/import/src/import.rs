@@ -1,4 +1,4 @@
-//! The steps of an import, and what the operator reads about them.
+//! The steps of an import, and their output for the operator.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -29,8 +29,8 @@ use crate::target::{TargetStore, fill_empty_log};
 use crate::{controller, dledger, progress, startup};
 
 const LOSSES_SHOWN_MAX: usize = 50;
-/// The tables are the broker's last ones if it is known to have stopped serving within this time after they were fetched. An import
-/// that was suspended, or whose connection died, has missed more.
+/// Fetched tables count as final if the broker stopped serving within this time after the fetch. After a longer gap, as
+/// when the import was suspended, they may miss changes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 const SLAVE_STORE_WARNING: &str = "this is the store of a slave, which may lack its master's oldest and newest messages and its last offsets. \
@@ -44,7 +44,7 @@ pub struct Import<'a> {
     pub target: PathBuf,
     /// How the broker will open the new store; its paths are ignored.
     pub store: StoreConfig,
-    /// Has both stores.
+    /// The disk with both stores.
     pub disk: Arc<dyn Disk>,
     /// The source of time and threads.
     pub runtime: Runtime,
@@ -69,10 +69,10 @@ struct SourceState<'s, 'a> {
     running: &'a BrokerFacts,
 }
 
-/// What `complete` has found.
+/// The result of `complete`.
 struct CompletedStore<'a> {
     rocketmq: RocketMqState<'a>,
-    /// What blocks the move whatever the comparison finds.
+    /// What blocks the migration regardless of the comparison.
     blockers: Vec<String>,
     queues: SourceQueues,
     topics: BTreeSet<String>,
@@ -83,7 +83,7 @@ struct CompletedStore<'a> {
 }
 
 impl Import<'_> {
-    /// Copies what is new. Then it finishes the import if RocketMQ has stopped, and otherwise rehearses that.
+    /// Copies what is new. Then finishes the import if RocketMQ has stopped, and otherwise rehearses the finish.
     pub fn run(&self) -> Result<ImportOutcome, ImportError> {
         let source = SourceStore::open(&*self.disk, self.settings)?;
         if source.is_running { self.copy_running(source, false) } else { self.finish(&source) }
@@ -164,7 +164,7 @@ impl Import<'_> {
         let refresh = |fetched: &mut FetchedTables, copied| {
             fetched.refresh(&*disk, &path, self.host, self.settings, self.runtime.unix_ms(), copied)
         };
-        // The first copy may take hours, and must not end in a refusal that can be known now.
+        // The first copy may take hours, so fail early where possible.
         if let Err(error @ ImportError::OtherBroker { .. }) = BrokerFacts::fetch(self.host, self.settings, 0)
         {
             return Err(error);
@@ -300,7 +300,7 @@ impl Import<'_> {
         Ok(ImportOutcome::Finished(position))
     }
 
-    /// Does in memory what the last step will do, with the log up to `log_end`, and compares the result with the running broker.
+    /// Runs the final step in memory, with the log up to `log_end`, and compares the result with the running broker.
     fn rehearse(
         &self,
         source: &SourceStore,
@@ -310,7 +310,7 @@ impl Import<'_> {
         self.host.print("Rehearsing the move.");
         let (overlay, fetched) =
             (self.overlay(), FetchedTables::load(&*self.disk, &target.path, self.settings)?);
-        // DLedger reports the end of what it knows to be committed, which begins anew after a restart.
+        // DLedger reports its known commit point, which resets on a restart.
         let log_end_min = if source.mode == SourceMode::Classic { log_end } else { 0 };
         let queried = BrokerFacts::fetch(self.host, self.settings, log_end_min)
             .map(|running| target.state.running = running);
@@ -347,7 +347,7 @@ impl Import<'_> {
         Arc::new(OverlayDisk::new(&self.disk, now))
     }
 
-    /// Gives the store at `path` what its log does not say: the ends of expired queues, and the tables.
+    /// Adds what the log does not contain to the store at `path`: the ends of expired queues, and the tables.
     fn complete<'s>(
         &'s self,
         disk: &dyn Disk,
@@ -400,7 +400,7 @@ impl Import<'_> {
         if lost.is_empty() { Ok(()) } else { Err(ImportError::NotReady) }
     }
 
-    /// Asks those who still run. `join` compares the stopped replicas.
+    /// Checks with running peers or controllers that this log is the newest. `join` compares stopped replicas.
     fn check_newest(
         &self,
         source: &SourceStore,

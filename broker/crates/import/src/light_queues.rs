@@ -1,4 +1,4 @@
-//! RocketMQ's light message queues, which are not taken over: a broker would serve them as empty ones.
+//! Detects RocketMQ's light message queues, which cannot be imported: a broker would serve them as empty.
 
 use config::Config;
 use disk::{Disk, read_file};
@@ -20,7 +20,7 @@ pub fn refuse_light_queues(disk: &dyn Disk, config: &Config) -> Result<(), Impor
             return Err(ImportError::LightQueues { path: queues.join(&entry.name) });
         }
     }
-    // Queues in RocksDB cannot be listed, so the key has to say it.
+    // Queues in RocksDB cannot be listed, so rely on the configuration key.
     if config.broker.lmq && disk.exists(&queues.join("CURRENT")) {
         return Err(ImportError::LightQueues { path: queues });
     }

@@ -1,5 +1,5 @@
-//! Moves RocketMQ's consumer offsets, and the progress of its delay levels and timers, along with the messages of queues whose
-//! offsets it assigned twice. Otherwise the last messages before them would be delivered again.
+//! Shifts consumer offsets, and the progress of delay levels and timers, in queues whose offsets RocketMQ assigned
+//! twice. The import moves such messages to later offsets, so without the shift some would be redelivered.
 
 use protocol::body::{Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
 use protocol::topic;
@@ -14,7 +14,7 @@ use crate::tally::{ByQueue, QueueTally};
 pub(crate) const TIMERS_FILE: &str = "timercheck";
 pub(crate) const TIMER_OFFSET_AT: usize = 16;
 
-/// Changes the files that name such a queue.
+/// Shifts the offsets of the affected queues in these files.
 pub(crate) fn shift(
     files: &mut ConfigFiles,
     store: &MessageStore,

@@ -1,6 +1,6 @@
-//! What the log does not say about queues: where those end whose messages have all expired, and which were deleted.
+//! Queue state that the log does not contain: the ends of fully expired queues, and which queues were deleted.
 //!
-//! Always true: a queue is left out only if RocketMQ had dispatched its last message, and no longer has it.
+//! Invariant: a queue is left out only if RocketMQ had dispatched its last message, and no longer has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,12 +18,12 @@ use crate::tally::{ByQueue, QueueTally, is_queued};
 /// The queues of the RocketMQ broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SourceQueues {
-    /// Their max offsets.
+    /// The max offset of each queue.
     pub(crate) ends: ByQueue<u64>,
-    /// They had every message that ends at or before this offset of the log.
+    /// RocketMQ had dispatched every message that ends at or before this log offset.
     pub(crate) dispatched: u64,
-    /// Whether a queue that is not listed has no messages. A crash may take a queue's files, and a running broker lists only
-    /// the queues that its topics have now.
+    /// Whether an unlisted queue is known to be empty. A crash may lose a queue's files, and a running broker lists
+    /// only the queues that its topics have now.
     pub(crate) is_complete: bool,
 }
 
@@ -96,8 +96,8 @@ impl SourceQueues {
     }
 }
 
-/// Whether a message bears the queue offset 0 although RocketMQ's queue begins with an earlier one. A queue that was deleted and
-/// recreated does not.
+/// Whether a message has queue offset 0 although RocketMQ's queue starts with an earlier message. That is not the case
+/// for a deleted and recreated queue.
 pub(crate) fn repeats_offset_zero(
     disk: &dyn Disk,
     source: &SourceStore,
@@ -117,7 +117,7 @@ pub(crate) fn repeats_offset_zero(
 fn directories(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, ImportError> {
     let entries =
         if disk.exists(path) { disk.list(path).map_err(io_error("list", path))? } else { Vec::new() };
-    // A queue on a disk that is not mounted would pass for a deleted one.
+    // A queue on an unmounted disk would look deleted.
     for entry in entries.iter().filter(|entry| !entry.is_directory) {
         check_link(disk, &path.join(&entry.name))?;
     }

@@ -1,4 +1,4 @@
-//! What RocketMQ has yet to deliver, in its own numbers, for the comparison with a broker on the new store
+//! RocketMQ's delivery progress, in its own offsets, for the comparison with a broker on the new store
 //! (docs/adr/0063-rehearsed-move.md).
 
 use std::collections::hash_map::Entry;
@@ -28,25 +28,25 @@ use crate::tables::{
 /// The two sides of a comparison.
 #[derive(Debug)]
 pub struct Rehearsal<'a> {
-    /// Has the new store, and forgets what is written to it.
+    /// An overlay with the new store. Writes to it are discarded.
     pub disk: Arc<dyn Disk>,
     /// The root of the new store.
     pub root: &'a Path,
-    /// The other side.
+    /// The source broker's state.
     pub rocketmq: &'a RocketMqState<'a>,
-    /// Whether to read all timer messages, which can take minutes. It is needless while no broker serves, unless a queue has other
-    /// offsets than at RocketMQ.
+    /// Whether to read all timer messages, which can take minutes. Skipped while no broker serves, unless a queue's
+    /// offsets differ from RocketMQ's.
     pub reads_timers: bool,
 }
 
 /// The result of a comparison, as sentences for the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RehearsalResult {
-    /// What continues after the move.
+    /// What the migration preserves.
     pub preserved: Vec<String>,
-    /// What would be lost, each with what to do.
+    /// What would be lost, each with its remedy.
     pub lost: Vec<String>,
-    /// What changes, and does not block the move.
+    /// Changes that do not block the migration.
     pub warnings: Vec<String>,
 }
 
@@ -57,15 +57,15 @@ pub struct RocketMqState<'a> {
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
     /// The next offset of each delay level.
     pub delays: BTreeMap<i32, i64>,
-    /// The offset from which on it has not yet read the queue of timer messages.
+    /// The first offset in the timer queue that RocketMQ has not read.
     pub timer_offset: u64,
-    /// Its responses to the requests for all users and all ACLs; empty if it has none.
+    /// The response to the request for all users; empty if there are none.
     pub users: Vec<u8>,
-    /// See `users`.
+    /// The response to the request for all ACLs; empty if there are none.
     pub acls: Vec<u8>,
-    /// Whether it checked accounts when a rehearsal last asked it.
+    /// Whether RocketMQ checked accounts at the last rehearsal.
     pub checks_accounts: bool,
-    /// Its accounts, if it runs and lists them: RocketMQ 5 has dropped that request.
+    /// The accounts, if the broker runs and lists them: RocketMQ 5 has dropped that request.
     pub accounts: Option<GetBrokerClusterAclConfigResponseBody>,
     /// Whether its consume queues are files, and not in RocksDB.
     pub has_queue_files: bool,
@@ -73,12 +73,13 @@ pub struct RocketMqState<'a> {
     pops_by_default: bool,
     disk: &'a dyn Disk,
     root: &'a Path,
-    /// The files of the queues that were read, by directory: every group asks for the same ones.
+    /// Caches the file lists of queues by directory, because every group needs the same ones.
     listed: Mutex<HashMap<PathBuf, Vec<NumberedFile>>>,
 }
 
 impl<'a> RocketMqState<'a> {
-    /// `files` are its tables. What a running broker says itself counts more than they and its configuration file do.
+    /// `files` are the broker's tables. A running broker's responses take precedence over them and its configuration
+    /// file.
     pub(crate) fn load(
         disk: &'a dyn Disk,
         source: &'a SourceStore,
@@ -126,7 +127,7 @@ impl<'a> RocketMqState<'a> {
         set.map_or_else(|| self.pops_by_default && !protocol::topic::is_retry(topic), |set| set.mode == "POP")
     }
 
-    /// Where in the log the message at an offset of its consume queue lies: 0 before the queue's beginning, `None` from its end on.
+    /// The log position of the message at this queue offset: 0 before the queue's start, `None` from its end on.
     pub fn position(&self, topic: &str, queue_id: u32, offset: u64) -> Result<Option<u64>, ImportError> {
         let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
         let files = match listed.entry(self.root.join(format!("consumequeue/{topic}/{queue_id}"))) {

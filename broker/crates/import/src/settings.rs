@@ -13,9 +13,9 @@ use crate::error::ImportError;
 pub struct ImportSettings {
     /// The keys that Trireme has too. Its root is that of the source.
     pub config: Config,
-    /// The same as the file has them, with those that Trireme ignores.
+    /// All keys as the file has them, including those that Trireme ignores.
     pub(crate) keys: Properties,
-    /// The directories of the classic log, of DLedger's log, and those in which RocketMQ only reads either.
+    /// The directories of the classic log. Those of DLedger's log and the read-only ones follow.
     pub(crate) classic_data: Vec<PathBuf>,
     pub(crate) dledger_data: Vec<PathBuf>,
     pub(crate) read_only_data: Vec<PathBuf>,
@@ -76,8 +76,8 @@ impl ImportSettings {
         })
     }
 
-    /// The new store, unless the operator names another directory: where a start finds it. That is beside the old one, or inside it if
-    /// it is a volume of its own: beside that, a container has no durable disk.
+    /// The default directory of the new store, where startup finds it. That is beside the old store, or inside it if it
+    /// is a separate volume: outside that, a container has no durable disk.
     pub fn default_target(&self) -> PathBuf {
         let root = self.config.root_dir();
         let [sibling, inside] = crate::startup::candidate_paths(&root);

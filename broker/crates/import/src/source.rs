@@ -1,6 +1,6 @@
-//! The store of the RocketMQ broker as it is at one moment: its mode, whether the broker runs, and the files of its log.
+//! A point-in-time view of RocketMQ's store: its mode, whether the broker runs, and the files of its log.
 //!
-//! Always true: what limits the reading of a running broker's log is sampled here, before any byte of the log is read.
+//! Invariant: the limits for reading a running broker's log are sampled here, before any byte of the log is read.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::settings::ImportSettings;
 /// Source: RocketMQ 5.3.3 `UtilAll.offset2FileName`.
 const NAME_DIGITS: usize = 20;
 
-/// Directories of features that Trireme lacks. Their topics would be served as ordinary ones, with wrong offsets.
+/// Directories of unsupported features. Their topics would be served as ordinary ones, with wrong offsets.
 const UNSUPPORTED: [(&str, &str); 3] = [
     (
         "batchconsumequeue",
@@ -161,7 +161,7 @@ impl SourceStore {
         self.segments.get(usize::try_from(nth).ok()?)
     }
 
-    /// The error for what lies at an offset of the log.
+    /// The error for corruption at this log offset.
     pub(crate) fn corruption_error(&self, position: u64, reason: String) -> ImportError {
         let at = position % self.segment_bytes;
         let named = || self.log_directories[0].join(file_name(position - at));
@@ -217,7 +217,7 @@ fn mode(disk: &dyn Disk, settings: &ImportSettings) -> Result<(SourceMode, Vec<P
     Ok((SourceMode::Classic, Vec::new()))
 }
 
-/// Refuses a log of which one directory may not be mounted: its files would pass for expired ones.
+/// Refuses a log with a directory that may be unmounted: its files would look expired.
 fn check_directories(
     disk: &dyn Disk,
     written: &[PathBuf],
@@ -258,7 +258,7 @@ fn file_name(start: u64) -> String {
     format!("{start:0NAME_DIGITS$}")
 }
 
-/// Whether anything was written to a file of a log. A damaged first sector must not make it pass for an unused one.
+/// Whether anything was written to a log file. Probes past the first sector, which may be corrupt.
 pub(crate) fn is_written(disk: &dyn Disk, file: &NumberedFile) -> Result<bool, ImportError> {
     const PROBE_BYTES: usize = 64 << 10;
     Ok(read_at(disk, &file.path, 0, PROBE_BYTES)?.iter().any(|byte| *byte != 0))

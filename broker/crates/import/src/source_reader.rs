@@ -1,7 +1,8 @@
-//! Reads the source's log entry by entry, checks each, and returns it as the bytes of a classic log with the same offsets.
+//! Reads and validates the source's log entry by entry, and returns it as a classic log with the same offsets.
 //!
-//! Always true: the log ends only where nothing says that it continues. Neither RocketMQ nor DLedger erases what it truncates, so
-//! bytes after the end are no damage by themselves. Of a running broker only what is committed or flushed is read.
+//! Invariant: the log ends only where there is no evidence that it continues. Neither RocketMQ nor DLedger erases what
+//! it truncates, so bytes after the end are not corruption by themselves. From a running broker, only committed or
+//! flushed entries are read.
 
 use disk::Disk;
 use protocol::message::{FILLER_BYTES_MIN, MAGIC_FILLER, MAGIC_V1, MAGIC_V2, MessageView};
@@ -16,7 +17,7 @@ use crate::source::{SourceMode, SourceStore, read_at};
 
 /// How much is read at once; a longer entry is read whole.
 const CHUNK_BYTES: usize = 1 << 20;
-/// The store takes no longer message.
+/// The largest message that the store accepts.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// So many bytes at the start of an entry identify it: they hold its term, index, body checksum and store time.
 const HEAD_BYTES: usize = 128;
@@ -38,7 +39,7 @@ pub(crate) struct SourceEntry {
     head: u32,
     term: u64,
     pub(crate) index: Option<u64>,
-    /// The store time of its message, or of the message before it.
+    /// The store time of the entry's message, or of the previous one.
     pub(crate) stored_ms: i64,
 }
 
@@ -77,14 +78,14 @@ impl SourceCursor {
     }
 }
 
-/// What lies at a position.
+/// The result of parsing at a position.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each message")]
 enum ReadStep<'a> {
-    /// An entry; one of DLedger may be without a message.
+    /// An entry. A DLedger entry may have no message.
     SourceEntry(SourceEntry, Option<MessageView<'a>>),
     /// The unused rest of the file.
     Filler,
-    /// Something of this size, which was not read whole.
+    /// The item has this size, and is only partly buffered.
     NeedsMore(usize),
     /// An entry of a running broker that may still change.
     Unsettled,
@@ -92,7 +93,7 @@ enum ReadStep<'a> {
     Invalid(String),
 }
 
-/// A walk through the source's log.
+/// A scan of the source's log.
 pub(crate) struct SourceReader<'a> {
     disk: &'a dyn Disk,
     source: &'a SourceStore,
@@ -108,12 +109,13 @@ impl<'a> SourceReader<'a> {
         Self { disk, source, cursor, filled_to: 0, leftover: None }
     }
 
-    /// Whether a later walk can begin at the cursor.
+    /// Whether a later scan can resume at the cursor.
     pub(crate) fn is_between_entries(&self) -> bool {
         self.cursor.position >= self.filled_to
     }
 
-    /// The bytes from the cursor on, inside one file; `None` at the end. Calls `found` with each message in them.
+    /// The next chunk from the cursor on, within one file; `None` at the end. Calls `on_message` for each message in
+    /// it.
     pub(crate) fn next(
         &mut self,
         on_message: &mut impl FnMut(&MessageView<'_>),
@@ -167,14 +169,14 @@ impl<'a> SourceReader<'a> {
         Ok(Some(bytes))
     }
 
-    /// Reads what begins at the cursor; its file has `left` bytes more.
+    /// Parses the item at the cursor; its file has `remaining` more bytes.
     fn step<'b>(&self, bytes: &'b [u8], remaining: usize) -> ReadStep<'b> {
         let (Some(first), Some(second)) = (u32_at(bytes, 0), u32_at(bytes, 4)) else {
             return need_more(FILLER_BYTES_MIN, remaining);
         };
         match (self.cursor.position >= self.source.dledger_from, first, second) {
             (true, dledger::MAGIC_BLANK, len) | (false, len, MAGIC_FILLER) if len as usize == remaining => {
-                // Only the next file shows that a running broker has settled on ending this one here.
+                // On a running broker, a filler is final only once the next file exists.
                 let is_last = self.cursor.position + remaining as u64 == self.source.files_end();
                 if self.source.is_running && is_last { ReadStep::Unsettled } else { ReadStep::Filler }
             }
@@ -300,7 +302,7 @@ impl<'a> SourceReader<'a> {
     }
 }
 
-/// The step for something of `len` bytes that was not read whole.
+/// The step for a partly buffered item of `len` bytes.
 fn need_more(len: usize, remaining: usize) -> ReadStep<'static> {
     let len_max = remaining.min(ENTRY_BYTES_MAX);
     if len <= len_max {
@@ -310,7 +312,7 @@ fn need_more(len: usize, remaining: usize) -> ReadStep<'static> {
     }
 }
 
-/// The sound message that fills these bytes, which lie at `position`.
+/// The intact message that fills these bytes, which lie at `position`.
 fn message_at(bytes: &[u8], position: u64) -> Result<MessageView<'_>, String> {
     let message = MessageView::parse(bytes).map_err(|error| error.to_string())?;
     message.verify_crc().map_err(|error| error.to_string())?;

@@ -1,7 +1,7 @@
 //! Lets a broker start on an imported store with RocketMQ's unchanged configuration file.
 //!
-//! Always true: no broker starts on an import that is unfinished, or that lacks what RocketMQ has stored since, and none on
-//! the old store because the new one is not mounted.
+//! Invariant: no broker starts on an import that is unfinished, or that is missing what RocketMQ has stored since. None
+//! starts on the old store just because the new one is not mounted.
 
 use std::path::{Path, PathBuf};
 
@@ -28,8 +28,8 @@ pub(crate) fn candidate_paths(root: &Path) -> [PathBuf; 2] {
     [sibling_path(root), absolute(root).join(NAME)]
 }
 
-/// If `storePathRootDir` is an imported store, or was imported into one of its `places`: changes the settings to those of the new
-/// store, and returns its path.
+/// If `storePathRootDir` is an imported store, or was imported into one of its `candidate_paths`: points the settings
+/// at the new store, and returns its path.
 pub fn use_imported_store(
     disk: &dyn Disk,
     properties: &mut Properties,
@@ -59,8 +59,9 @@ pub fn use_imported_store(
     Ok(Some(path))
 }
 
-/// Turns off the gRPC port of an imported store whose users only RocketMQ's proxy checked, until the settings ask for users or name
-/// a port: the clients of a proxy on this machine would find it open. Returns whether it did.
+/// Disables the gRPC port of an imported store whose users only RocketMQ's proxy checked, unless the settings enable
+/// authentication or name a port. Otherwise the proxy's clients would find that port unprotected. Returns whether it
+/// did.
 pub fn close_grpc_port(
     disk: &dyn Disk,
     store: &Path,

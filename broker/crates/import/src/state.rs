@@ -1,6 +1,6 @@
-//! The file `import.json` in the new store: where the store comes from, how far the import is, and what it has compared.
+//! `import.json` in the new store: the import's source, progress and comparison totals.
 //!
-//! Always true: the file claims nothing that is not on the disk, and says `Finished` only after everything else.
+//! Invariant: the file claims nothing that is not durable, and `Finished` is written last.
 
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ pub(crate) struct ImportState {
     /// The log is copied and compared up to here.
     pub(crate) cursor: Option<SourceCursor>,
     pub(crate) queues: ByQueue<QueueTally>,
-    /// What the broker said in the last rehearsal.
+    /// The broker's facts from the last rehearsal.
     #[serde(default)]
     pub(crate) running: BrokerFacts,
     /// Whether only RocketMQ's proxy checked the users.
@@ -123,8 +123,8 @@ impl ImportState {
     }
 }
 
-/// Reads a file of the import; `None` if it was never written. Without hard links a replaced file has only the name of its
-/// backup for a moment.
+/// Reads a file of the import; `None` if it was never written. Without hard links, a file that is being replaced
+/// briefly exists only as its backup.
 pub(crate) fn load_json<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Result<Option<T>, ImportError> {
     let name = if disk.exists(path) { path.to_owned() } else { bak_path(path) };
     let Some(text) = read_file(disk, &name)?.filter(|text| !text.is_empty()) else { return Ok(None) };

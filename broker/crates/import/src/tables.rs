@@ -26,8 +26,8 @@ use crate::source::SourceStore;
 use crate::state::{load_json, save_json};
 
 const FETCHED_FILE: &str = "import-tables.json";
-/// Tables that were fetched longer than this before the last message are outdated. A broker that shuts down still delivers delayed
-/// messages for some ten seconds after it has closed its port.
+/// Tables fetched longer than this before the last message are outdated. A stopping broker still delivers delayed
+/// messages for about ten seconds after it closes its port.
 const FETCH_AGE_MAX_MS: i64 = 60_000;
 /// What stands for a list that the broker returns without a body.
 const EMPTY_LIST: &str = "[]";
@@ -46,7 +46,7 @@ pub(crate) const OFFSETS: TableSpec =
 pub(crate) const USERS: TableSpec = ("users", "users.json", RequestCode::AuthListUser);
 pub(crate) const ACLS: TableSpec = ("ACLs", "acls.json", RequestCode::AuthListAcl);
 
-/// The tables that this broker has in RocksDB, and uses according to its file.
+/// The tables that this broker has in RocksDB, and uses according to its configuration.
 fn in_rocksdb(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
     // The operator may have removed the key from the file already. JSON files beside a RocksDB may be years old.
     let has_tables =
@@ -61,8 +61,8 @@ fn has_topics_in_rocksdb(disk: &dyn Disk, root: &Path) -> bool {
     ["topics", "metadata", "rdb"].into_iter().any(|name| disk.exists(&current_file(root, name)))
 }
 
-/// Refuses a start in place on a store that has its topics nowhere but in RocksDB. If the settings name RocksDB, files beside it may
-/// be outdated, and any RocksDB of tables or queues is a reason.
+/// Refuses an in-place start on a store whose topics are only in RocksDB. If the settings name RocksDB, JSON files may
+/// be outdated, so any RocksDB of tables or queues is refused.
 pub(crate) fn refuse_tables_in_rocksdb(
     disk: &dyn Disk,
     root: &Path,
@@ -82,7 +82,8 @@ pub(crate) fn refuse_tables_in_rocksdb(
     Ok(())
 }
 
-/// The tables of users and ACLs that the store has. If its file does not name them, only the broker knows whether it uses them.
+/// The store's tables of users and ACLs. Unless the configuration names them, only the broker knows whether it uses
+/// them.
 fn auth_tables(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
     let is_enabled = !planted(Bug::ProxyUsersDropped) || settings.config.auth.authentication_enabled;
     let stored = [(USERS, "users"), (ACLS, "acls")].into_iter();
@@ -108,7 +109,7 @@ fn current_file(root: &Path, name: &str) -> PathBuf {
     root.join("config").join(name).join("CURRENT")
 }
 
-/// The content of those files, which tells one run of RocketMQ from the next.
+/// The contents of RocksDB's `CURRENT` files, which identify a run of RocketMQ.
 pub(crate) fn run_id(disk: &dyn Disk, root: &Path) -> Result<String, ImportError> {
     let (directory, mut run) = (root.join("config"), Vec::new());
     let entries = if disk.exists(&directory) {
@@ -136,8 +137,9 @@ pub(crate) struct FetchedTables {
 }
 
 impl FetchedTables {
-    /// Fetches the tables and saves them in `target`. The log is copied up to `copied`, so a topic with messages before that which
-    /// the broker does not list is deleted. The queues take a request for each topic, and are fetched again only when the topics have changed.
+    /// Fetches the tables and saves them in `target`. The log is copied up to `copied`, so an unlisted topic with
+    /// earlier messages counts as deleted. Queues take one request per topic, so they are refetched only when the
+    /// topics change.
     pub(crate) fn refresh(
         &mut self,
         disk: &dyn Disk,
@@ -171,7 +173,7 @@ impl FetchedTables {
         (self.files, self.at_ms) = (files, now_ms);
         let path = target.join(FETCHED_FILE);
         if !disk.exists(&path) && !disk.exists(&bak_path(&path)) {
-            // Its replacements keep this mode. It may hold passwords.
+            // The file may hold passwords. Replacements keep this mode.
             disk.open(&path, OpenMode::CreatePrivate).map_err(io_error("create", &path))?;
         }
         save_json(disk, &path, self)
@@ -181,7 +183,7 @@ impl FetchedTables {
         self.files.is_empty()
     }
 
-    /// Records that the broker has stopped, and that the tables were renewed until then.
+    /// Records that the broker has stopped, and that the tables were refreshed until then.
     pub(crate) fn close(
         mut self,
         disk: &dyn Disk,
@@ -225,7 +227,7 @@ impl FetchedTables {
     }
 }
 
-/// The RocketMQ broker, as a server.
+/// A client of the running RocketMQ broker.
 pub(crate) struct RunningBroker<'a> {
     pub(crate) host: &'a dyn ImportHost,
     pub(crate) address: &'a str,
@@ -263,7 +265,7 @@ impl RunningBroker<'_> {
             let ends = stats.offset_table.into_iter().filter_map(|(queue, offsets)| {
                 Some((u32::try_from(queue.queue_id).ok()?, u64::try_from(offsets.max_offset).ok()?))
             });
-            // A queue that is empty may only wait for its dispatch, so it does not count as deleted.
+            // An empty queue may just be waiting for dispatch, so it does not count as deleted.
             queues.ends.insert(topic, ends.filter(|(_, end)| *end > 0).collect());
         }
         Ok(queues)

@@ -1,6 +1,7 @@
-//! Counts and checksums per queue: of the messages in the source's log, and of those that the new store's queues return.
+//! Per-queue counts and checksums, to compare the source's log with the new store's queues.
 //!
-//! They are compared after each round of the copy, while its bytes are in memory. So the last run reads only what it copies.
+//! They are compared after each round of the copy, while its bytes are in memory, so the last run reads only what it
+//! copies.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,15 +29,15 @@ pub(crate) struct QueueTally {
     pub(crate) count: u64,
     /// The sum of the CRC-32s of the whole messages.
     pub(crate) checksum: u64,
-    /// How many are at another queue offset than they bear, because RocketMQ assigned an offset twice.
+    /// How many are not at their stored queue offset, because RocketMQ assigned an offset twice.
     pub(crate) moved: u64,
     /// The queue's max offset in the new store.
     pub(crate) end: u64,
-    /// Where in the log the last of them ends.
+    /// The log offset at which the last message ends.
     pub(crate) log_end: u64,
-    /// Whether they begin with queue offset 0. Earlier messages then belong to a topic that was deleted.
+    /// Whether the messages start at queue offset 0. Earlier ones then belong to a deleted topic.
     pub(crate) is_from_zero: bool,
-    /// How many such earlier messages the log has.
+    /// How many messages of such a deleted topic the log has.
     #[serde(default)]
     pub(crate) replaced: u64,
 }

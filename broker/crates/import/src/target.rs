@@ -1,7 +1,7 @@
-//! The new store while it is written. It takes the source's log as a slave takes its master's, and builds its queues and its index.
+//! Writes the new store. It appends the source's log as a slave does its master's, and builds its queues and index.
 //!
-//! Always true: a round ends with its bytes on the disk, compared, and recorded in `import.json`, in this order. After a kill the
-//! store recovers as any other does, and the next round reads again from the recorded cursor.
+//! Invariant: each round is flushed, compared, and recorded in `import.json`, in this order. After a kill the store
+//! recovers normally, and the next round resumes at the recorded cursor.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -24,10 +24,10 @@ use crate::tally::{CopyRound, QUEUE_OFFSET_AT, has_queue_of};
 
 /// A round ends after this many bytes, and at the end of a segment.
 const ROUND_BYTES: u64 = 256 << 20;
-/// RocketMQ deletes unread messages from this share of its disk on, even if its file names a greater one. Source: RocketMQ 5.3.3
+/// RocketMQ deletes unread messages above this disk usage, even if configured higher. Source: RocketMQ 5.3.3
 /// `DefaultMessageStore.getDiskSpaceCleanForciblyRatio`.
 const ROCKETMQ_FORCED_PERCENT_MAX: u8 = 85;
-/// What stays free of that for the messages that a running broker stores meanwhile.
+/// Headroom for the messages that a running broker stores meanwhile.
 const MARGIN_PERCENT: u8 = 2;
 /// How many chunks may wait for the store.
 const IN_FLIGHT_MAX: usize = 8;
@@ -59,7 +59,7 @@ impl TargetStore {
             flush: FlushDiskType::Async,
             ..config.clone()
         };
-        // The comparison needs every message, and retention is the broker's.
+        // Disable retention: the comparison needs every message.
         (config.retention.forced_enabled, config.retention.reserved_hours) = (false, u64::MAX);
         let directory = StoreDir::lock(disk, config.clone())?.own(OpenPurpose::Import(&source))?;
         let state = ImportState::load(&**disk, &path)?.unwrap_or_else(|| ImportState::new(&source));
@@ -220,13 +220,13 @@ fn hooks(runtime: &Runtime) -> StoreHooks {
     StoreHooks::new(Arc::new(NoopListener), Arc::new(|_| {}), runtime.clone())
 }
 
-/// Gives a message the queue offset 1. The store takes 0 for the start of a recreated topic, and drops the queue's earlier
-/// messages. It appends a message with any other repeated offset at the queue's end.
+/// Sets a message's queue offset to 1. The store takes 0 for the start of a recreated topic, and drops the queue's
+/// earlier messages. A message with any other repeated offset goes to the queue's end.
 fn renumber(message: &mut [u8]) {
     message[QUEUE_OFFSET_AT..][..8].copy_from_slice(&1_u64.to_be_bytes());
 }
 
-/// Gives a log without entries a spacer: a replica takes a store with an empty log for a new one, and ignores its tables.
+/// Appends a spacer to an empty log: a replica would otherwise take the store for a new one, and ignore its tables.
 pub(crate) fn fill_empty_log(store: &MessageStore) -> Result<(), ImportError> {
     let mut appends = AppendPipeline::new(store);
     if store.commit_log_max() == 0 {

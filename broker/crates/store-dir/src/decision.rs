@@ -1,4 +1,4 @@
-//! Whether a store may be used for a purpose, and how: rules without I/O.
+//! The rules that decide whether a store may be opened for a purpose, and how. No I/O.
 
 use std::path::Path;
 
@@ -16,17 +16,17 @@ use crate::purpose::{OpenPurpose, ReplicaIdentity, RestoreSource, ServeMode};
 /// What the owner of a store has to do.
 #[derive(Debug, Clone, Default)]
 pub struct StorePlan {
-    /// What an import or a restore deletes to begin anew. It deletes nothing else.
+    /// The entries that an import or a restore deletes before it starts. It deletes nothing else.
     pub to_remove: Vec<StoreEntry>,
-    /// Whether that is a store, rather than nothing, or what an interrupted run has left.
+    /// Whether `to_remove` is a store, rather than empty or the leftovers of an interrupted run.
     pub replaces_store: bool,
-    /// Whether the Raft log has the first format, and is converted first.
+    /// Whether the Raft log has the first on-disk format and must be converted.
     pub converts_log: bool,
-    /// What the operator should know.
+    /// Warnings for the operator.
     pub warnings: Vec<&'static str>,
 }
 
-/// Refuses a store for this purpose, or says what is to be done with it.
+/// Returns the plan for opening a store for `purpose`, or the reason to refuse it.
 pub fn decide(facts: &StoreFacts, purpose: OpenPurpose<'_>) -> Result<StorePlan, StoreRefusal> {
     match purpose {
         OpenPurpose::Restore(RestoreSource::Bucket) => decide_bucket_restore(facts),
@@ -68,7 +68,7 @@ fn decide_new_group(facts: &StoreFacts, replica: &ReplicaIdentity) -> Result<Sto
     Ok(StorePlan { converts_log: has_first_format(&label, replica), ..StorePlan::default() })
 }
 
-/// Takes a directory that is empty, or holds an import of this source which no broker has used.
+/// Accepts a directory that is empty, or holds an import of `source` that no broker has used.
 fn decide_import(facts: &StoreFacts, source: &Path) -> Result<StorePlan, StoreRefusal> {
     let (mut to_remove, path) =
         ([facts.root_entries.clone()?, facts.log_entries.clone()?].concat(), facts.root.clone());
@@ -82,7 +82,7 @@ fn decide_import(facts: &StoreFacts, source: &Path) -> Result<StorePlan, StoreRe
     Ok(StorePlan { to_remove, ..StorePlan::default() })
 }
 
-/// Deletes only what an interrupted restore has left.
+/// Requires empty directories, except for the leftovers of an interrupted restore.
 fn decide_bucket_restore(facts: &StoreFacts) -> Result<StorePlan, StoreRefusal> {
     const ROOT_KEY: &str = "storePathRootDir";
     let (root_entries, log_entries) = (facts.root_entries.clone()?, facts.log_entries.clone()?);
@@ -100,7 +100,7 @@ fn decide_bucket_restore(facts: &StoreFacts) -> Result<StorePlan, StoreRefusal> 
     Ok(StorePlan { to_remove: [root_entries, log_entries].concat(), ..StorePlan::default() })
 }
 
-/// Deletes a store if the operator has asked for that, and never a directory with other files.
+/// Deletes an existing store only with `replace`, and never a directory that is not a store.
 fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan, StoreRefusal> {
     let (mut to_remove, path) = (facts.root_entries.clone()?, facts.root.clone());
     let is_store = facts.usage > StoreUsage::Prepared || facts.was_opened || facts.restoring.is_some();
@@ -115,7 +115,7 @@ fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan,
     Ok(StorePlan { to_remove, replaces_store, ..StorePlan::default() })
 }
 
-/// Refuses a store of RocketMQ whose messages or tables this broker would miss. Returns warnings.
+/// Refuses a RocketMQ store whose messages or metadata this broker cannot read. Returns warnings.
 fn check_foreign_files(facts: &StoreFacts, role: StoreRole) -> Result<Vec<&'static str>, ForeignStore> {
     let (foreign, mut warnings) = (&facts.foreign, Vec::new());
     if facts.usage <= StoreUsage::Foreign {
@@ -142,7 +142,7 @@ fn check_foreign_files(facts: &StoreFacts, role: StoreRole) -> Result<Vec<&'stat
     foreign.table_in_rocksdb.clone().map_or(Ok(warnings), Err)
 }
 
-/// Only logs in the first format carry the bare name of their group.
+/// Only logs in the first format are labelled with the group's name alone, without the broker name.
 fn has_first_format(label: &LogInfo, replica: &ReplicaIdentity) -> bool {
     label.group == replica.group
 }
@@ -186,7 +186,7 @@ fn check_log(facts: &StoreFacts, label: Option<&LogInfo>, role: StoreRole) -> Re
         return Ok(());
     }
     let (log_facts, root, log) = (facts.log_facts.clone()?, facts.root.clone(), facts.log.clone());
-    // A new slave may begin with files of its master's log. Inside the root directory they show that this is mounted.
+    // A new slave may be seeded with its master's segments. If they are inside the root directory, it must be mounted.
     let is_seeded = role == StoreRole::Slave && log.starts_with(&root);
     if facts.usage == StoreUsage::Unused && log_facts.extent.is_some() && !is_seeded {
         return Err(ForeignStore::HalfStore(HalfStore::Root { log, root, role }).into());
@@ -195,7 +195,7 @@ fn check_log(facts: &StoreFacts, label: Option<&LogInfo>, role: StoreRole) -> Re
         return Err(ForeignStore::HalfStore(HalfStore::Log { log, root, mismatch, role }).into());
     }
     let position = log_facts.checkpoint_position;
-    // A replica may have been killed before its first checkpoint with entries of the group.
+    // A replica may have been killed before its first checkpoint that covers Raft entries.
     let is_after_checkpoint = |label: &LogInfo| {
         facts.has_own_checkpoint && !label.durable.is_empty() && position == label.durable.start
     };

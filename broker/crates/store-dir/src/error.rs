@@ -1,4 +1,4 @@
-//! Why a process does not get a store, and what to do about it.
+//! The errors that refuse a store to a process, each with advice for the operator.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub enum StoreRefusal {
     #[error("raft: {0}")]
     Label(Arc<raft_log::LogError>),
 
-    // serve, begin a group
+    // serve, start a new group
     #[error(transparent)]
     Foreign(#[from] ForeignStore),
     #[error("{}: this log has {what} {found}, the configuration says {expected}: correct {keys}, or storePathRootDir", path.display())]

@@ -1,7 +1,7 @@
-//! Everything that a store's marks say, read once.
+//! Reads a store's marker files and directories once, into [`StoreFacts`].
 //!
-//! Always true: the look writes nothing, and cannot fail. What is unreadable is a fact too: it stops a start, and not the restore that
-//! replaces it.
+//! Invariant: reading writes nothing and cannot fail. A read error is recorded as a fact, because it must stop a
+//! broker's start but not a restore that replaces the store.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -22,69 +22,71 @@ use crate::marker;
 use crate::origin::{StoreProvenance, TieredOrigin};
 use crate::overlay::OverlayDisk;
 
-/// Where a checkpoint of this broker has its signature, and its prefix in every version. RocketMQ leaves these bytes zero.
+/// The offset of Trireme's signature in the checkpoint file. RocketMQ leaves these bytes zero. `SIGNATURE` is the
+/// prefix that all versions share.
 const SIGNATURE_OFFSET: usize = 2048;
 const SIGNATURE: &[u8] = b"TRIREME";
-/// These make no directory a used one. It may be a mount point.
+/// A directory with only these entries counts as empty. It may be a mount point.
 const IGNORED_ENTRIES: [&str; 3] = [marker::LOCK, marker::RESTORING, "lost+found"];
 const SEGMENT_NAME_DIGITS: usize = 20;
 
-/// A store as it was when it was locked.
+/// The state of a store when it was locked.
 #[derive(Debug, Clone)]
 pub struct StoreFacts {
     /// The root directory.
     pub root: PathBuf,
     /// The directory of the commit log.
     pub log: PathBuf,
-    /// Whether it has been used.
+    /// How far the store has been used.
     pub usage: StoreUsage,
-    /// Whether it is a copy.
+    /// Whether the store is the original or a copy.
     pub origin: StoreProvenance,
-    /// The same for tiered storage.
+    /// Whether the store is a copy as far as tiered storage is concerned.
     pub tiered_origin: TieredOrigin,
-    /// Whether `mqbroker import` has created it.
+    /// Whether `mqbroker import` created the store.
     pub is_import: bool,
-    /// Whether it was superseded, and runs so that its messages can be read.
+    /// Whether a newer generation superseded the store, which runs only so that its messages can be read.
     pub is_rescue: bool,
     /// Whether Raft's directory exists. Only the log says whether it belongs to a group.
     pub has_raft_directory: bool,
-    /// The generation of the group in which it last ran; 0 for a classic store.
+    /// The generation of the Raft group in which the store last ran; 0 for a classic store.
     pub generation: u64,
-    /// Whose Raft log it has.
+    /// The group and node that own the Raft log, if there is one.
     pub label: Result<Option<LogInfo>, StoreRefusal>,
-    /// The store that it is imported from.
+    /// The source store of the import.
     pub(crate) import_source: Option<PathBuf>,
-    /// The directory of the log that an unfinished restore has named.
+    /// Set if a restore is unfinished: which log directory its marker names.
     pub(crate) restoring: Option<RestoringLog>,
     pub(crate) accepts_log: bool,
     pub(crate) has_own_checkpoint: bool,
-    /// Whether it has a lock file or a log directory, which a broker creates first.
+    /// Whether the store has a lock file or a log directory, which a broker creates first.
     pub(crate) was_opened: bool,
     pub(crate) foreign: ForeignFiles,
     pub(crate) log_facts: Result<LogFacts, StoreRefusal>,
-    /// A segment that is a link to a disk that is not mounted. Both logs would take it for a truncated one.
+    /// An error if a segment is a symlink to an unmounted disk. The classic and the Raft log would both treat it as
+    /// truncated.
     pub(crate) links: Result<(), StoreRefusal>,
     /// What the root directory holds besides the log.
     pub(crate) root_entries: Result<Vec<StoreEntry>, StoreRefusal>,
     pub(crate) log_entries: Result<Vec<StoreEntry>, StoreRefusal>,
 }
 
-/// How far a root directory has been used, in rising order.
+/// How far a root directory has been used, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreUsage {
-    /// It has nothing that describes a log.
+    /// Nothing in the directory describes a log.
     Unused,
-    /// It has tables or queues, as an operator prepares them, and no checkpoint.
+    /// Has metadata or consume queues, as an operator prepares them, but no checkpoint.
     Prepared,
-    /// It is a store that this broker has not taken over, such as RocketMQ's.
+    /// A store that Trireme has not taken over, such as RocketMQ's.
     Foreign,
-    /// An import has written it, and no broker has started on it.
+    /// Written by an import; no broker has started on it.
     Imported,
-    /// This broker has run on it. It is its own, whatever else lies there.
+    /// Trireme has run on the store and owns it, whatever other files it contains.
     Served,
 }
 
-/// The configuration may have changed since a restore was interrupted.
+/// Whether an interrupted restore used the log directory that is configured now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoringLog {
     Configured,
@@ -102,7 +104,7 @@ pub struct StoreEntry {
 }
 
 impl StoreEntry {
-    /// Whether it is named as a segment, or as an unfinished one.
+    /// Whether the name is that of a segment, complete or temporary.
     pub fn is_segment(&self) -> bool {
         let stem = self.path.file_stem().and_then(OsStr::to_str);
         stem.is_some_and(|stem| stem.len() == SEGMENT_NAME_DIGITS && stem.parse::<u64>().is_ok())
@@ -113,7 +115,7 @@ impl StoreFacts {
     pub(crate) fn read(shared_disk: &Arc<dyn Disk>, config: &StoreConfig) -> Self {
         let (disk, root, log) = (&**shared_disk, config.root.clone(), config.commit_log_directory());
         let has = |name: &str| disk.exists(&root.join(name));
-        // The readers of Raft's files set a damaged one aside.
+        // Read through an overlay, because the readers of Raft's files rename a corrupt one.
         let overlay: Arc<dyn Disk> = Arc::new(OverlayDisk::new(shared_disk, UNIX_EPOCH));
         let raft = root.join(marker::RAFT);
         let label = LogInfo::read(&*overlay, &raft).map_err(|error| StoreRefusal::Label(Arc::new(error)));
@@ -125,7 +127,7 @@ impl StoreFacts {
         {
             StoreUsage::Unused
         } else if is_import || disk.exists(&bak_path(&root.join(marker::IMPORT))) {
-            // A replica creates the first at its start, and a classic broker the second.
+            // At startup a replica creates the Raft directory, and a classic broker the `origin` marker.
             if has_raft_directory || has(marker::ORIGIN) { StoreUsage::Served } else { StoreUsage::Imported }
         } else if !matches!(label, Ok(None)) || has_own_checkpoint {
             StoreUsage::Served
@@ -170,7 +172,7 @@ fn import_source(disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
     struct Import {
         source: PathBuf,
     }
-    // Without hard links a replaced file has only the name of its backup for a moment.
+    // Without hard links, a file that is being replaced briefly exists only as its `.bak`.
     let path = root.join(marker::IMPORT);
     let text = read_file(disk, &if disk.exists(&path) { path } else { bak_path(&path) }).ok()??;
     serde_json::from_slice::<Import>(&text).ok().map(|import| import.source)
@@ -207,7 +209,7 @@ fn list_entries(disk: &dyn Disk, directory: &Path, log: &Path) -> Result<Vec<Sto
 /// The absolute path, and what it becomes as the symbolic links in it are resolved from left to right.
 fn path_aliases(disk: &dyn Disk, path: &Path) -> BTreeSet<PathBuf> {
     let path = absolute(path);
-    // Only the machine's own disk opens directories, and only that disk has links.
+    // Only the real disk can open directories, and only it has symlinks.
     let ancestors = path.ancestors().filter(|ancestor| disk.open_directory(ancestor).is_some());
     let resolve =
         |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));

@@ -1,4 +1,4 @@
-//! The files of RocketMQ that this broker does not read.
+//! Detects RocketMQ files that this broker cannot read: DLedger logs, controller state and RocksDB metadata.
 
 use std::path::{Path, PathBuf};
 
@@ -8,22 +8,22 @@ use crate::error::ForeignStore;
 
 /// RocksDB has a file of this name in each of its directories.
 const ROCKSDB: &str = "CURRENT";
-/// A broker in controller mode keeps these in its store, unless its keys name other paths.
+/// A broker in controller mode has these in its store, unless other paths are configured.
 const CONTROLLER_FILES: [&str; 2] = ["epochFileCheckpoint", "brokerIdentity"];
-/// RocketMQ's tables: their directories in RocksDB, and the files that this broker reads.
+/// RocketMQ's metadata tables: the RocksDB directory of each, and the JSON file that this broker reads.
 const TABLES: [(&str, &str); 3] = [
     ("topics", "topics.json"),
     ("subscriptionGroups", "subscriptionGroup.json"),
     ("consumerOffsets", "consumerOffset.json"),
 ];
 
-/// Which of them a store has.
+/// The unsupported RocketMQ files that a store has.
 #[derive(Debug, Clone)]
 pub(crate) struct ForeignFiles {
     pub(crate) dledger: Option<PathBuf>,
     pub(crate) has_controller: bool,
     pub(crate) has_users_in_rocksdb: bool,
-    /// The first table that is in RocksDB, and in no file.
+    /// The first table that exists in RocksDB but not as a JSON file.
     pub(crate) table_in_rocksdb: Option<ForeignStore>,
 }
 
@@ -41,7 +41,8 @@ impl ForeignFiles {
 fn table_in_rocksdb(disk: &dyn Disk, root: &Path) -> Option<ForeignStore> {
     let tables = root.join("config");
     TABLES.into_iter().find_map(|(table, file)| {
-        // Consume queues alone are rebuilt from the log. Where they are in RocksDB, topics that no file lists are there, too.
+        // Consume queues can be rebuilt from the log. But if they are in RocksDB and `topics.json` is missing, so are
+        // the topics.
         let queues = (file == "topics.json").then(|| root.join("consumequeue"));
         let mut in_rocksdb = [tables.join(table), tables.join("metadata")].into_iter().chain(queues);
         let path = in_rocksdb.find(|path| disk.exists(&path.join(ROCKSDB)))?;

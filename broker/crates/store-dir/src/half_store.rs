@@ -1,7 +1,8 @@
-//! A commit log and a root directory that do not belong together, as when one of two volumes is not mounted (docs/design/membership.md#half-a-store).
+//! Detects a commit log and a root directory that do not belong together, as when one of two volumes is not mounted
+//! (docs/design/membership.md#half-a-store).
 //!
-//! A broker that opened half a store would take the other half for expired, move consumers past it, and write files that contradict it
-//! when it is back.
+//! A broker that opened half a store would treat the other half as expired, advance consumers past it, and write files
+//! that contradict it once it is back.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ pub enum HalfStore {
     Root { log: PathBuf, root: PathBuf, role: StoreRole },
 }
 
-/// Who else has the messages of a store.
+/// The broker's role, which determines who else has its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreRole {
     Master,
@@ -80,7 +81,6 @@ const REPLACE_REPLICA_ADVICE: &str =
 pub(crate) struct LogFacts {
     /// The positions that the log's files cover.
     pub(crate) extent: Option<Range<u64>>,
-    /// The position of the checkpoint.
     pub(crate) checkpoint_position: u64,
     /// Whether a Raft group has written the log before that position.
     pub(crate) is_raft_log: bool,
@@ -100,10 +100,10 @@ impl LogFacts {
     /// How the log differs from the one that the checkpoint and Raft's files describe.
     pub(crate) fn mismatch(&self, label: Option<&LogInfo>) -> Option<LogMismatch> {
         let Some(label) = label.filter(|label| label.has_voted) else { return self.mismatch };
-        // A power cut may take the durable mark, and leaves the checkpoint.
+        // A power failure can lose the durable watermark while the checkpoint survives.
         let durable = label.durable.start..label.durable.end.max(self.checkpoint_position);
         match &self.extent {
-            // A snapshot has replaced the log, or is about to: the checkpoint may still describe the one before.
+            // A snapshot has replaced the log, or is about to: the checkpoint may still describe the old log.
             _ if label.is_resetting || durable.is_empty() => None,
             None => Some(LogMismatch::Empty),
             Some(extent) if extent.end <= durable.start => {
@@ -112,7 +112,7 @@ impl LogFacts {
             Some(extent) if extent.start >= durable.end => {
                 Some(LogMismatch::Later { start: extent.start, position: durable.end })
             }
-            // A replica fetches a part that its own log lacks from the others.
+            // A replica fetches a missing part of its log from its peers.
             Some(_) => self.mismatch.filter(|mismatch| matches!(mismatch, LogMismatch::Other { .. })),
         }
     }

@@ -1,7 +1,9 @@
-//! The one owner of a store's directory: lock, look, decide, write (docs/design/membership.md#who-owns-a-store).
+//! Exclusive ownership of a store's directory: lock, inspect, decide, write
+//! (docs/design/membership.md#who-owns-a-store).
 //!
-//! [`StoreDir::lock`] takes the lock and reads the [`StoreFacts`]. [`decide`] maps them and a [`OpenPurpose`] to a [`StoreRefusal`] or a [`StorePlan`].
-//! [`StoreDir::own`] returns the [`OwnedStore`] that every writer needs. Always true: a refusal has changed no byte.
+//! [`StoreDir::lock`] takes the lock and reads the [`StoreFacts`]. [`decide`] maps them and an [`OpenPurpose`] to a
+//! [`StoreRefusal`] or a [`StorePlan`]. [`StoreDir::own`] returns the [`OwnedStore`] that every writer needs.
+//! Invariant: a refused store is unmodified.
 
 mod decision;
 mod error;

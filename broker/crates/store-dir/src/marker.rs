@@ -1,24 +1,25 @@
-//! The files that say what a store is, relative to its root directory. docs/store.md lists who writes and removes each.
+//! The names of a store's marker files, relative to its root directory. docs/store.md lists who writes and removes
+//! each.
 
 /// The owner of the store keeps this file locked.
 pub const LOCK: &str = "lock";
-/// The store is open, or was not closed.
+/// The store is open, or was not closed cleanly.
 pub const ABORT: &str = "abort";
 /// Says whether RocketMQ, a classic broker or a replica has written the log, and how far.
 pub const CHECKPOINT: &str = "checkpoint";
 /// Lets a master notice that its store is a copy.
 pub const ORIGIN: &str = "origin";
-/// The same for tiered storage, with the site at which the store has last run.
+/// Lets tiered storage notice that the store is a copy. Also names the site at which it last ran.
 pub const TIERED_ORIGIN: &str = "tiered-origin";
 /// The broker name under which the store was last served.
 pub const BROKER_NAME: &str = "broker-name";
-/// The number by which name servers tell a master's store from others, or the word `slave`.
+/// The id by which name servers identify a master's store, or the word `slave`.
 pub const STORE_ID: &str = "store-id";
-/// With this file an operator lets one start use the log as it is.
+/// Created by an operator to accept a mismatched commit log for one start.
 pub const ACCEPT_LOG: &str = "accept-log";
 /// The source and the progress of `mqbroker import`.
 pub const IMPORT: &str = "import.json";
-/// An empty file that the imports of releases up to 0.9.0 have left.
+/// An empty file left by imports of releases up to 0.9.0.
 pub const IMPORT_LOCK: &str = "import.lock";
 /// `mqbroker restore` has not finished. The file names the directory of the log.
 pub const RESTORING: &str = "restoring";
@@ -30,5 +31,5 @@ pub const RAFT: &str = "raft";
 pub const BACKUP: &str = "raft/backup";
 /// When `mqadmin backup` last completed a backup of this broker name, in Unix milliseconds.
 pub const LAST_BACKUP: &str = "last-backup";
-/// The store was superseded, and runs again. It may have the only copy of messages that have expired.
+/// A superseded store runs again, because it may have the only copy of expired messages.
 pub const RESCUE: &str = "raft/rescue";

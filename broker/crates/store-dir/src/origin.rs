@@ -1,7 +1,7 @@
-//! Whether a store is a copy, such as a restored backup (docs/design/consumers.md#when-the-log-loses-its-end).
+//! Detects whether a store is a copy, such as a restored backup (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: the files `origin` and `tiered-origin` of an original have their own identity on the disk as their content. No copy of a
-//! file keeps that true. They are two, because consumers and the object store are told of a copy at different times.
+//! Invariant: in an original, the markers `origin` and `tiered-origin` each contain their own file identity, which a
+//! copy does not preserve. There are two because consumers and the object store learn of a copy at different times.
 
 use std::io;
 use std::path::Path;
@@ -13,25 +13,25 @@ use crate::marker;
 /// What `mqadmin backup` and operators write into `origin`.
 const RESTORED: &[u8] = b"restored";
 
-/// What a store is to the one on which its broker last ran.
+/// How a store relates to the one on which its broker last ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreProvenance {
-    /// The same.
+    /// The store on which the broker last ran.
     Original,
-    /// No master has marked it: it is new, imported, RocketMQ's or a replica's.
+    /// No master has written the `origin` marker: the store is new, imported, RocketMQ's or a replica's.
     Unmarked,
     /// A copy, or a slave's store.
     Copy,
-    /// A classic store that replaces a later one, as an operator has declared.
+    /// A classic store that an operator has declared to replace a more recent one.
     Restored,
     /// The backup of a replica.
     Backup,
 }
 
-/// What the store is to the one that has used the object store.
+/// How a store relates to the one that last used the object store.
 #[derive(Debug, Clone, Default)]
 pub struct TieredOrigin {
-    /// A store without the file, as earlier releases leave it, is no copy.
+    /// Whether the store is a copy. False without the marker, which earlier releases did not write.
     pub is_copy: bool,
     /// Where the original has last run; empty if that is not known.
     pub site: String,
@@ -50,7 +50,7 @@ impl StoreProvenance {
                 Self::Original
             }
             Ok(None) if disk.file_identity(root).is_some() || is_import => Self::Unmarked,
-            // The file is only written on a disk that tells files from their copies.
+            // The marker is only written on a disk that has file identities.
             Ok(None) => Self::Original,
             Ok(Some(_)) | Err(_) => Self::Copy,
         }
@@ -75,7 +75,7 @@ impl TieredOrigin {
     }
 }
 
-/// Creates a mark anew, with a text that depends on the new file's identity.
+/// Atomically replaces a marker with a text that depends on the new file's identity.
 pub(crate) fn write(
     disk: &dyn Disk,
     root: &Path,

@@ -1,7 +1,7 @@
-//! A disk that shows the files of another one, and keeps every change in memory. Code that repairs what it opens can
-//! examine a store on it, and the rehearsal of an import can run a broker.
+//! A copy-on-write view of a disk that keeps all changes in memory. It lets recovery code inspect a store, and an
+//! import rehearsal run a broker, without modifying the store.
 //!
-//! Always true: the disk below is only read.
+//! Invariant: the lower disk is only read.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IoSlice};
@@ -18,26 +18,26 @@ const PAGE_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub struct OverlayDisk {
     lower: Arc<dyn Disk>,
-    /// The names that were opened, created or removed.
+    /// The paths that were opened, created or removed.
     nodes: Mutex<BTreeMap<PathBuf, OverlayNode>>,
-    /// The time of every change.
+    /// The modification time reported for every change.
     modified: SystemTime,
 }
 
 #[derive(Debug, Clone)]
 enum OverlayNode {
     File(Arc<OverlayFile>),
-    /// It hides what the disk below has under its name.
+    /// Hides whatever the lower disk has under this path.
     Directory,
     Removed,
 }
 
-/// A file is its written pages, then the first `shown` bytes of the file below, then zeros.
+/// The content is the written pages, over the first `lower_len` bytes of the lower file, over zeros.
 #[derive(Debug)]
 struct OverlayFile {
-    /// The file below is opened for each read: a store has more files than a process may hold open.
+    /// The lower file is opened for each read: a store has more files than a process may hold open.
     lower: (Arc<dyn Disk>, PathBuf),
-    /// It stays open once it is mapped, as the segments of the log are.
+    /// The lower file, kept open once it is memory-mapped, as log segments are.
     mapped: OnceLock<Arc<dyn DiskFile>>,
     modified: SystemTime,
     content: Mutex<FileContent>,
@@ -55,12 +55,12 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl OverlayDisk {
-    /// Every change gets the time `modified`.
+    /// Creates an overlay whose changes all have the modification time `modified`.
     pub fn new(lower: &Arc<dyn Disk>, modified: SystemTime) -> Self {
         Self { lower: Arc::clone(lower), nodes: Mutex::default(), modified }
     }
 
-    /// What is under a name; `None` if the disk below decides.
+    /// The overlay's node at `path`; `None` if the lower disk applies.
     fn node(&self, path: &Path) -> Option<OverlayNode> {
         let nodes = locked(&self.nodes);
         let is_hidden = || path.ancestors().any(|ancestor| nodes.contains_key(ancestor));
@@ -189,7 +189,7 @@ impl Disk for OverlayDisk {
         self.lower.mount_epoch(path)
     }
 
-    /// The caller holds the lock on the disk below.
+    /// A no-op: the caller holds the lock on the lower disk.
     fn lock(&self, _: &Path) -> io::Result<DiskLock> {
         Ok(DiskLock::from_guard(()))
     }
@@ -216,7 +216,7 @@ impl OverlayFile {
         Ok(())
     }
 
-    /// Makes everything from this position on zeros.
+    /// Zeroes everything from `position` on.
     fn clear_from(&self, position: u64) {
         let mut content = locked(&self.content);
         content.lower_len = content.lower_len.min(position);

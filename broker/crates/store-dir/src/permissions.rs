@@ -1,15 +1,15 @@
-//! Closes a store to the other accounts of its machine. New files are closed from the start, but a store may come from an earlier
+//! Revokes other users' access to a store. New files are created without it, but a store may come from an earlier
 //! release, from RocketMQ, or from a copy.
 //!
-//! Always true: the root directory keeps its mode, because it may be a home directory or a mount point. So does a directory of the log
-//! that holds anything but segments.
+//! Invariant: the root directory keeps its mode, because it may be a home directory or a mount point. So does a log
+//! directory that holds anything but segments.
 
 use disk::{Disk, revoke_world_access};
 
 use crate::facts::{StoreEntry, StoreFacts};
 use crate::marker;
 
-/// What holds messages, their keys or passwords, besides the log. A name stands for its journal and its `.bak` too.
+/// The entries besides the log that hold messages, keys or passwords. A name also covers its journal and its `.bak`.
 const CONFIDENTIAL: [&str; 7] =
     ["config", "keyindex", "light", marker::RAFT, "raftState", "tiered", "timers"];
 
@@ -21,7 +21,7 @@ pub(crate) fn restrict_permissions(disk: &dyn Disk, facts: &StoreFacts) {
     }
     let log_entries = facts.log_entries.as_deref().unwrap_or_default();
     let has_only_segments = !log_entries.is_empty() && log_entries.iter().all(StoreEntry::is_segment);
-    // The directory is the better choice: after a change of a segment's mode, the next backup copies that segment again.
+    // Prefer the directory: changing a segment's mode makes the next backup copy it again.
     let is_restricted = has_only_segments && revoke_world_access(disk, &facts.log);
     for segment in log_entries.iter().filter(|entry| entry.is_segment()) {
         if !is_restricted || disk.is_link(&segment.path) {

@@ -1,4 +1,4 @@
-//! What a process wants with a store.
+//! The purposes for which a process opens a store.
 
 use std::path::Path;
 
@@ -7,11 +7,11 @@ use std::path::Path;
 pub enum OpenPurpose<'a> {
     /// A broker starts.
     Serve(&'a ServeMode),
-    /// `mqbroker import` writes it from RocketMQ's store at this absolute path.
+    /// `mqbroker import` writes the store, from the RocketMQ store at this absolute path.
     Import(&'a Path),
-    /// `mqbroker restore` writes it.
+    /// `mqbroker restore` writes the store.
     Restore(RestoreSource),
-    /// `mqbroker --beginNewGroup` makes it the beginning of a group.
+    /// `mqbroker --beginNewGroup` starts a new Raft group from the store.
     NewGroup(&'a ReplicaIdentity),
 }
 
@@ -31,7 +31,7 @@ pub enum ServeMode {
 pub struct ReplicaIdentity {
     /// `dLegerGroup`.
     pub group: String,
-    /// The name of the group in its log, which also has that of the broker.
+    /// The group's name as recorded in the log, which includes the broker name.
     pub log_name: String,
     /// `dLegerSelfId`.
     pub self_id: String,
@@ -48,7 +48,7 @@ pub enum RestoreSource {
     Bucket,
     /// A backup, or the leader or master that was restored from one.
     Backup {
-        /// Whether a store that is there may be deleted.
+        /// Whether an existing store may be deleted.
         replace: bool,
     },
 }

@@ -1,5 +1,5 @@
-//! Reads messages for diagnostics, within a budget. A message that cannot be read counts as missing, and so does one that is only
-//! in the object store: the console asks every few seconds, and must not cause downloads.
+//! Reads messages for diagnostics, within a byte budget. Unreadable messages count as missing, as do those only in the
+//! object store: the console polls every few seconds and must not cause downloads.
 
 use bytes::Bytes;
 use diagnostics::MessageSummary;
@@ -27,7 +27,7 @@ impl<'a> BudgetedReader<'a> {
         Self { store: &parts.store, remaining_bytes: BUDGET_BYTES }
     }
 
-    /// What `look` finds in the message at an offset of a queue.
+    /// Applies `inspect` to the message at a queue offset.
     pub(super) fn read<T>(
         &mut self,
         topic: &str,

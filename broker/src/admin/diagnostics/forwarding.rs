@@ -1,4 +1,4 @@
-//! Whether a follower reaches its leader at the address to which it forwards. The follower tries when it is asked, so that the
+//! Probes whether a follower can reach its leader's forwarding address. Runs on each diagnostics request, so that the
 //! doctor finds the fault before a client does.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::log::Leadership;
 use crate::parts::BrokerParts;
 use crate::request::ReplicaClient;
 
-/// How long the leader may take. The doctor waits 3 s for this replica.
+/// Shorter than the 3 s that the doctor waits for this replica.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// `None` if the leader responds, or this broker follows none.

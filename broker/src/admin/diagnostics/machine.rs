@@ -22,18 +22,19 @@ use crate::request::{signed, unsigned};
 use crate::stats::disk_watch::time_until_full;
 use crate::stats::history::{MachineHistory, ReplicationProblem};
 
-/// The samples of the disk that are kept, one a second.
+/// Disk samples retained, one per second.
 const DISK_SAMPLES: usize = 30;
-/// The most readers that are named for keeping expired segments.
+/// The most consumer groups reported as pinning expired segments.
 const PINNING_READERS_MAX: usize = 20;
 /// A write or sync that has waited this long at a sample is slow.
 const SLOW_MS: i64 = 100;
 /// With a longer flush interval, bytes that are unflushed after a second say nothing about the disk.
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_millis(500);
-/// A slave that cannot store its master's bytes connects for a moment each second. So a connection counts after this time.
+/// A connection counts only after this time, because a slave that cannot store its master's data reconnects briefly
+/// every second.
 const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
-/// Samples replication and the disk; due every second.
+/// Samples replication and the disk. Called every second.
 pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
     let (mut history, now_ms) = (parts.stats.history.machine.lock(), parts.runtime.unix_ms());
     let mut waited = stats.append_stalled;
@@ -102,7 +103,7 @@ fn raft_conditions(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec
         if peer.alive == "no" {
             conditions.push(ReplicationProblem::Down(peer.node.clone()));
         }
-        // Behind a slow link a member is silent for seconds between its responses. Its lag lasts through these silences.
+        // On a slow link a member looks unresponsive for seconds between responses. It still counts as lagging then.
         if peer.matched < previous_last_index {
             conditions.push(ReplicationProblem::Lagging(peer.node.clone()));
         }
@@ -185,7 +186,7 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
     })
 }
 
-/// The readers that keep expired segments, the oldest first.
+/// The consumer groups that pin expired segments, furthest behind first.
 fn pinned_by(parts: &BrokerParts) -> Vec<UnreadMessages> {
     let store = &parts.store;
     let expired_before = store.expired_before(u64::MAX);
@@ -228,7 +229,7 @@ fn oldest_needed_segment(parts: &BrokerParts) -> ConsumedPrefix {
     });
     let needed = needed.min().filter(|(position, _)| *position < u64::MAX).map(|(position, reader)| {
         let is_finished = position < queues.segment_start(store.applied());
-        // A finished segment whose time cannot be read may be as old as any.
+        // A sealed segment whose time is unreadable is assumed to be the oldest.
         (age_of(position).or(oldest_age_ms).filter(|_| is_finished).unwrap_or(0), reader)
     });
     let lags = lite_lag::cached_lags(parts);
@@ -268,7 +269,7 @@ mod tests {
 
     use super::*;
 
-    /// The conditions that n0 sees of n1, which lacks entries.
+    /// The conditions that n0 reports for n1, which is missing entries.
     fn conditions(leader: &str, alive: &str) -> Vec<ReplicationProblem> {
         let peer =
             RaftPeerStatus { node: "n1".to_owned(), alive: alive.to_owned(), ..RaftPeerStatus::default() };

@@ -1,6 +1,6 @@
 //! GET_DIAGNOSTICS: the facts for `mqadmin doctor` that RocketMQ's requests do not return. The rules are in the tool.
 //!
-//! Always true: the request changes nothing that clients can see, and reads a limited number of messages.
+//! Invariant: the request changes nothing that clients can see, and reads a bounded number of messages.
 
 mod budgeted_reader;
 mod forwarding;

@@ -1,5 +1,5 @@
-//! The transactions that have had all their checks and are still undecided: their number for the doctor, and their list for
-//! `mqadmin resumeCheckHalfMessage`.
+//! Reports parked transactions, which are still undecided after their last check: a count for the doctor, and a list
+//! for `mqadmin resumeCheckHalfMessage`.
 
 use diagnostics::{ParkedMessages, ParkedTransaction, ParkedTransactions};
 use protocol::message::MessageView;
@@ -17,7 +17,7 @@ use crate::transaction::{is_copy, start_time_ms};
 const LISTED_MAX: usize = 256;
 const LISTED_BYTES_MAX: usize = 32 << 20;
 
-/// Their number and the latest one, if there are any.
+/// The number of parked transactions and the latest one, if any.
 pub(super) fn summary(
     parts: &BrokerParts,
     reader: &mut BudgetedReader<'_>,
@@ -44,7 +44,7 @@ fn rocketmq_summary(
     is_from_rocketmq.then(|| retries::parked_summary(parts, reader, TRANSACTION_CHECK_MAX_TIME, now_ms))?
 }
 
-/// The first ones from this offset of the half queue on.
+/// Lists parked transactions, starting at offset `from` of the half queue.
 pub(in crate::admin) fn list(parts: &BrokerParts, from: u64) -> Result<ParkedTransactions, BrokerError> {
     let (mut list, mut bytes) = (ParkedTransactions::default(), 0);
     let now_ms = parts.runtime.unix_ms();

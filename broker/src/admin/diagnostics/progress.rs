@@ -1,7 +1,7 @@
-//! Diagnostics of consumption: how far each group is in each queue, since when it has not moved, and at which message.
+//! Diagnostics of consumption: each group's position in each queue, how long it has stalled, and at which message.
 //!
-//! The age of a waiting message does not tell a stuck group from one that works through a backlog. So the leader samples the offsets,
-//! and a queue is stalled only for as long as both its offset and its waiting message have been there.
+//! Message age alone cannot tell a stuck group from one that works through a backlog. So the leader samples the
+//! offsets. A queue's stall time is the lesser of the time since its offset moved and the age of its next message.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,17 +34,17 @@ const QUEUES_MAX: usize = 30_000;
 const SUBSCRIPTION_QUEUES_MAX: usize = 64;
 /// The most pairs of group and topic in a response.
 const PROGRESS_MAX: usize = 30_000;
-/// The recent messages of a topic are those of once to twice this time.
+/// A topic's "recent" messages span one to two of these intervals.
 const END_SAMPLE_INTERVAL_MS: i64 = 120_000;
-/// Healthy queues move more often, so their messages are not read.
+/// The next message of a queue is read only if it has stalled this long.
 const STALLED_MIN_MS: i64 = 500;
-/// How many messages of a queue a filter is tried on: by their tag hashes, and by reading them.
+/// How many messages per queue a filter is tested on: by tag hash, and by reading them.
 const TAG_PROBES_MAX: i64 = 1_024;
 const READ_PROBES_MAX: i64 = 32;
 /// The most queues whose latest messages a filter is tried on.
 const PROBED_QUEUES_MAX: usize = 16;
 
-/// A group in a topic.
+/// A consumer group's state in one topic.
 struct SubscriptionView<'a> {
     parts: &'a BrokerParts,
     group: &'a str,
@@ -53,14 +53,14 @@ struct SubscriptionView<'a> {
     positions: Vec<QueueCursor>,
 }
 
-/// A group in a queue.
+/// A consumer group's position in one queue.
 struct QueueCursor {
     queue: u32,
     min: i64,
     max: i64,
-    /// The consumer offset, or where the group would begin.
+    /// The consumer offset, or else the initial offset.
     offset: i64,
-    /// Whether the broker keeps that offset for the group.
+    /// Whether `offset` is stored for the group.
     is_stored: bool,
     lag: ConsumerLag,
     popped: Option<PopQueueView>,
@@ -71,14 +71,15 @@ impl QueueCursor {
         self.offset.clamp(self.min, self.max.max(self.min))
     }
 
-    /// Grows with each message that the group finishes for good. In an ordered queue those after an open one may come again.
+    /// Grows with each message that the group finally consumes. In an ordered queue, messages after an unacked one may
+    /// be redelivered.
     fn consumed(&self) -> i64 {
         let is_ordered = self.popped.as_ref().is_some_and(|popped| popped.is_ordered);
         if is_ordered { self.start() } else { self.max - self.lag.messages }
     }
 }
 
-/// Samples all groups; due every ten seconds.
+/// Samples all groups. Called every ten seconds.
 pub(crate) fn sample(parts: &BrokerParts) {
     let mut history = parts.stats.history.queues.lock();
     if parts.log.is_leader() {
@@ -88,7 +89,7 @@ pub(crate) fn sample(parts: &BrokerParts) {
     }
 }
 
-/// Adds the progress of all groups, and the use of all topics.
+/// Adds the progress of all groups and the activity of all topics.
 pub(super) fn report(parts: &BrokerParts, messages: &mut MessageFacts) {
     let mut history = parts.stats.history.queues.lock();
     // Filters have a budget of their own, so that they cannot use up that of the stalled queues.
@@ -168,8 +169,9 @@ fn walk(
     true
 }
 
-/// The messages of a topic that a group may still get. In a queue without an offset these are all: its consumers choose where they begin.
-/// A group that `has_offsets`, here or on another broker name, may have clustering members that are offline.
+/// Counts the messages of a topic that a group may still receive. In a queue without an offset all count, because
+/// consumers choose their initial offset. A group that `has_offsets`, here or on another broker name, may have offline
+/// clustering members.
 pub(super) fn unconsumed(parts: &BrokerParts, group: &str, topic: Arc<Topic>, has_offsets: bool) -> u64 {
     let remaining = |cursor: &QueueCursor| {
         unsigned(cursor.max - if cursor.is_stored { cursor.consumed() } else { cursor.min })
@@ -182,7 +184,7 @@ pub(super) fn unconsumed(parts: &BrokerParts, group: &str, topic: Arc<Topic>, ha
     view.positions.iter().map(remaining).chain(in_removed).sum()
 }
 
-/// The ends of the queues of each topic of applications that has messages.
+/// The max offsets of the queues of each non-empty application topic.
 fn queue_ends(parts: &BrokerParts) -> BTreeMap<String, Vec<i64>> {
     let mut all = BTreeMap::new();
     let is_application_topic =
@@ -322,7 +324,7 @@ impl<'a> SubscriptionView<'a> {
         let (parts, name) = (self.parts, self.topic.name());
         let QueueCursor { queue, min, max, offset, lag, ref popped, .. } = *position;
         let start = position.start();
-        // A retry outlives its segment, and the messages that the group has acknowledged behind it were not lost.
+        // A retry outlives its segment; the later messages that the group has acknowledged were not lost.
         let after_retry = || parts.consume.pop.table.position_past_retry(self.group, name, queue, now_ms);
         let offset = if offset < min { after_retry().map_or(offset, |next| next.min(min)) } else { offset };
         let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
@@ -331,7 +333,7 @@ impl<'a> SubscriptionView<'a> {
         let stored =
             first_pending.map_or(Ok(None), |offset| parts.store.store_time(name, queue, unsigned(offset)));
         let stored = match stored {
-            // The index of its object is not here yet. The message is older than the local log.
+            // The object's index is still downloading. The message is older than the local log.
             Err(StoreError::Downloading(_)) => parts.store.earliest_log_time(),
             other => other,
         };
@@ -368,11 +370,11 @@ impl<'a> SubscriptionView<'a> {
         }
     }
 
-    /// The first offset of a range whose message the group wants. Where the search stops early, the offset at which it did.
+    /// The first offset in a range that matches the group's filter, or the offset at which the search hit its limit.
     fn first_match(&self, queue: u32, from: i64, to: i64, reader: &mut BudgetedReader<'_>) -> Option<i64> {
         let Some((_, matcher)) = self.filter() else { return (from < to).then_some(from) };
         let stored = self.parts.store.find_queue(self.topic.name(), queue)?;
-        // Diagnostics download no messages, so a message that is only in the object store counts as wanted.
+        // Diagnostics download no messages, so a message only in the object store counts as a match.
         if from < signed(stored.min_offset()) {
             return (from < to).then_some(from);
         }

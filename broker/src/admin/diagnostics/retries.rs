@@ -1,6 +1,6 @@
-//! Diagnostics of messages that wait outside their topics: retries, dead letters and open transactions.
+//! Diagnostics of messages held outside their topics: retries, dead letters and open transactions.
 //!
-//! All of them are read from the store, so a new leader reports the same as the one before.
+//! All are read from the store, so a failover does not change the report.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,9 +21,9 @@ use crate::request::{signed, unsigned};
 pub(super) const FAILURES_MIN: u32 = 2;
 /// The most retries of one group in a response, of each kind.
 const GROUP_RETRIES_MAX: usize = 3;
-/// The most waiting messages that are read of each delay level.
+/// The most pending messages read per delay level.
 const LEVEL_READS_MAX: i64 = 128;
-/// The most waiting messages that are read of each queue of a retry topic.
+/// The most pending messages read per retry queue.
 const RETRY_QUEUE_READS_MAX: i64 = 8;
 /// The most open transactions that are read.
 const TRANSACTIONS_MAX: usize = 500;
@@ -89,7 +89,7 @@ fn sent_back_retries(
     all
 }
 
-/// A retry with the id of its original, if this is one that has failed often enough.
+/// Parses a retry and its original's id; `None` unless it has failed often enough.
 fn as_retry(message: &MessageView<'_>) -> Option<(RetriedMessage, String)> {
     let failures = u32::try_from(message.reconsume_times).ok().filter(|count| *count >= FAILURES_MIN)?;
     let target = if message.topic == topic::SCHEDULE {
@@ -102,7 +102,7 @@ fn as_retry(message: &MessageView<'_>) -> Option<(RetriedMessage, String)> {
     Some((RetriedMessage { group, message: describe(message), failures, holder: None }, origin))
 }
 
-/// The open messages of a topic with one queue, if it has any.
+/// Summarizes the unhandled messages of a single-queue topic, if any.
 pub(super) fn parked_summary(
     parts: &BrokerParts,
     reader: &mut BudgetedReader<'_>,

@@ -1,6 +1,7 @@
-//! GET_UNDELIVERED: counts all that this broker name can still deliver (docs/design/membership.md#draining-a-name).
+//! GET_UNDELIVERED: counts everything that this broker name can still deliver
+//! (docs/design/membership.md#draining-a-name).
 //!
-//! Always true: unlike the doctor's facts, the counts are of a confirmed leader, and neither limited nor cached.
+//! Invariant: unlike the doctor's facts, the counts come from a confirmed leader, and are neither capped nor cached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::request::{HandlerResult, Request, success, unsigned};
 /// The most timers that are read to find the last one.
 const TIMERS_READ_MAX: u64 = 10_000;
 
-/// The request names the groups that consume each topic on other broker names: one that is offline may have no offsets here.
+/// The request lists each topic's groups on other broker names, because an offline group may have no offsets here.
 pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let remote_groups = groups_by_topic(&request)?;
     let timers_loaded_until = parts.scheduled.timer_progress.scanned_until();
@@ -48,7 +49,8 @@ fn count(
         !members.is_empty()
     });
     let timers_unread = store.max_offset(topic::TIMER, 0).saturating_sub(timers_loaded_until);
-    // A slow sender may still commit after a checker's rollback. An operator who has shortened the checks waits less for that.
+    // A slow producer may still commit after a transaction check rolled back. The grace period scales with the check
+    // interval.
     let slow_sender_grace = 2 * parts.config.get().broker.transaction_check_interval.duration();
     let parked = parked_transactions::summary(parts, &mut BudgetedReader::new(parts), now_ms);
     let mut all = UndeliveredMessages {
@@ -106,7 +108,7 @@ fn lag(parts: &BrokerParts, group: &str, topic: &str, messages: u64) -> GroupLag
     GroupLag { group: group.to_owned(), topic: topic.to_owned(), messages, is_online }
 }
 
-/// The groups that pull or pop.
+/// The lags of groups that pull or pop.
 fn lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
     let (names, mut groups) = (parts.metadata.groups.read().names(), remote_groups.clone());
     for group in names {
@@ -129,7 +131,7 @@ fn lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
     lags
 }
 
-/// The groups that pull light queues. Neither has to be in a table.
+/// The lags of groups that pull light queues. Neither group nor queue has to be configured.
 fn light_lags(parts: &BrokerParts, remote_groups: &GroupsByTopic) -> Vec<GroupLag> {
     let remote = remote_groups
         .iter()
@@ -181,7 +183,7 @@ fn last_due_ms(parts: &BrokerParts, timers: Option<(u64, TimerSnapshot)>) -> Opt
         Some((pending, _)) if pending > TIMERS_READ_MAX => return None,
         timers => timers.and_then(|(_, timers)| timers.last()).map(|timer| timer.due_ms),
     };
-    // The consume queue has the due time in the field for the tag.
+    // The consume queue stores the due time in the tag hash field.
     let units = pending_in_levels(parts)
         .filter_map(|(_, queue, mut pending)| queue.unit(pending.next_back()?).ok()?);
     units.map(|unit| unit.tags_code).max().max(last_timer_ms)

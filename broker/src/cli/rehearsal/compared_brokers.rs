@@ -1,4 +1,4 @@
-//! The two sides of a comparison, and where the message at an offset of RocketMQ's queue is in this broker's.
+//! The two brokers of a rehearsal, and the mapping from RocketMQ's queue offsets to this broker's logical offsets.
 
 use bytes::Bytes;
 use import::RocketMqState;
@@ -16,10 +16,10 @@ pub(super) struct ComparedBrokers<'a> {
     pub(super) rocketmq: &'a RocketMqState<'a>,
 }
 
-/// The message that RocketMQ has at an offset.
+/// Where this broker has the message that RocketMQ has at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MessageLocation {
-    /// At this place of our queue.
+    /// At this logical offset.
     At(u64),
     /// It has expired.
     Expired,
@@ -29,19 +29,19 @@ pub(super) enum MessageLocation {
     Missing,
 }
 
-/// How a reader of a queue continues after the move.
+/// How a consumer's lag in a queue changes with the migration.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LagComparison {
-    /// The messages that it has yet to get.
+    /// Messages still to be consumed on this broker.
     pub(super) pending: u64,
-    /// Those of them that RocketMQ would not deliver.
+    /// Pending messages that RocketMQ would not deliver.
     pub(super) repeated: u64,
-    /// Those that only RocketMQ would deliver, at least.
+    /// A lower bound on the messages that only RocketMQ would deliver.
     pub(super) skipped: u64,
 }
 
 impl ComparedBrokers<'_> {
-    /// The record at a place, with the offset that RocketMQ gave it.
+    /// The record at a logical offset. It still contains RocketMQ's stored offset.
     pub(super) fn record(
         &self,
         topic: &str,
@@ -85,7 +85,7 @@ impl ComparedBrokers<'_> {
                 .is_ok_and(|message| (message.topic, message.queue_id.cast_unsigned()) == (topic, queue_id))
         };
         if !record.is_some_and(is_in_queue) {
-            // A unit that a truncation has left behind names no message.
+            // A stale unit left by a truncation points to no message.
             return Ok(if position <= store.commit_log_min() {
                 MessageLocation::Expired
             } else {
@@ -99,7 +99,7 @@ impl ComparedBrokers<'_> {
         Ok(queue_offset.flatten().map_or(MessageLocation::Missing, MessageLocation::At))
     }
 
-    /// A queue in RocksDB has each message at the offset that it bears.
+    /// The lookup for RocksDB consume queues, which index each message by its stored offset.
     fn find_by_stored_offset(
         &self,
         topic: &str,
@@ -123,7 +123,7 @@ impl ComparedBrokers<'_> {
         Ok(MessageLocation::BeyondEnd)
     }
 
-    /// The place of the first message that RocketMQ has from an offset on; `None` if our queue lacks it.
+    /// The logical offset of RocketMQ's first message at or after `offset`; `None` if our queue is missing it.
     pub(super) fn first_from(
         &self,
         topic: &str,
@@ -141,7 +141,7 @@ impl ComparedBrokers<'_> {
         })
     }
 
-    /// Compares a reader that RocketMQ has at the offset `theirs`, and this broker at the place `ours`.
+    /// Compares a consumer's position at RocketMQ with its logical offset on this broker.
     pub(super) fn compare_lag(
         &self,
         topic: &str,

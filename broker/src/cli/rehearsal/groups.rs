@@ -9,7 +9,7 @@ use super::compared_brokers::{ComparedBrokers, DRAIN_HINT, LagComparison};
 use crate::error::BrokerError;
 use crate::request::unsigned;
 
-/// So many groups are named with their lag.
+/// The most groups listed with their lag.
 const LISTED_GROUPS_MAX: usize = 20;
 
 pub(super) fn compare(

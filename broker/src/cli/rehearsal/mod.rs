@@ -1,8 +1,8 @@
-//! The comparison of `mqbroker import`: opens the new store as a start does, and compares what this broker would deliver with what
-//! RocketMQ would (docs/adr/0063-rehearsed-move.md).
+//! The rehearsal of `mqbroker import`: opens the new store as a broker would, and compares what it would deliver with
+//! what RocketMQ would (docs/adr/0063-rehearsed-move.md).
 //!
-//! Always true: no configured port is bound, no service runs and nothing registers. Messages are compared by their positions in the log, which
-//! an import keeps, and RocketMQ's side is read by RocketMQ's rules.
+//! Invariant: no configured port is bound, no service runs and nothing registers. Messages are compared by log
+//! position, which an import preserves, and RocketMQ's side is read by RocketMQ's rules.
 
 mod accounts;
 mod compared_brokers;
@@ -47,7 +47,7 @@ pub(crate) async fn compare(config: &Config, rehearsal: &Rehearsal<'_>) -> Rehea
     comparison
 }
 
-/// A replica that founds a group first opens its store as a master does.
+/// Opens the store as a master's, which a bootstrapping replica also does first.
 async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerParts>, BrokerError> {
     if config.raft.enabled {
         crate::log::raft::check_config(config)?;
@@ -57,7 +57,7 @@ async fn open(config: &Config, rehearsal: &Rehearsal<'_>) -> Result<Arc<BrokerPa
     (config.raft.enabled, config.store.broker_role) = (false, BrokerRole::AsyncMaster);
     let identity = config.identity();
     let start = StartParams { disk: Arc::clone(&rehearsal.disk), ..StartParams::new(config) };
-    // RocketMQ may still have the ports.
+    // Bind port 0: RocketMQ may still hold the configured ports.
     let metrics = crate::metrics::address(&start.config).map(|address| address.ip());
     for ip in start.config.broker.bind_address.trim().parse().ok().into_iter().chain(metrics) {
         let address = SocketAddr::new(ip, 0);

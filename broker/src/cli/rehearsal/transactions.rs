@@ -13,7 +13,8 @@ use crate::error::BrokerError;
 use crate::request::unsigned;
 use crate::transaction::{JAVA_CHECK_WINDOW_MS, JAVA_GROUP, identity, is_copy, listed_offsets};
 
-/// Half messages that this broker takes for ended. A half message and RocketMQ's copies of it have the same key.
+/// Half messages that this broker considers ended, until the log confirms it. A half message and RocketMQ's copies of
+/// it share a key.
 #[derive(Default)]
 struct UnconfirmedEnds {
     keys: HashSet<String>,
@@ -27,7 +28,7 @@ impl UnconfirmedEnds {
         self.by_position.insert(half.physical_offset, key_of(half));
     }
 
-    /// Drops the transactions that this record ends. RocketMQ lists the offsets that half messages bear.
+    /// Removes the transactions that this record ends. RocketMQ's op messages list the stored offsets of half messages.
     fn confirm(&mut self, record: &MessageView<'_>) {
         let listed = listed_offsets(if record.topic == TRANSACTION_OP_HALF { record.body } else { &[] });
         let committed = record.committed_half_offset().and_then(|position| self.by_position.get(&position));
@@ -57,8 +58,8 @@ pub(super) fn compare(
     let first = brokers.first_from(TRANSACTION_HALF, 0, offset.copied().map_or(0, unsigned))?;
     let first = first.unwrap_or_else(|| store.min_offset(TRANSACTION_HALF, 0));
     let (mut unconfirmed, mut open) = (UnconfirmedEnds::default(), HashSet::new());
-    // For each key, the place of its first half message here, and for a copy a time before its original. The born time alone
-    // does not tell that, because it is from the producer's clock.
+    // Per key: the logical offset of its first half message, and for a copy a time before its original. The born time
+    // alone is not enough, because it comes from the producer's clock.
     let (mut since, mut start) = (HashMap::new(), None);
     for queue_offset in first..store.max_offset(TRANSACTION_HALF, 0) {
         let Some(record) = brokers.record(TRANSACTION_HALF, 0, queue_offset)? else { continue };
@@ -79,7 +80,7 @@ pub(super) fn compare(
         }
     }
     unconfirmed.keys.retain(|key| !open.contains(key));
-    // RocketMQ's lists prove all but the last commits, and the copies of ended transactions.
+    // RocketMQ's op messages confirm everything except the latest commits and the copies of ended transactions.
     let first_op_offset = store.queue_end_at(TRANSACTION_OP_HALF, 0, start.unwrap_or(u64::MAX))?;
     for queue_offset in first_op_offset..store.max_offset(TRANSACTION_OP_HALF, 0) {
         if let Some(record) = brokers.record(TRANSACTION_OP_HALF, 0, queue_offset)? {

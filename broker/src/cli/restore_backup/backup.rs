@@ -18,7 +18,7 @@ pub(super) const DESCRIPTION_FILE: &str = "backup.json";
 const CHECKSUM_FILE: &str = "SHA256SUMS";
 /// The directory of the segments.
 pub(super) const LOG_DIR: &str = "commitlog";
-/// The extension of a backup whose log was damaged at its source.
+/// The extension of a backup whose source log was corrupt.
 const CORRUPT_EXTENSION: &str = "damaged";
 const BUFFER_BYTES: usize = 1 << 20;
 /// The time between two lines of progress.
@@ -29,7 +29,7 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[serde(rename_all = "camelCase")]
 struct BackupDescription {
     broker_name: String,
-    /// Release 0.3.0 wrote none.
+    /// Absent in backups of release 0.3.0.
     cluster_name: Option<String>,
     /// Empty for a classic master.
     d_leger_self_id: String,
@@ -45,7 +45,7 @@ struct BackupFile {
     metadata: Metadata,
 }
 
-/// Some of a backup's files.
+/// A subset of a backup's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackupPart {
     Log,
@@ -141,7 +141,7 @@ impl Backup {
         self.read(&format!("{name}: checking the backup"), part, &mut |_| Ok(None), &mut |_| {})
     }
 
-    /// The same, and copies them. `passed` gets the positions of each stretch of the log that has just been read.
+    /// Like [`Self::verify`], but also copies the files. `on_read` receives the position range of each log chunk read.
     pub(super) fn read(
         &self,
         step: &str,

@@ -1,7 +1,7 @@
-//! The copy of a backup's commit log. One read of the backup compares its checksums, checks a replica's entries, and copies them.
+//! Copies a backup's commit log. A single pass verifies the checksums, checks a replica's entries, and copies.
 //!
-//! Until the copy is installed, its segments have the names of unfinished repairs. The store that they lie in is still intact, and
-//! its next start deletes them.
+//! Until the copy is installed, its segments are named like unfinished repairs. So the surrounding store stays intact,
+//! and its next start deletes them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ impl Drop for LogCopy {
     }
 }
 
-/// A backup that cannot be opened as a log is not checked here. The checks of its copy then say what is wrong.
+/// Returns `None` if the backup cannot be opened as a log; the later check of the copy then reports the error.
 fn start_check(start: &StartParams, backup: &Backup) -> Option<CopyCheck> {
     if !start.config.raft.enabled {
         return None;

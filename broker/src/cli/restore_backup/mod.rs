@@ -1,7 +1,8 @@
-//! `mqbroker restore --backup` and `--rejoin`: replaces the stores of stopped brokers by what `mqadmin backup` wrote, or by nothing.
+//! `mqbroker restore --backup` and `--rejoin`: replaces the stores of stopped brokers with a backup from
+//! `mqadmin backup`, or empties them.
 //!
-//! Always true: every check of every store comes before a store is deleted. A store has the mark of an unfinished restore from before
-//! its first change until all stores are complete, so no broker starts on a part, and the same command continues after a kill.
+//! Invariant: all stores pass all checks before any is deleted. Each has the restore marker from before its first
+//! change until all are complete, so no broker starts on a partial store, and the command can be rerun after a kill.
 
 mod backup;
 mod error;
@@ -29,7 +30,6 @@ use crate::cli::forced_recovery::{
 use crate::server::broker::StartParams;
 use crate::store_config::store_config;
 
-/// What the command line asks for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RestoreOptions<'a> {
     /// The directory of the backups; `None` empties the stores.
@@ -60,7 +60,7 @@ pub(crate) fn run(starts: &[StartParams], options: RestoreOptions<'_>) -> Result
     if options.backup.is_some() {
         print_line(OWN_OFFSETS_WARNING);
     }
-    // A machine without a store has nothing to spare, so there the copy is the first to compare the checksums.
+    // Verify in advance only if there is a store to protect; otherwise the copy verifies the checksums.
     let protects_store = all.iter().any(|restore| restore.replaces_store);
     if options.dry_run || protects_store {
         all.iter().try_for_each(|restore| restore.verify(BackupPart::SmallFiles))?;
@@ -82,7 +82,7 @@ pub(crate) fn run(starts: &[StartParams], options: RestoreOptions<'_>) -> Result
         for ((restore, owned), copy) in all.iter().zip(&mut owned).zip(&mut copies) {
             *copy = restore.verify_log(owned, bytes)?;
         }
-        // That may have taken hours.
+        // Check again: the verification may have taken hours.
         all.iter().try_for_each(BrokerRestore::check_members)?;
     }
     for ((restore, owned), copy) in all.iter().zip(&mut owned).zip(copies) {
@@ -114,7 +114,7 @@ fn plan<'a>(
     let config = &start.config;
     let name = config.identity().broker.to_string();
     let store = StoreDir::lock(&start.disk, store_config(config))?;
-    // The operator is asked for --replace only after the checks that it would not pass.
+    // Assume --replace here, so that the operator is asked for it only once the other checks pass.
     let plan = decide(store.facts(), purpose(true))?;
     let (target, replaces_store) =
         (RestoreTarget::open(config, &plan, options.deleted_logs)?, plan.replaces_store);
@@ -178,7 +178,7 @@ fn plan<'a>(
     Ok((BrokerRestore { start, name, target, backup: Some(backup), replaces_store }, store))
 }
 
-/// Refuses to empty a directory that holds something else which the command knows of.
+/// Refuses to empty a directory that contains another store, a backup, a configuration file or tiered objects.
 fn check_paths(all: &[BrokerRestore<'_>]) -> Result<(), BackupError> {
     for (index, BrokerRestore { target, .. }) in all.iter().enumerate() {
         for (other_index, other) in all.iter().enumerate() {
@@ -195,7 +195,8 @@ fn check_paths(all: &[BrokerRestore<'_>]) -> Result<(), BackupError> {
 }
 
 impl BrokerRestore<'_> {
-    /// Asks the members of a replica's backup, as its new group will. No name server lists a standby, or a replica that it refuses.
+    /// Fails if a member listed in a replica's backup still runs. Name servers do not list standbys or replicas that
+    /// they refuse.
     fn check_members(&self) -> Result<(), BackupError> {
         let replica_backup =
             self.backup.as_ref().filter(|backup| backup.directory.join(marker::RAFT).exists());
@@ -222,8 +223,8 @@ impl BrokerRestore<'_> {
         self.backup.iter().try_for_each(|backup| backup.verify(&self.name, part))
     }
 
-    /// Verifies the backup's log while the store is intact. The same read copies it, if the disk has room for the `bytes` of all
-    /// backups of this command.
+    /// Verifies the backup's log while the store is intact. The same pass copies it, if the disk has free space for all
+    /// backups' `bytes`.
     fn verify_log(&self, owned: &mut OwnedStore, bytes: u64) -> Result<Option<LogCopy>, BackupError> {
         let Self { start, name, target, backup: Some(backup), .. } = self else { return Ok(None) };
         if target.has_space_for_copy(&start.config, bytes) {
@@ -260,7 +261,7 @@ impl BrokerRestore<'_> {
         let copy = copy.map_or_else(|| LogCopy::create(start, backup, target, owned), Ok)?;
         let is_copy_checked = copy.install(owned)?;
         if start.config.tiered.is_on() {
-            // A backup that lacks the mark is a copy from an unknown site.
+            // Without this marker, the store would count as a copy from an unknown site.
             owned.add_marker(marker::TIERED_ORIGIN, b"restored\n")?;
         }
         if start.config.raft.enabled {

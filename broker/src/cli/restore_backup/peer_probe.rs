@@ -1,4 +1,4 @@
-//! Asks which other processes of a broker name run. None of the requests needs a user.
+//! Finds the other running processes of a broker name. None of the requests needs authentication.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,8 @@ use crate::config::Config;
 use crate::error::BrokerError;
 use crate::server::broker::StartParams;
 
-/// How long a server may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The id of a leader or master.
+/// The `brokerId` of a leader or master.
 const MASTER_ID: i64 = 0;
 
 pub(super) struct PeerProbe<'a> {
@@ -76,7 +75,7 @@ impl<'a> PeerProbe<'a> {
         found.ok_or(BackupError::NoNameServer { reason })
     }
 
-    /// The address of the leader or master, which has just said that it serves, and its answer to [`RESTORED`].
+    /// The address of the leader or master, confirmed to be serving, and its response to [`RESTORED`].
     pub(super) fn serving_leader(&self) -> Result<(String, u64), BackupError> {
         let no_leader =
             |reason| BackupError::NoLeader { name: self.config.identity().broker.to_string(), reason };

@@ -1,4 +1,4 @@
-//! The directories of the store that a restore replaces. This file knows their links, their space and their user.
+//! The store directories that a restore replaces, with their symlinks, free space and ownership.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -35,8 +35,8 @@ impl RestoreTarget {
         let (root, log) = (absolute(config.root_dir())?, absolute(config.commit_log_dir())?);
         let owner = fs::metadata(nearest_existing(&root)).map_err(io_error("read", &root))?;
         let target = Self { root, log, uid: owner.uid(), gid: owner.gid() };
-        // Nothing shows whose log another directory holds while its broker is stopped: a rehearsal that changes
-        // `storePathRootDir` alone names that of the real broker.
+        // The owner of a log outside the store cannot be determined while its broker is stopped: a rehearsal that
+        // changes only `storePathRootDir` still points to the real broker's log.
         check_link(&RealDisk, &target.log)?;
         let (root, log) = (canonical(&target.root), canonical(&target.log));
         let may_delete = log.starts_with(&root) || deleted_logs.iter().any(|named| canonical(named) == log);
@@ -129,7 +129,7 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Gives the store to its owner, makes its names durable, and removes the mark.
+    /// Hands the files to the broker's user, syncs the directories, and removes the restore marker.
     pub(super) fn finish(&self, owned: &OwnedStore) -> Result<(), BackupError> {
         check_not_moved(owned)?;
         for directory in [&self.log, &self.root].into_iter().filter(|directory| directory.exists()) {
@@ -157,7 +157,8 @@ impl RestoreTarget {
     }
 }
 
-/// This file sets owners and modes, so it writes by path, and not through the pinned disk.
+/// Fails if the store's directory was moved. This module writes by path, bypassing the pinned directory, in order to
+/// set owners and modes.
 pub(super) fn check_not_moved(owned: &OwnedStore) -> Result<(), BackupError> {
     owned.disk().displaced_path().map_or(Ok(()), |path| Err(BackupError::Displaced { path: path.to_owned() }))
 }

@@ -1,9 +1,9 @@
-//! Records the filters of the consumer groups whose members disagree, for the next leader or the next start (docs/design/consumers.md#filters). A Raft
-//! group keeps the record among its shared settings, and a master in a file.
+//! Persists the *filter record*: the filters of consumer groups whose members disagree, for the next leader or a
+//! restart (docs/design/consumers.md#filters). A Raft group stores it in the shared settings, a master in a file.
 //!
-//! Always true:
-//! - Nothing is written while all groups agree, and no heartbeat is written.
-//! - A recorded filter ends in silence only at a leader that its members could have reached for more than a minute.
+//! Invariants:
+//! - Nothing is written while all groups agree, and heartbeats are never written.
+//! - A recorded filter times out only on a leader that its members could have reached for over a minute.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,18 +18,19 @@ use crate::clients::manager::Clients;
 use crate::log::{BrokerLog, commit_changes};
 use crate::metadata::shared_config::SharedConfig;
 
-/// The file of a master, in `config/`.
+/// A master's filter record, in `config/`.
 pub(crate) const FILTER_FILE: &str = "filterChanges.json";
-/// How often filters expire while any group disagrees.
+/// The interval of expiry checks while any group disagrees.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A longer time between two rounds means that the process was paused, and has heard no client.
+/// A longer gap between two rounds means that the process was paused and missed its clients' requests.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
-/// A remoting consumer may need the whole of [`FILTER_TTL`] for its next route and its next heartbeat.
+/// How long inherited filters stay in effect. A remoting consumer may need all of [`FILTER_TTL`] to refresh its route
+/// and send a heartbeat.
 const INHERITED_TTL: Duration = FILTER_TTL.saturating_add(Duration::from_secs(10));
-/// A write is followed by this pause for each of its bytes, so that filters which come and go add at most 1 MB/s to the log.
+/// The pause after a write, per byte. Limits flapping filters to 1 MB/s of log.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(1);
 
-/// Keeps the record of one broker.
+/// The task that writes a broker's filter record.
 pub(crate) struct FilterRecorder {
     pub(crate) clients: Arc<Clients>,
     pub(crate) shared_config: Arc<SharedConfig>,
@@ -41,7 +42,7 @@ pub(crate) struct FilterRecorder {
 }
 
 impl FilterRecorder {
-    /// Reads the record at once. The future keeps it up to date, and never returns.
+    /// Loads the record immediately. The returned future keeps it up to date and never completes.
     pub(crate) fn start(self) -> impl Future<Output = ()> {
         let file_text = self.read_file();
         self.clients.inherit_filters(&file_text);

@@ -1,4 +1,5 @@
-//! The filters of all consumer groups. They outlast the connections of their members, and so the groups of the registry. Pure.
+//! The filters of all consumer groups. Stored apart from the registry's groups, because a filter outlives its members'
+//! connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -7,7 +8,7 @@ use protocol::topic;
 
 use super::topic_filters::{RecordedFilter, TopicFilters};
 
-/// The filters that differ, by group and topic.
+/// The filter record: the conflicting filters, by group and topic.
 pub(in crate::clients) type RecordedFilters = BTreeMap<String, BTreeMap<String, Vec<RecordedFilter>>>;
 
 /// The filters by group and topic.
@@ -16,7 +17,7 @@ pub(in crate::clients) struct KnownFilters {
     groups: BTreeMap<String, BTreeMap<String, TopicFilters>>,
     /// The groups and topics whose members disagree, or did so recently.
     changed: BTreeSet<(String, String)>,
-    /// Whether the record may have changed since this was last cleared.
+    /// Whether the filter record may need rewriting.
     pub(in crate::clients) is_dirty: bool,
     /// The approximate memory.
     pub(in crate::clients) bytes: usize,
@@ -27,17 +28,18 @@ impl KnownFilters {
         self.groups.get(group)?.get(topic)
     }
 
-    /// Those of one group, with their topics.
+    /// One group's filters, by topic.
     fn group_filters(&self, group: &str) -> impl Iterator<Item = (&String, &TopicFilters)> {
         self.groups.get(group).into_iter().flatten()
     }
 
-    /// Those that the application has chosen. Members that differ only in their topics wait for each other only in the retry topic.
+    /// A group's filters, except for its retry topic. Members that differ only in their topics wait for each other only
+    /// on the retry topic.
     pub(in crate::clients) fn user_filters(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
         self.group_filters(group).filter(|(name, _)| !topic::is_retry(name)).map(|(_, filters)| filters)
     }
 
-    /// Those whose members disagree, or did so recently, with their groups and topics.
+    /// The group, topic and filters wherever members disagree, or did so recently.
     pub(in crate::clients) fn changed(&self) -> impl Iterator<Item = (&str, &str, &TopicFilters)> {
         self.changed.iter().filter_map(|(group, topic)| Some((&**group, &**topic, self.get(group, topic)?)))
     }
@@ -46,7 +48,6 @@ impl KnownFilters {
         !self.changed.is_empty()
     }
 
-    /// Changes the filters of one group and topic.
     pub(in crate::clients) fn update(
         &mut self,
         group: &str,
@@ -75,7 +76,7 @@ impl KnownFilters {
         }
     }
 
-    /// Forgets a client that says that it leaves a group.
+    /// Removes a client that has unregistered from a group.
     pub(in crate::clients) fn remove_client(&mut self, group: &str, client: &str) {
         for topic in Vec::from_iter(self.group_filters(group).map(|(topic, _)| topic.clone())) {
             self.update(group, &topic, |filters| filters.remove_client(client));
@@ -92,7 +93,7 @@ impl KnownFilters {
         record
     }
 
-    /// Makes the filters of a record hold, in place of those of the last one.
+    /// Replaces the inherited filters with those of `record`.
     pub(in crate::clients) fn inherit(&mut self, record: &RecordedFilters, now: Instant) {
         self.clear_inherited(now, |group, topic| {
             record.get(group).is_none_or(|topics| !topics.contains_key(topic))
@@ -104,7 +105,8 @@ impl KnownFilters {
         }
     }
 
-    /// From now on, only what this broker has heard holds in the chosen groups and topics.
+    /// Drops the inherited filters of the selected groups and topics, leaving the filters that clients have reported
+    /// here.
     pub(in crate::clients) fn clear_inherited(
         &mut self,
         now: Instant,
@@ -122,7 +124,7 @@ impl KnownFilters {
         }
     }
 
-    /// Expires all others.
+    /// Expires the filters of the groups whose members agree.
     pub(in crate::clients) fn expire_unchanged(&mut self, now: Instant) {
         self.groups.retain(|_, topics| {
             topics.retain(|_, filters| {

@@ -1,6 +1,8 @@
-//! One read of a queue for a consumer group whose members have different filters (docs/design/consumers.md#filters). Pure.
+//! A *mixed read*: a queue read for a consumer group whose members have different filters
+//! (docs/design/consumers.md#filters). No I/O.
 //!
-//! Always true: while the group waits, a read does not pass a message that any member wants, unless its sender certainly wants it.
+//! Invariant: during `filterChangeWaitSeconds`, a read stops at a message that any member's filter matches, unless the
+//! requester's filter certainly matches it too.
 
 use std::sync::Arc;
 
@@ -15,19 +17,19 @@ use super::subscription_filter::SubscriptionFilter;
 /// The filters that decide one read.
 #[derive(Debug)]
 pub(crate) struct MixedRead {
-    /// The sender has one of these.
+    /// The candidates for the requester's filter.
     own_filters: Vec<MemberFilter>,
     /// The filters of all members.
     in_effect: Vec<MemberFilter>,
-    /// The filters whose last members have just left, and may be restarting. They stop no read.
+    /// Filters whose last members just left and may be restarting. They never stop a read.
     absent: Vec<MemberFilter>,
-    /// Selects what `own` or `holding` wants. A held pull waits for that.
+    /// The union of `own_filters` and `in_effect`, which wakes a held pull.
     pub(crate) wake_filter: Arc<SubscriptionFilter>,
-    /// Also selects what `absent` wants. The store reads with it.
+    /// The filter for the store read: `wake_filter` plus `absent`.
     pub(crate) read_filter: Arc<SubscriptionFilter>,
-    /// False once `filterChangeWaitSeconds` are over.
+    /// False once `filterChangeWaitSeconds` has elapsed.
     pub(crate) waits: bool,
-    /// Whether a filter holds only because it is recorded.
+    /// Whether some filter is in effect only because of the filter record.
     pub(in crate::clients) relies_on_inherited: bool,
 }
 
@@ -35,30 +37,29 @@ pub(crate) struct MixedRead {
 #[derive(Debug)]
 pub(in crate::clients) struct MemberFilter {
     pub(in crate::clients) matcher: Arc<SubscriptionFilter>,
-    /// As `filter_text` gives it. It tells tags with the same hash apart, as clients do.
+    /// The `filter_text` form. It distinguishes tags with the same hash, as clients do.
     pub(in crate::clients) text: Option<Arc<str>>,
-    /// Whether it is that of a retry topic, so that its text names the original topics of the retries that it wants.
+    /// Whether this filters a retry topic. If so, `text` lists the original topics whose retries it matches.
     pub(in crate::clients) is_retry_filter: bool,
 }
 
 /// What a read did with the messages that are for other members.
 #[derive(Debug, Default)]
 pub(in crate::clients) struct MixedReadResult {
-    /// The record at which the read stopped, because another member wants it.
+    /// The message at which the read stopped, because it is for another member.
     pub(in crate::clients) stopped_at: Option<Bytes>,
     pub(in crate::clients) skipped: Option<SkippedMessages>,
 }
 
-/// Messages that a group has passed although a member wants them.
+/// Messages that a group skipped although a member's filter matches them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::clients) struct SkippedMessages {
     pub(in crate::clients) oldest_stored_ms: i64,
-    /// That filter, if it had no member at any of these messages, and has had none since.
+    /// The matching filter, if it had no member at any of these skips and has had none since.
     pub(in crate::clients) absent_filter: Option<Arc<str>>,
 }
 
 impl SkippedMessages {
-    /// These messages together with earlier ones.
     pub(in crate::clients) fn merge(self, earlier: Option<&Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         Self {
@@ -93,31 +94,33 @@ impl MixedRead {
         }
     }
 
-    /// A read that passes no message, because the filters of some members are unknown. It returns what the request's own filter wants.
+    /// A read that skips no message, for when some members' filters are unknown. It returns only what `carried`, the
+    /// request's filter, matches.
     pub(in crate::clients) fn skipping_nothing(carried: Option<&Arc<SubscriptionFilter>>) -> Self {
         let own = carried.cloned().unwrap_or_else(|| Arc::new(SubscriptionFilter::tags(Vec::new())));
         let only = |matcher| vec![MemberFilter { matcher, text: None, is_retry_filter: false }];
         Self::new(only(own), only(Arc::new(SubscriptionFilter::All)), Vec::new(), true)
     }
 
-    /// This read for a retry topic; `None` once the wait is over. It skips nothing: the sender gets each retry that no other member wants.
+    /// Adapts this read to a retry topic; `None` once the wait is over. Nothing is skipped: the requester gets each
+    /// retry that is not for another member.
     pub(in crate::clients) fn for_retry_topic(self, read_filter: &Arc<SubscriptionFilter>) -> Option<Self> {
         let (wake_filter, read_filter) = (Arc::clone(read_filter), Arc::clone(read_filter));
         self.waits.then(|| Self { absent: Vec::new(), wake_filter, read_filter, ..self })
     }
 
-    /// Whether the sender has to leave this message to another member.
+    /// Whether the requester must leave this message to another member.
     pub(crate) fn stops_at(&self, record: &[u8]) -> bool {
         self.waits && self.is_for_others(record)
     }
 
-    /// Whether a follower has to leave the read to its leader. Only that reports skipped messages, and knows whether a recorded filter
-    /// has ended.
+    /// Whether a follower must leave the read to the leader. Only the leader reports skipped messages and knows whether
+    /// a recorded filter has expired.
     pub(crate) fn needs_leader(&self) -> bool {
         self.relies_on_inherited || !self.absent.is_empty() || (!self.waits && self.in_effect.len() > 1)
     }
 
-    /// Reduces what the store has read to the sender's messages.
+    /// Reduces the store's result to the requester's messages.
     pub(in crate::clients) fn apply(&self, read: &mut ReadResult) -> MixedReadResult {
         let mut result = MixedReadResult::default();
         for record in split_records(&std::mem::take(&mut read.slices)) {
@@ -157,7 +160,7 @@ impl MixedRead {
 }
 
 impl MemberFilter {
-    /// A record that cannot be parsed is not skipped.
+    /// An unparsable record matches, so it is not skipped.
     fn matches(&self, record: &[u8]) -> bool {
         let Ok(message) = MessageView::parse(record) else { return true };
         match (&*self.matcher, &self.text) {

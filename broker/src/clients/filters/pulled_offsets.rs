@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 /// Enough for 2¹⁷ − 1 queues; a topic has at most 65,536.
 const CHUNKS: usize = 17;
-/// Stands for "never pulled".
+/// Means "never pulled".
 const NONE: i64 = -1;
 
 /// The offset after the last pull, by queue.
@@ -25,7 +25,7 @@ fn locate(queue: u32) -> (usize, usize) {
 }
 
 impl PulledOffsets {
-    /// Notes the offset of the next pull of this queue.
+    /// Records the offset of the queue's next pull.
     pub(crate) fn record(&self, queue: u32, next: i64) {
         let (chunk, index) = locate(queue);
         if let Some(chunk_of_queue) = self.chunks.get(chunk) {

@@ -14,13 +14,13 @@ use crate::stats::ReadCounters;
 pub struct Subscription {
     /// What the client sent.
     pub data: SubscriptionData,
-    /// The filter, or why there is none.
+    /// The parsed filter, or the parse error.
     pub filter: Result<Arc<SubscriptionFilter>, FilterError>,
     /// The counters for what the group reads of the topic; set by the first pull.
     pub counters: OnceLock<ReadCounters>,
     /// How far the group has pulled each queue.
     pub pulled: PulledOffsets,
-    /// Its approximate memory.
+    /// The approximate memory.
     pub(in crate::clients) bytes: usize,
 }
 
@@ -32,7 +32,7 @@ impl Subscription {
     }
 }
 
-/// Clients that send no hashes of their tags (ali-ons, C++) get the hashes of their expression.
+/// If a client sends no tag hashes (ali-ons, C++), they are computed from its expression.
 fn parse_filter(data: &SubscriptionData) -> Result<SubscriptionFilter, FilterError> {
     if data.is_tag() && data.sub_string.trim() != "*" && !data.code_set.is_empty() {
         return Ok(SubscriptionFilter::tags(data.code_set.iter().map(|code| i64::from(*code)).collect()));

@@ -20,10 +20,10 @@ pub enum SubscriptionFilter {
     Tags(Box<[i64]>),
     /// Messages whose properties satisfy an expression, for which the message itself must be read.
     Sql(SqlFilter),
-    /// Retried messages that the group would still get from their original topic. Topics that are missing here are not
-    /// filtered by their messages.
+    /// Retried messages that still match the group's filter for their original topic. Retries from topics missing here
+    /// always match.
     Retried(BTreeMap<Box<str>, Arc<SubscriptionFilter>>),
-    /// Messages that any of these SQL92 filters wants.
+    /// Messages that match any of these SQL92 filters.
     AnySql(Vec<Arc<SubscriptionFilter>>),
 }
 
@@ -32,7 +32,8 @@ pub enum SubscriptionFilter {
 pub struct SqlFilter {
     text: Box<str>,
     expression: Expression,
-    /// One for each property in the expression, in its order. For more than a few properties one pass over all is faster.
+    /// One finder per property of the expression, in order. `None` above [`FINDERS_MAX`], where a single pass is
+    /// faster.
     finders: Option<Vec<PropertyFinder>>,
 }
 
@@ -84,7 +85,7 @@ impl Ord for SqlFilter {
     }
 }
 
-/// Why there is no filter.
+/// Why a filter cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
     /// An invalid list of tags.
@@ -154,7 +155,7 @@ impl SubscriptionFilter {
         matches!(self, Self::Sql(_) | Self::Retried(_) | Self::AnySql(_))
     }
 
-    /// Whether the filter takes so little memory that every queue of a group may keep it.
+    /// Whether the filter is small enough to be cached for every queue of a group.
     pub(crate) fn is_small(&self) -> bool {
         const BYTES_MAX: usize = 512;
         match self {
@@ -165,7 +166,7 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether a message with this tag hash may be wanted.
+    /// Whether a message with this tag hash may match.
     pub fn matches_tags(&self, tags_code: i64) -> bool {
         match self {
             Self::All | Self::Sql(_) | Self::Retried(_) | Self::AnySql(_) => true,
@@ -173,7 +174,7 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether this stored message is wanted, if its tag hash is.
+    /// Whether a stored message matches, given that its tag hash does.
     pub fn matches_message(&self, record: &[u8]) -> bool {
         if !self.reads_messages() {
             return true;
@@ -202,8 +203,8 @@ impl PropertiesFilter for SubscriptionFilter {
         }
     }
 
-    /// Only an SQL92 expression decides by the properties alone: the filter of retried messages depends on the group's
-    /// subscriptions.
+    /// Only an SQL92 filter has a name, because its result depends on the properties alone. A retry filter also depends
+    /// on the group's subscriptions.
     fn name(&self) -> Option<&str> {
         if let Self::Sql(filter) = self { Some(&filter.text) } else { None }
     }

@@ -1,6 +1,7 @@
-//! The filters that the members of one consumer group have for one topic (docs/design/consumers.md#filters). Pure.
+//! The filters that the members of one consumer group use for one topic (docs/design/consumers.md#filters). No I/O.
 //!
-//! Always true: a filter holds all other members until its last member says that it leaves, or was not heard for [`FILTER_TTL`].
+//! Invariant: a filter stays *in effect*, stopping other members at its messages, until its last member unregisters or
+//! has not been seen for [`FILTER_TTL`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,30 +18,31 @@ use super::subscription::Subscription;
 use super::subscription_filter::SubscriptionFilter;
 use crate::clients::members::filter_text_of;
 
-/// How long a filter holds after a client was last heard with it.
+/// How long a filter stays in effect after a client was last seen with it.
 pub(in crate::clients) const FILTER_TTL: Duration = Duration::from_secs(60);
-/// How long an ended filter, and a change that is over, are remembered. It outlasts the longest poll that began before.
+/// How long an ended filter and a finished change are remembered. Exceeds the longest long poll that may have started
+/// before.
 const HISTORY_TTL: Duration = Duration::from_secs(130);
 /// The most filters without a connected member.
 const MEMBERLESS_MAX: usize = 32;
-/// The most clients of one filter that are told apart.
+/// The most clients tracked by id per filter.
 const SEEN_CLIENTS_MAX: usize = 4_096;
-/// The approximate memory of each.
+/// The approximate memory of one tracked client.
 const SEEN_CLIENT_BYTES: usize = 256;
 /// The most clients of one filter that the diagnostics name.
 const REPORTED_CLIENTS_MAX: usize = 64;
-/// Stands for the clients whose ids are not known. None of them can end a filter early.
+/// The placeholder for clients whose ids are unknown. They cannot end a filter early.
 pub(in crate::clients) const ANY_CLIENT: &str = "";
 
 /// The filters of one group for one topic.
 #[derive(Debug, Clone, Default)]
 pub(in crate::clients) struct TopicFilters {
     known: Vec<KnownFilter>,
-    /// When the wait began.
+    /// When the members began to disagree, which starts the wait.
     changed_at: Option<Instant>,
-    /// When they were first seen to agree again.
+    /// When the members were first seen to agree again.
     agreed_at: Option<Instant>,
-    /// Grows when a filter is added or returns.
+    /// Incremented when a filter is added or reactivated.
     additions: u64,
 }
 
@@ -48,17 +50,17 @@ pub(in crate::clients) struct TopicFilters {
 struct KnownFilter {
     text: Arc<str>,
     subscription: Arc<Subscription>,
-    /// The highest that a member has sent.
+    /// The highest subscription version that a member has sent.
     version: i64,
-    /// The connections whose heartbeats name it.
+    /// The number of connections whose heartbeats have this filter.
     members: usize,
-    /// The clients that have it without such a connection, by id.
+    /// The clients that use this filter without such a connection, by id.
     last_seen: BTreeMap<Arc<str>, LastSeen>,
-    /// Whether it holds because it is recorded: its members may not have reached this broker yet.
+    /// Whether the filter comes from the filter record: its members may not have reached this broker yet.
     is_inherited: bool,
-    /// When its last client was heard, if that has not said that it leaves.
+    /// When its last client was seen, if that client timed out instead of unregistering.
     idle_since: Option<Instant>,
-    /// When it was first seen not to hold.
+    /// When it was first found to be out of effect.
     ended_at: Option<Instant>,
 }
 
@@ -66,11 +68,11 @@ struct KnownFilter {
 #[derive(Debug, Clone, Copy)]
 struct LastSeen {
     at: Instant,
-    /// Whether a receive has carried it. Otherwise the client has only lost its connection.
+    /// Whether a receive request carried the filter. Otherwise the client has only lost its connection.
     is_receiving: bool,
 }
 
-/// A filter as the record has it. Other releases read this.
+/// A filter in the persisted filter record. Other releases read this format.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(in crate::clients) struct RecordedFilter {
@@ -83,14 +85,15 @@ pub(in crate::clients) struct RecordedFilter {
 pub(in crate::clients) enum RequesterFilter<'a> {
     /// The request carries it.
     Carried(&'a Arc<SubscriptionFilter>),
-    /// The request carries it, and the heartbeats on its connection name `*`. Those of a pull consumer always do.
+    /// The request carries the filter, while its connection's heartbeats subscribe to `*`, as a pull consumer's always
+    /// do.
     Narrowed(&'a Arc<SubscriptionFilter>),
-    /// Its text, from a heartbeat on the same connection.
+    /// The filter's text, from a heartbeat on the same connection.
     RegisterResult(&'a str),
     Unknown,
 }
 
-/// A member that has left without giving up its filters, and when it was last seen.
+/// A member that disconnected without unregistering, and when it was last seen.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::clients) struct SeenMember<'a> {
     pub(in crate::clients) client_id: &'a str,
@@ -128,7 +131,7 @@ impl TopicFilters {
         self.changed_at.filter(|_| self.in_effect().count() > 1)
     }
 
-    /// Numbers of which one changes when the record does.
+    /// A value that changes whenever the filter record would.
     pub(in crate::clients) fn revision(&self) -> (u64, usize) {
         (self.additions, self.in_effect().count())
     }
@@ -150,7 +153,7 @@ impl TopicFilters {
             .sum()
     }
 
-    /// Counts one more member with this filter. A filter that the client had on a former connection no longer holds for it.
+    /// Adds a member with this filter, and drops any other filter that the client had on an earlier connection.
     pub(in crate::clients) fn add(
         &mut self,
         text: &str,
@@ -171,7 +174,7 @@ impl TopicFilters {
         known.version = known.version.max(data.sub_version);
     }
 
-    /// Counts one member less with this filter. `last_seen` is `None` if it has given the filter up.
+    /// Removes a member from this filter. `last_seen` is `None` if the member unregistered or replaced the filter.
     pub(in crate::clients) fn remove(&mut self, text: &str, last_seen: Option<SeenMember<'_>>) {
         let Some(known) = self.known.iter_mut().find(|known| *known.text == *text) else { return };
         known.members -= 1;
@@ -180,7 +183,7 @@ impl TopicFilters {
         }
     }
 
-    /// Records that a client's receive has carried this filter, in place of its earlier one.
+    /// Records the filter of a client's receive, replacing its earlier one.
     pub(in crate::clients) fn record_receive(
         &mut self,
         text: &str,
@@ -193,14 +196,14 @@ impl TopicFilters {
         self.activate(text, data, now).record_seen(client, LastSeen { at: now, is_receiving: true });
     }
 
-    /// Forgets a client that says that it leaves.
+    /// Removes a client that has unregistered.
     pub(in crate::clients) fn remove_client(&mut self, client: &str) {
         if client != ANY_CLIENT {
             self.known.iter_mut().for_each(|known| _ = known.last_seen.remove(client));
         }
     }
 
-    /// What the next leader has to know; `None` while the members agree.
+    /// The filters to persist for the next leader; `None` while the members agree.
     pub(in crate::clients) fn to_record(&self) -> Option<Vec<RecordedFilter>> {
         let recorded = self.in_effect().map(|known| RecordedFilter {
             expression_type: known.subscription.data.expression_type.clone(),
@@ -209,7 +212,7 @@ impl TopicFilters {
         self.differs_since().map(|_| recorded.collect())
     }
 
-    /// Makes these filters hold, in place of those that were inherited before.
+    /// Replaces the inherited filters with `recorded`.
     pub(in crate::clients) fn inherit(&mut self, topic: &str, recorded: &[RecordedFilter], now: Instant) {
         let mut texts = BTreeSet::new();
         for filter in recorded {
@@ -226,7 +229,7 @@ impl TopicFilters {
         self.known.iter_mut().for_each(|known| known.is_inherited = texts.contains(&known.text));
     }
 
-    /// Ends the filters of silent clients, and forgets filters and a change that are long over.
+    /// Ends the filters of idle clients, and removes history older than [`HISTORY_TTL`].
     pub(in crate::clients) fn expire(&mut self, now: Instant) {
         for known in &mut self.known {
             let last_seen = known
@@ -248,13 +251,14 @@ impl TopicFilters {
         }
     }
 
-    /// The subscription that the group takes when its own has no member left: the one with the highest version.
+    /// The connected members' subscription with the highest version. It replaces a group subscription that has no
+    /// member left.
     pub(in crate::clients) fn successor(&self) -> Option<SubscriptionData> {
         let known = self.live().max_by_key(|known| known.version)?;
         Some(SubscriptionData { sub_version: known.version, ..known.subscription.data.clone() })
     }
 
-    /// What is left of the wait; `None` if the members agree, or if it is over.
+    /// `None` if the members agree or the wait is over.
     pub(in crate::clients) fn remaining_wait(&self, wait: Duration, now: Instant) -> Option<Duration> {
         wait.checked_sub(now.saturating_duration_since(self.differs_since()?))
     }
@@ -286,7 +290,7 @@ impl TopicFilters {
             if may_be_own(known) {
                 filters.extend(known.to_member_filter());
             }
-            // A filter that has ended holds up only a sender that may have it.
+            // An ended filter counts only if the requester may still be using it.
             if known.is_in_effect() || may_be_own(known) {
                 in_effect.extend(known.to_member_filter());
             } else {
@@ -313,7 +317,7 @@ impl TopicFilters {
         self.in_effect().filter(move |known| !is_included(known)).map(|known| &*known.text)
     }
 
-    /// The filters that hold, each with the first clients that have named it in their receives.
+    /// The filters in effect, each with the first clients whose receives carried it.
     pub(in crate::clients) fn receivers(&self) -> BTreeMap<String, BTreeSet<String>> {
         let filter_receivers = |known: &KnownFilter| {
             let receiving =
@@ -326,8 +330,8 @@ impl TopicFilters {
         self.in_effect().map(filter_receivers).collect()
     }
 
-    /// Finds or adds a filter, which the caller then makes hold. A second filter begins the wait. One that returns during a change
-    /// continues it, so a canary that keeps crashing cannot prolong it.
+    /// Finds or adds a filter, which the caller must then put into effect. A second filter starts the wait. A filter
+    /// that returns during a change does not restart it, so a crash-looping canary cannot prolong it.
     fn activate(&mut self, text: &str, data: &SubscriptionData, now: Instant) -> &mut KnownFilter {
         let found = self.known.iter().position(|known| *known.text == *text);
         if let Some(at) = found.filter(|at| self.known[*at].is_in_effect()) {
@@ -336,7 +340,8 @@ impl TopicFilters {
         self.additions += 1;
         if self.in_effect().next().is_some() {
             self.agreed_at = None;
-            // A deployment may follow one whose old members have left without a word, so only connected members continue a wait.
+            // The old members of a previous deployment may have vanished without unregistering, so a new filter
+            // restarts the wait unless connected members disagree.
             if !self.has_changed() || (found.is_none() && !self.differs_locally()) {
                 self.changed_at = Some(now);
             }
@@ -384,7 +389,7 @@ impl KnownFilter {
         last.is_receiving |= seen.is_receiving;
     }
 
-    /// Whether it certainly wants every message that the other one wants.
+    /// Whether this filter certainly matches every message that `other` matches.
     fn includes(&self, other: &Self) -> bool {
         let tags: BTreeSet<&str> = self.text.split(" || ").collect();
         &*self.text == SUBSCRIBE_ALL || other.text.split(" || ").all(|tag| tags.contains(tag))

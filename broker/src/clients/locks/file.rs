@@ -1,11 +1,12 @@
-//! Keeps the locks of a classic master in `config/orderLocks.json`, so that they outlast a restart (docs/design/consumers.md#locks).
+//! Persists a classic master's locks in `config/orderLocks.json` across restarts (docs/design/consumers.md#locks).
 //!
-//! The file is a JSON list of locks, in which a later entry for a queue replaces an earlier one. A change adds its entries to the end of
-//! that list, in place, so that its cost does not depend on the number of locks.
+//! The file is a JSON list in which a later entry for a queue replaces an earlier one. A change appends to the list in
+//! place, so its cost does not depend on the number of locks.
 //!
-//! Always true: a response about a lock follows the write of the file, unless the disk fails or stalls. Such a disk keeps no consumer
-//! from its queue, because consumers have to drain a full one. Nothing is added after a write that failed, or to the file of an earlier
-//! process.
+//! Invariants:
+//! - A lock response is sent after the write, unless the disk fails or stalls. That must not block consumers, which
+//!   have to drain a full disk.
+//! - Nothing is appended after a failed write, or to the file of an earlier process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 const HEAD: &[u8] = br#"{"locks":["#;
 /// The text after the entries.
 const TAIL: &[u8] = br#"],"swept_ms":0}"#;
-/// The file is written anew, with only the live locks, when it has grown to twice its size and by this many bytes.
+/// The file is compacted to the live locks once it has doubled and grown by at least this many bytes.
 const GROWTH_MIN: u64 = 64 << 10;
 
 /// The file of one master.
@@ -36,11 +37,11 @@ pub(crate) struct LockFile {
     locks: Arc<OrderLocks>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Absent while the file takes no more entries.
+    /// `None` if the next save must rewrite the file.
     extent: Mutex<Option<ListExtent>>,
 }
 
-/// The list of entries in the file, which is not empty.
+/// Where the file's non-empty list ends, and how far it may grow.
 #[derive(Debug, Clone, Copy)]
 struct ListExtent {
     end: u64,
@@ -48,7 +49,7 @@ struct ListExtent {
 }
 
 impl LockFile {
-    /// Reads the file into the table, and writes it from now on.
+    /// Loads the file into the table, and starts the writer task.
     pub(crate) fn start(
         locks: Arc<OrderLocks>,
         disk: Arc<dyn Disk>,
@@ -62,7 +63,7 @@ impl LockFile {
         file
     }
 
-    /// Waits until the file has the present owners. Requests that wait together share one write.
+    /// Waits until the file has the current owners. Concurrent requests share one write.
     pub(crate) async fn wait_until_written(&self) {
         let _ = tokio::time::timeout(SAVE_TIMEOUT, self.locks.saver.wait_for_attempt()).await;
     }
@@ -101,7 +102,7 @@ impl LockFile {
     }
 }
 
-/// The changes that give a Raft group the live locks of the master whose store it begins with.
+/// The changes that carry a master's live locks over to a Raft group bootstrapped from its store.
 pub(crate) fn inherited_locks(disk: &dyn Disk, path: &Path, now_ms: i64) -> Vec<Change> {
     let saved = OrderLocks::new(usize::MAX);
     read_into(&saved, disk, path);

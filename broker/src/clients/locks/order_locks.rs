@@ -1,9 +1,10 @@
 //! The locks of orderly consumers: which client of a group may consume which queue.
 //!
-//! Always true: a queue of a group belongs to at most one client at a time, even while the leader changes. A lock that was not
-//! renewed for [`LOCK_TTL`] has no owner. RocketMQ keeps locks in the memory of one broker, so that after a failover a
-//! second client gets the queue while the first still consumes it. Here the locks are a replicated table, which a classic
-//! master keeps in a file.
+//! Invariant: a queue of a group belongs to at most one client at a time, even across a leader change. A lock that was
+//! not renewed for [`LOCK_TTL`] has no owner.
+//!
+//! RocketMQ keeps locks in one broker's memory, so after a failover two clients can consume a queue. Here the locks are
+//! a replicated table, which a classic master persists in a file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,11 +31,11 @@ const UNSAVED_AGE_MAX: Duration = Duration::from_secs(25);
 /// After a restart a lock still lives for longer than its client trusts it.
 const _: () = assert!(LOCK_TTL.as_secs() - UNSAVED_AGE_MAX.as_secs() > 30);
 
-/// The most entries that wait for a master's file while its disk stalls. After that the file is written whole.
+/// The most entries buffered for a master's file while its disk stalls. Beyond that the file is rewritten.
 const UNSAVED_ENTRIES_MAX: usize = 100_000;
 
-/// How often a full table is searched for expired locks at most. A sweep visits every lock while all other requests for locks
-/// wait, and the clients that find the table full repeat requests for many queues.
+/// The minimum interval between sweeps of a full table. A sweep visits every lock and blocks all lock requests, and
+/// clients keep retrying while the table is full.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A queue as clients identify it.
@@ -72,7 +73,7 @@ struct Lock {
     /// All locks of a client share this text.
     client: Arc<str>,
     renewed_ms: i64,
-    /// The renewal that a master's file has, or is about to get.
+    /// The renewal time that is persisted in a master's file, or about to be.
     saved_ms: i64,
 }
 
@@ -104,14 +105,13 @@ fn queues_of<'a>(
 struct LockCounts(HashMap<Arc<str>, usize>);
 
 impl LockCounts {
-    /// Counts one more lock of a client.
+    /// Counts a client's new lock, and returns its interned id.
     fn increment(&mut self, client: &str) -> Arc<str> {
         let id = self.0.get_key_value(client).map_or_else(|| client.into(), |(id, _)| Arc::clone(id));
         *self.0.entry(Arc::clone(&id)).or_default() += 1;
         id
     }
 
-    /// Counts one lock less.
     fn decrement(&mut self, client: &str) {
         if let Some(count) = self.0.get_mut(client) {
             *count -= 1;
@@ -132,7 +132,7 @@ struct LockState {
     swept_ms: i64,
     /// Whether the change that is being applied has to be saved.
     needs_save: bool,
-    /// The entries that a master's file lacks. Absent if it has to be written whole, and in a Raft group.
+    /// The entries missing from a master's file. `None` if it must be rewritten, and in a Raft group.
     unsaved: Option<Vec<SavedLock>>,
 }
 
@@ -141,7 +141,7 @@ struct LockState {
 pub struct OrderLocks {
     locks: Mutex<LockState>,
     limit: usize,
-    /// Learns of each change that a master has to save.
+    /// Marked dirty by each change that a master must persist.
     pub(crate) saver: FileSaver,
 }
 
@@ -163,7 +163,7 @@ impl OrderLocks {
         }
     }
 
-    /// The entries that a master's file lacks, unless it has to be written whole.
+    /// The entries missing from a master's file; `None` if it must be rewritten.
     pub(crate) fn take_unsaved(&self) -> Option<Vec<SavedLock>> {
         self.locks.lock().unsaved.as_mut().map(std::mem::take)
     }

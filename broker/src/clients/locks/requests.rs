@@ -1,4 +1,4 @@
-//! Locks of orderly consumers.
+//! Handlers for the lock and unlock requests of orderly consumers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, succes
 /// The most locks of one client: more queues than a topic can have.
 const LOCKS_PER_CLIENT_MAX: usize = 100_000;
 
-/// What these requests need.
+/// The dependencies of the lock handlers.
 #[derive(Debug, Clone)]
 pub(crate) struct LockRequests {
     pub(crate) locks: Arc<OrderLocks>,
@@ -30,7 +30,7 @@ pub(crate) struct LockRequests {
 }
 
 impl LockRequests {
-    /// Changes the locks, so that a restart does not undo it.
+    /// Commits a lock change, and waits for the lock file if there is one.
     async fn change(&self, lock_change: LockChange) -> Result<(), BrokerError> {
         commit_changes(&*self.log, &[lock_change.into()]).await?;
         if let Some(file) = &self.file {
@@ -59,7 +59,7 @@ fn foreign_broker_name(request: &Request, broker: &str) -> Option<String> {
         .find(|name| broker_name::is_for_other_broker(name, broker))
 }
 
-/// LOCK_BATCH_MQ: answers with the queues that the client now owns.
+/// LOCK_BATCH_MQ: responds with the queues that the client now owns.
 async fn lock(service: LockRequests, request: Request) -> HandlerResult {
     let LockBatchRequestBody { consumer_group: group, client_id: client, mut mq_set, .. } =
         LockBatchRequestBody::decode(request.body())?;

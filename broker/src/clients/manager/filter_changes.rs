@@ -1,6 +1,7 @@
-//! What pulls, pops and diagnostics ask about consumer groups whose filters change (docs/design/consumers.md#filters).
+//! Queries and updates for consumer groups whose filters are changing, used by pulls, pops and diagnostics
+//! (docs/design/consumers.md#filters).
 //!
-//! Always true: while no group of this broker has a change, a read costs three atomic loads here.
+//! Invariant: while no group has a filter change, a read costs only three atomic loads here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +30,10 @@ use crate::clients::registry::ClientRegistry;
 const RECEIVE_RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// The most pairs of group and topic whose skipped messages are remembered.
 const SKIPS_MAX: usize = 4_096;
-/// How long they are remembered.
+/// How long a skip is remembered.
 const SKIP_TTL: Duration = Duration::from_secs(24 * 3_600);
 
-/// The state beside the registry.
+/// Filter change state that is read without the registry's lock.
 #[derive(Debug, Default)]
 pub(super) struct FilterChanges {
     /// Whether any group has a change. Written under the registry's write lock.
@@ -65,7 +66,8 @@ impl FilterChanges {
         skips.insert(key, SkipRecord { skipped, last_at: now });
     }
 
-    /// A filter that has a member again was not rolled back, so the application misses what was skipped meanwhile.
+    /// Clears `absent_filter` where that filter has a member again: it was not rolled back, so the application misses
+    /// the skipped messages.
     fn record_returned_filters(&self, group: &str, subscriptions: &[SubscriptionData]) {
         let mut skips = self.skips.lock();
         if skips.is_empty() {
@@ -79,21 +81,21 @@ impl FilterChanges {
     }
 }
 
-/// The messages that a group has skipped although a member wanted them.
+/// The messages that a group skipped although a member's filter matched them.
 #[derive(Debug)]
 struct SkipRecord {
     skipped: SkippedMessages,
     last_at: Instant,
 }
 
-/// How a request names its filter.
+/// Where a request's filter comes from.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FilterSource<'a> {
     /// A pop carries the filter.
     Pop(&'a Arc<SubscriptionFilter>),
     /// A pull on this connection carries the filter.
     Pull(&'a Arc<SubscriptionFilter>, u64),
-    /// It relies on the heartbeats of this connection. That of a forwarded request has sent none.
+    /// The heartbeats on this connection have the filter. A forwarded request's connection has no heartbeats.
     Connection(u64),
 }
 
@@ -106,13 +108,14 @@ impl Clients {
 
     /// How a request reads while its group's filter changes; `None` if it reads as usual.
     pub(crate) fn mixed_read(&self, group: &str, topic: &str, source: FilterSource<'_>) -> Option<MixedRead> {
-        // The record of a light queue's message has no offset in that queue.
+        // A stored record does not contain its offset in a light queue.
         if !self.has_filter_changes() || light_queue::is_light(topic) || topic::is_retry(topic) {
             return None;
         }
         let wait = self.filter_change_wait()?;
         let registry = self.read();
-        // A peer waits for filters that the record lacks: it may be late, or too large for this group.
+        // A peer reports a change that the filter record is missing: the record may lag, or omit this group for its
+        // size.
         if registry.copied.get(group).is_some_and(|copied| copied.is_changing_filter)
             && !registry.filters.user_filters(group).any(TopicFilters::is_inherited)
         {
@@ -191,7 +194,7 @@ impl Clients {
         registry.filters.get(group, topic)?.live_subscription(text).cloned()
     }
 
-    /// The group's present filter, if that of this subscription has no member left.
+    /// The group's current filter, if no connected member uses the filter of `data` any more.
     pub(crate) fn successor_of_filter(
         &self,
         group: &str,
@@ -208,7 +211,7 @@ impl Clients {
         registry.subscription(group, &data.topic)?.1?.filter.clone().ok()
     }
 
-    /// Applies a mixed read, and records what it skips. Returns the message before which it has stopped.
+    /// Applies a mixed read, and records its skips. Returns the message at which it stopped.
     pub(crate) fn apply_mixed(
         &self,
         group: &str,
@@ -246,7 +249,8 @@ impl Clients {
         waits.collect()
     }
 
-    /// Whether the connected members of this group do, here or at a peer from which members are copied.
+    /// Whether the group's connected members are waiting to agree on a filter, here or at a peer from which members
+    /// were copied.
     pub(in crate::clients) fn waits_for_filters(&self, name: &str) -> bool {
         let registry = self.read();
         let waits =
@@ -303,7 +307,7 @@ impl Clients {
         let registry = self.read();
         let known = registry.filters.get(group, topic);
         let received_at = known.and_then(|filters| filters.received_at(&text, id));
-        // A receive without an id would keep the filter of a connected member after that has unregistered.
+        // Recording an anonymous receive would keep a connected member's filter in effect after it unregisters.
         let is_unchanged = received_at.is_some_and(|at| now < at + RECEIVE_RECORD_INTERVAL)
             || (client.is_none() && known.is_some_and(|filters| filters.is_live(&text)));
         if is_unchanged || !registry.has_capacity_for_filters(std::slice::from_ref(&data)) {
@@ -320,15 +324,15 @@ impl Clients {
         self.notify_filter_change(&mut registry);
     }
 
-    /// Ends the filters of a client that says that it leaves, unless other clients have them.
+    /// Ends the filters of a client that unregisters, unless other clients use them.
     pub(in crate::clients) fn end_filters(&self, group: &str, client: &str) {
         let mut registry = self.registry.write();
         registry.filters.remove_client(group, client);
         self.notify_filter_change(&mut registry);
     }
 
-    /// Expires the filters of the groups that disagree. With `has_heard_all`, every running member has had the time to reach this
-    /// leader, so the inherited filters end too. A copied member may still have any of them.
+    /// Expires the filters of the groups that disagree. After the grace period, every running member has had time to
+    /// reach this leader, so inherited filters end too, except in groups with copied members.
     pub(in crate::clients) fn expire_changed_filters(&self, has_grace_period_ended: bool) {
         self.sync_filter_record();
         let now = self.runtime.now();
@@ -354,7 +358,7 @@ impl Clients {
         filters.remaining_wait(self.filter_change_wait()?, self.runtime.now())
     }
 
-    /// `None` if members do not wait. A wait without a limit has more milliseconds than an `i64` holds.
+    /// `None` if the wait is disabled. An unlimited wait overflows `i64` milliseconds.
     pub(super) fn filter_change_wait(&self) -> Option<Duration> {
         Some(self.config.get().broker.filter_change_wait.duration()).filter(|wait| !wait.is_zero())
     }

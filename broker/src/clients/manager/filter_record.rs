@@ -1,6 +1,6 @@
-//! The record of the filters that differ: what this broker would write, and what it takes from one that it reads.
+//! Builds and loads the *filter record*, which persists the filters of groups whose members disagree.
 //!
-//! Always true: no read is served by the filters of an older record than the one that this replica has applied.
+//! Invariant: no read uses an older filter record than the one that this replica has applied.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,17 +11,17 @@ use super::Clients;
 use crate::clients::filters::known_filters::RecordedFilters;
 use crate::clients::registry::ClientRegistry;
 
-/// The most bytes of a record. An entry of the log holds 5 MiB, and elections wait while the shared settings are encoded.
+/// The size limit of the record. A log entry holds 5 MiB, and encoding the shared settings delays elections.
 const RECORD_BYTES_MAX: usize = 512 << 10;
-/// The most groups that a line of the log names.
+/// The most groups named in one warning.
 const LOGGED_MAX: usize = 16;
 
-/// The state beside the registry.
+/// Tracks which filter record was last loaded and written.
 #[derive(Debug, Default)]
 pub(super) struct FilterRecordState {
     /// The version of the shared settings' record that was read last.
     loaded_version: AtomicU64,
-    /// The text that this leader has written last, from which it inherits nothing. Locked while a record is read.
+    /// The record that this leader last wrote, and so need not inherit. Locked while a record is loaded.
     last_written: Mutex<Option<String>>,
     /// Notified when the record may have to be written again.
     changed: Notify,
@@ -46,14 +46,14 @@ impl Clients {
         }
     }
 
-    /// Makes the filters of a record hold, also if this broker has written it.
+    /// Puts a record's filters into effect, even if this broker wrote the record.
     pub(in crate::clients) fn inherit_filters(&self, text: &str) {
         let mut last_written = self.filter_record.last_written.lock();
         *last_written = None;
         self.inherit(text);
     }
 
-    /// The text that is to replace the recorded one, if any. Both are empty while all groups agree.
+    /// The new filter record, if it differs from `recorded`. A record is empty while all groups agree.
     pub(in crate::clients) fn filters_to_record(&self, recorded: &str) -> Option<String> {
         let mut record = RecordedFilters::new();
         if self.has_filter_changes() && self.filter_change_wait().is_some() {

@@ -38,11 +38,11 @@ use crate::stats::{StatName, Stats};
 
 /// How long a client may take to report its subscriptions.
 const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(1);
-/// In a leader's GET_CONSUMER_RUNNING_INFO: the address of the member to ask, in place of its client id.
+/// A GET_CONSUMER_RUNNING_INFO field, set by a leader: selects the member by address instead of client id.
 pub(super) const MEMBER_ADDRESS: &str = "memberAddress";
-/// In the response: that member's client id.
+/// The client id, in the response to a [`MEMBER_ADDRESS`] request.
 pub(super) const MEMBER_ID: &str = "memberId";
-/// How long a request waits for a replica that starts to copy its peers' consumers.
+/// How long a request waits for a starting replica to copy its peers' consumers.
 const COPY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The clients that are connected to one broker.
@@ -72,10 +72,10 @@ pub(crate) struct HeartbeatSender {
 }
 
 impl Clients {
-    /// What heartbeats have said about the sender of a request in this group.
+    /// The message model of a request's sender, according to heartbeats.
     pub(crate) fn message_model(&self, group: &str, caller: &Caller) -> GroupMessageModel {
         let registry = self.read();
-        // The connection of a forwarded request is that of many clients.
+        // Forwarded requests of many clients share one connection.
         let client_id = || registry.consumer_id(caller.connection_id()).filter(|_| !caller.is_forwarded());
         match registry.consumer_group(group).map(|group| group.settings) {
             None => GroupMessageModel::Unknown,
@@ -86,8 +86,8 @@ impl Clients {
         }
     }
 
-    /// Whether all members of a group keep their offsets themselves. Without members the last one decides, unless the group has
-    /// offsets in the topic: any client may have joined it for a moment.
+    /// Whether all members of a group broadcast. For an empty group the last member decides, unless the group has
+    /// committed offsets in the topic: a stray client may have joined briefly.
     pub(crate) fn is_broadcasting(&self, group: &str, topic: &str, offsets: &OffsetTable) -> bool {
         let broadcasts = |settings: ConsumerSettings| settings.message_model == MessageModel::Broadcasting;
         let registry = self.read();
@@ -100,7 +100,6 @@ impl Clients {
             && offsets.queue_offsets(group, topic).is_empty()
     }
 
-    /// An empty registry.
     pub(crate) fn new(
         groups: Arc<GroupTable>,
         shared_config: Arc<SharedConfig>,
@@ -124,13 +123,13 @@ impl Clients {
         }
     }
 
-    /// The registry, as long as the guard is held.
+    /// Read-locks the registry.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, ClientRegistry> {
         self.registry.read()
     }
 
-    /// Keeps one connection of each client, where a client may have two: through the group's address, and directly. Elsewhere two
-    /// connections with one id are two clients, and operators need to see both.
+    /// Keeps one connection per client id, if the Raft group has a group address: a client may then connect both
+    /// through it and directly. Otherwise a duplicate id means two clients, and operators need to see both.
     pub(crate) fn dedup_by_client_id<T>(&self, connections: &mut Vec<T>, id: impl Fn(&T) -> &str) {
         if self.config.get().has_group_address() {
             let mut seen = BTreeSet::new();
@@ -144,14 +143,14 @@ impl Clients {
         if *self.has_copied.borrow() { Ok(()) } else { Err(BrokerError::NotReady { what }) }
     }
 
-    /// The same after a short wait for the copies.
+    /// Like [`Self::check_copied`], but first waits up to [`COPY_TIMEOUT`].
     pub(crate) async fn wait_until_copied(&self) -> Result<(), BrokerError> {
         let mut has_copied = self.has_copied.subscribe();
         drop(tokio::time::timeout(COPY_TIMEOUT, has_copied.wait_for(|has| *has)).await);
         self.check_copied()
     }
 
-    /// Records that every peer was asked once.
+    /// Records that every peer was queried once.
     pub(super) fn mark_copied(&self) {
         self.has_copied.send_replace(true);
     }
@@ -187,7 +186,8 @@ impl Clients {
         }
     }
 
-    /// Ends the copy of a member that has unregistered. The peers may have only copies too, and would confirm it to each other.
+    /// Removes the copy of a member that unregistered. The peers may only have copies too, and would keep confirming
+    /// each other's.
     pub(super) fn drop_copy(&self, group: &str, client_id: &str) {
         let was_copied = self.registry.write().copied.remove(group, client_id);
         if was_copied {
@@ -195,7 +195,8 @@ impl Clients {
         }
     }
 
-    /// Records a consumer's request. It names no client, so on a connection without a heartbeat it may be that of any copied member.
+    /// Records a consumer's request as activity. It has no client id, so on a connection without heartbeats it may come
+    /// from any copied member.
     pub(crate) fn record_request(&self, group: &str, caller: &Caller) {
         let registry = self.read();
         let may_be_copied =
@@ -206,7 +207,7 @@ impl Clients {
         }
     }
 
-    /// Ends the copies of members that were killed, or whose clients never unregister.
+    /// Removes the copies of members that were killed, or whose clients never unregister.
     pub(super) fn drop_idle_copies(&self) {
         let changed = self.registry.write().copied.remove_idle(self.runtime.now());
         for group in &changed {
@@ -218,7 +219,7 @@ impl Clients {
         }
     }
 
-    /// Counts only the clients that send heartbeats here from now on.
+    /// Removes all copies, leaving the clients that send heartbeats here.
     pub(super) fn drop_copies(&self) {
         self.mark_copied();
         let copied = std::mem::take(&mut self.registry.write().copied);
@@ -241,8 +242,8 @@ impl Clients {
         };
         let result = self.register_groups(data, &client);
         if client.channel.is_closed() {
-            // It was closed during this call, maybe after `closed` ran for it, so it must be removed here. That also holds for a
-            // refused heartbeat: some of its groups may have the client.
+            // The connection closed during this call, perhaps after `on_closed` ran. Clean up even if the heartbeat was
+            // refused: the client may have joined some groups.
             self.on_closed(client.connection_id);
         }
         result
@@ -276,7 +277,7 @@ impl Clients {
             consume_from_where: consumer.consume_from_where,
         };
         let group = consumer.group_name;
-        // A relayed consumer may have got its group's subscriptions in place of its own.
+        // A relayed consumer's heartbeat may carry the group's subscriptions instead of its own.
         let own_subscriptions = client.channel.rebalances().then(|| consumer.subscription_data_set.clone());
         let mut registry = self.registry.write();
         registry.check_namespace(&group, &client.namespace)?;
@@ -306,8 +307,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Asks a client for the subscriptions of its group: it has a newer one than in its last heartbeat, and may send the next
-    /// heartbeat only after 30 s.
+    /// Fetches a client's subscriptions. Used when they are newer than its last heartbeat, because the next one may
+    /// take 30 s.
     pub(crate) async fn fetch_subscriptions(&self, group: &str, caller: &Caller, replicas: &ReplicaClient) {
         let header =
             GetConsumerRunningInfoRequestHeader { consumer_group: group.into(), ..Default::default() };
@@ -331,7 +332,7 @@ impl Clients {
             tracing::debug!(group, peer = %caller.address(), "a consumer did not say what it subscribes to");
             return;
         };
-        // The client of a follower sends its heartbeats here on another connection.
+        // A follower's client sends its heartbeats here on a different connection.
         let heartbeat_connection = response.filter(|_| caller.is_forwarded()).and_then(|response| {
             Some(self.read().consumer_group(group)?.find(response.ext_fields.get(MEMBER_ID)?)?.connection_id)
         });
@@ -343,8 +344,8 @@ impl Clients {
         self.registry.write().subscribe(group, info.subscription_set);
     }
 
-    /// Gives a relayed consumer's subscriptions to its group. If it has none, it gets those of the group: only the endpoint with its
-    /// telemetry stream knows them.
+    /// Applies a relayed consumer's subscriptions to its group, or fills in the group's if it has none. Only the
+    /// endpoint with its telemetry stream knows them.
     pub(super) fn share_subscriptions(&self, consumer: &mut ConsumerData) {
         let ConsumerData { group_name, subscription_data_set: subscriptions, .. } = consumer;
         if !subscriptions.is_empty() {
@@ -393,7 +394,7 @@ impl Clients {
         }
     }
 
-    /// Removes the clients that were silent for too long, and closes their connections.
+    /// Removes the clients whose heartbeats have timed out, and closes their connections.
     pub(crate) fn expire(&self) {
         self.expire_filter_changes();
         self.lite_channels.expire(self.runtime.now());
@@ -416,7 +417,7 @@ impl Clients {
         }
     }
 
-    /// Tells a consumer that another one has taken this lite topic, if it can be reached. Does not wait.
+    /// Tells a consumer, if reachable, that another one has taken over this lite topic. Does not wait.
     pub(crate) fn notify_unsubscribe_lite(&self, group: &str, client_id: &str, lite_topic: &str) {
         let channel = self
             .lite_channels
@@ -441,7 +442,7 @@ impl Clients {
 
     /// Notifies the members of a group that they must rebalance, if group and broker have that enabled.
     fn notify_members(&self, group: &str) {
-        // A slave has no row for a group that is new since its master went down.
+        // A slave has no entry for a group created since its master went down.
         let is_enabled =
             self.groups.get(group).is_none_or(|group| group.config.notify_consumer_ids_changed_enable);
         if !is_enabled || !self.config.get().broker.notify_consumer_ids {
@@ -517,7 +518,7 @@ mod tests {
         }
     }
 
-    /// The clients of a broker that has the group `G`, and room for one group of consumers.
+    /// The clients of a broker that has the group `G` and a limit of one consumer group.
     fn clients() -> Clients {
         let groups = GroupTable::new(9);
         let configs = vec![SubscriptionGroupConfig::new("G")];

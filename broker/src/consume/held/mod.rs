@@ -1,4 +1,4 @@
-//! Requests that found nothing and wait for a message: pulls by queue, and pops by group.
+//! Long polling: requests that found no message and are *held* until one arrives. Pulls wait by queue, pops by group.
 
 mod requests;
 mod table;
@@ -14,13 +14,13 @@ pub(crate) use table::{HeldId, HeldTable, WakeInterest};
 
 /// The precision of long polling.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest pause between two checks: messages become visible to pops by the wall clock, which may be set.
+/// The longest pause between checks. Pop visibility follows the wall clock, which can jump.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the requests of closed connections are dropped.
 const DISCARD_CLOSED_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Ends the waits of `held` at their deadlines, and drops the requests of closed connections, until `tasks` end. `expire` returns the
-/// time until it has more to do, and `activity` gets a note when that time becomes shorter.
+/// Spawns tasks that time out the requests in `held` and drop those of closed connections. `expire` returns the time
+/// until its next deadline, and `activity` is signalled when that deadline moves earlier.
 pub(crate) fn spawn_expiry_tasks<T: Send + Sync + 'static>(
     held: &Arc<T>,
     name: &str,

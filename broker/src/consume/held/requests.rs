@@ -15,7 +15,6 @@ use store::Arrival;
 use super::table::{HeldId, HeldTable};
 use crate::clients::SubscriptionFilter;
 
-/// The requests that wait.
 #[derive(Debug)]
 pub(crate) struct HeldRequests<K, T> {
     table: Mutex<HeldTable<K, T>>,
@@ -23,12 +22,11 @@ pub(crate) struct HeldRequests<K, T> {
     count: AtomicUsize,
     /// Set when the broker stops: no request waits from then on.
     is_closed: AtomicBool,
-    /// Gets a note when a request has the earliest deadline.
+    /// Signalled when a new request has the earliest deadline.
     activity: Activity,
 }
 
 impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
-    /// An empty table for at most `limit` requests.
     pub(crate) fn new(limit: usize, activity: Activity) -> Self {
         Self {
             table: Mutex::new(HeldTable::new(limit)),
@@ -38,7 +36,7 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         }
     }
 
-    /// What wakes the task that ends waits.
+    /// Wakes the expiry task.
     pub(crate) fn activity(&self) -> &Activity {
         &self.activity
     }
@@ -48,7 +46,6 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         self.table.lock().next_deadline().map(|deadline| deadline.saturating_duration_since(now))
     }
 
-    /// The number of waiting requests.
     pub(crate) fn len(&self) -> usize {
         self.count.load(SeqCst)
     }
@@ -73,13 +70,13 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         if is_earliest {
             self.activity.signal();
         }
-        // Pairs with the fence in `LongPolling::arrived`: either that sees this request, or this request's owner, who looks for
-        // messages once more, sees the new one.
+        // Pairs with the fence in `LongPolling::on_arrival`: either that sees this request, or the caller's recheck
+        // sees the new message.
         fence(SeqCst);
         Ok(id)
     }
 
-    /// Takes a request back, if it still waits.
+    /// Removes a request, if it is still held.
     pub(crate) fn take<Q>(&self, topic: &str, key: &Q, id: HeldId) -> Option<T>
     where
         K: Borrow<Q>,
@@ -88,7 +85,7 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         self.change(|table| table.take(topic, key, id))
     }
 
-    /// Changes the table.
+    /// Runs `change` under the table's lock.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut HeldTable<K, T>) -> R) -> R {
         let mut table = self.table.lock();
         let result = change(&mut table);
@@ -96,7 +93,7 @@ impl<K: Clone + Eq + Hash, T> HeldRequests<K, T> {
         result
     }
 
-    /// Takes all requests, and holds none from now on: the broker stops.
+    /// Takes all requests and refuses new ones, for shutdown.
     pub(crate) fn close(&self) -> Vec<T> {
         self.change(|table| {
             self.is_closed.store(true, SeqCst);
@@ -114,12 +111,12 @@ pub(crate) struct NewMessage<'a, R> {
 }
 
 impl<'a, R: Fn() -> Option<Bytes>> NewMessage<'a, R> {
-    /// The message that arrived.
     pub(crate) fn new(arrival: &'a Arrival<'a>, read: R) -> Self {
         Self { arrival, read, record: OnceCell::new() }
     }
 
-    /// Whether a filter selects it. A message that cannot be read counts as selected: the request that is woken then sees why.
+    /// Whether a filter matches the message. An unreadable message matches, so that the woken request reports the
+    /// error.
     pub(crate) fn matches(&self, filter: &SubscriptionFilter) -> bool {
         let record = || self.record.get_or_init(&self.read).as_ref();
         filter.matches_tags(self.arrival.tags_code)

@@ -1,7 +1,7 @@
-//! The requests that wait, as a pure table. Time is an argument.
+//! The table of held requests. It does no I/O and takes the time as an argument.
 //!
-//! Always true: a request is once in its list and once in the deadline index. It leaves both through one of `take`, `wake`,
-//! `wake_each`, `wake_topic`, `take_due`, `take_all` or `discard`, and only once.
+//! Invariant: a request appears once in its list and once in the deadline index. It leaves both exactly once, through
+//! `take`, `wake`, `wake_each`, `wake_topic`, `take_due`, `take_all` or `discard`.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -24,7 +24,7 @@ pub(crate) enum WakeInterest {
     Ignore,
     /// It reads the message, which stays available to others.
     Read,
-    /// It takes the message, so no request behind it has to be woken.
+    /// It takes the message, so later requests need not be woken.
     Take,
 }
 
@@ -35,8 +35,8 @@ struct HeldEntry<T> {
     request: T,
 }
 
-/// The requests with one key by their filters, so that a message skips all requests whose filter refuses it. Each filter has at least
-/// one request, and the longest waiting comes first.
+/// The requests of one key, grouped by filter so that each filter is evaluated once per message. Each filter has at
+/// least one request, oldest first.
 type RequestList<T> = BTreeMap<Arc<SubscriptionFilter>, Vec<HeldEntry<T>>>;
 type RequestLists<K, T> = HashMap<K, RequestList<T>>;
 type Deadlines<K> = BTreeMap<(Instant, HeldId), (Box<str>, K)>;
@@ -51,17 +51,14 @@ pub(crate) struct HeldTable<K, T> {
 }
 
 impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
-    /// An empty table that holds at most `limit` requests.
     pub(crate) fn new(limit: usize) -> Self {
         Self { topics: HashMap::new(), deadlines: BTreeMap::new(), next_id: 0, limit }
     }
 
-    /// The number of waiting requests.
     pub(crate) fn len(&self) -> usize {
         self.deadlines.len()
     }
 
-    /// The earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first_key_value().map(|((deadline, _), _)| *deadline)
     }
@@ -101,7 +98,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         Ok(id)
     }
 
-    /// Takes one request back, if it still waits: something may have happened between its last look and `hold`.
+    /// Removes a request, if it is still held: a message may have arrived between its last read and `hold`.
     pub(crate) fn take<Q>(&mut self, topic: &str, key: &Q, id: HeldId) -> Option<T>
     where
         K: Borrow<Q>,
@@ -118,8 +115,8 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         Some(entry.request)
     }
 
-    /// Takes the requests with this key that read a message, up to and with the first one that takes it. `selects` says whether a
-    /// filter selects the message, and is called once for each distinct filter.
+    /// Takes this key's interested requests, up to and including the first with [`WakeInterest::Take`]. `selects` says
+    /// whether a filter matches the message, and is called once per distinct filter.
     pub(crate) fn wake<Q>(
         &mut self,
         topic: &str,
@@ -138,7 +135,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         }
     }
 
-    /// Does the same for each key of a topic.
+    /// Like [`Self::wake`], for every key of a topic.
     pub(crate) fn wake_each(
         &mut self,
         topic: &str,
@@ -193,14 +190,13 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         due.into_iter().map(|entry| entry.request).collect()
     }
 
-    /// Takes all requests.
     pub(crate) fn take_all(&mut self) -> Vec<T> {
         self.deadlines.clear();
         let lists = self.topics.drain().flat_map(|(_, lists)| lists.into_values());
         lists.flat_map(in_order).map(|entry| entry.request).collect()
     }
 
-    /// Drops the requests for which `is_gone` is true, such as those of closed connections.
+    /// Drops the requests for which `should_discard` is true, such as those of closed connections.
     pub(crate) fn discard(&mut self, should_discard: impl Fn(&T) -> bool) {
         let deadlines = &mut self.deadlines;
         self.topics.retain(|_, lists| {
@@ -260,7 +256,6 @@ fn wake_list<K, T>(
     list.retain(|_, entries| !entries.is_empty());
 }
 
-/// Takes the requests for which `leaves` is true.
 fn extract<T>(list: &mut RequestList<T>, should_take: impl Fn(&HeldEntry<T>) -> bool) -> Vec<HeldEntry<T>> {
     let mut taken = Vec::new();
     list.retain(|_, entries| {

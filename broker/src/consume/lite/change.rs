@@ -1,4 +1,4 @@
-//! The changes of the table of lite groups, as the log has them.
+//! The changes to the lite group table, as stored in the log.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::state::{Change, TableId, decode};
 /// The table's number in the log.
 pub(super) const TABLE: TableId = TableId::Lite;
 
-/// A group, with the parent that it is bound to. One that is bound to another parent is another one here.
+/// A group and the parent topic that it is bound to. Rebinding it to another parent makes it a different group here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BoundGroup<'a> {
     pub(super) parent: &'a str,
@@ -16,7 +16,7 @@ pub(super) struct BoundGroup<'a> {
 }
 
 impl BoundGroup<'_> {
-    /// The change that does this to the group.
+    /// Encodes an operation on this group as a change.
     pub(super) fn change(self, operation: &LiteOperation) -> Change {
         Change::new(TABLE, &(operation, self.parent, self.group))
     }
@@ -25,11 +25,11 @@ impl BoundGroup<'_> {
 /// What a new subscriber of a lite topic means for the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum JoinPolicy {
-    /// Nothing.
+    /// They keep their subscriptions.
     Shares,
-    /// They lose their subscriptions. With `true`, the group then begins at the first message again.
+    /// They lose their subscriptions. With `true`, the group also restarts at the first message.
     Evicts(bool),
-    /// It does not subscribe if there is one.
+    /// The new client does not subscribe if there is another subscriber.
     Yields,
 }
 
@@ -42,11 +42,12 @@ pub(super) type SessionMoves = Vec<(String, Option<ExpectedState>, LiteProgress)
 /// What a change does. Names are those of lite topics, without prefix and parent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LiteOperation {
-    /// Adds names to a client's set.
+    /// Adds lite topics to a client's subscriptions.
     Subscribe { client: String, names: Vec<String>, joining: JoinPolicy },
-    /// Takes names from it. With `resets`, the group then begins at their first messages again.
+    /// Removes lite topics from a client's subscriptions. With `resets`, the group restarts at their first messages.
     Unsubscribe { client: String, names: Vec<String>, resets: bool },
-    /// Gives a client messages of each session that is still as expected. Outside a wildcard group it must still subscribe to it.
+    /// Delivers to a client from each session that is still in the expected state. Outside a wildcard group, the client
+    /// must still be subscribed.
     Deliver {
         to: ReceiveAttempt,
         at_ms: i64,
@@ -55,10 +56,11 @@ pub(super) enum LiteOperation {
         is_wildcard: bool,
         sessions: Vec<SessionDelivery>,
     },
-    /// A verdict on the delivery of this time.
+    /// Applies an ack to the session's delivery with this pop time.
     #[serde(rename = "Answer")]
     Ack(String, i64, LoggedAck),
-    /// Sets the progress of sessions and ends their deliveries; of those with an expectation only if it holds.
+    /// Sets the progress of sessions and ends their deliveries. A session with an expected state moves only if it
+    /// matches.
     Move(SessionMoves),
     /// Removes the group.
     Remove,
@@ -69,7 +71,7 @@ pub(super) fn is_subscription(change: &[u8]) -> bool {
     change.starts_with(br#"[{"Subscribe""#) || change.starts_with(br#"[{"Unsubscribe""#)
 }
 
-/// Whether an encoded change moves sessions wherever they stand.
+/// Whether an encoded change moves any session unconditionally.
 pub(super) fn is_reset(change: &[u8]) -> bool {
     change.starts_with(br#"[{"Move""#)
         && matches!(

@@ -1,4 +1,4 @@
-//! Chooses the sessions whose messages a receive reads. Memory only: the table is locked meanwhile.
+//! Chooses the sessions that a receive reads from. Runs under the table's lock, so it does no I/O.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use super::dispatch::{ClockReading, GroupDispatch, ReadyQueue, WILDCARD_CLIENT};
 use super::group_state::LiteGroupState;
 use super::session::LiteSession;
 
-/// The most sessions that one look checks, and that it takes from a scan.
+/// The most sessions that one claim attempt checks, and that it takes from a scan.
 const CHECKED_MAX: usize = 256;
 const SCANNED_MAX: usize = 128;
 
-/// A session that a receive reads, as it was then.
+/// A session that a receive has claimed, with its state at that time.
 pub(super) struct ClaimedSession {
     pub(super) name: Arc<str>,
     pub(super) session: LiteSession,
@@ -22,19 +22,19 @@ pub(super) struct ClaimedSession {
     pub(super) count_max: usize,
 }
 
-/// What one look at a client's ready queue finds.
+/// The result of one claim attempt on a client's ready queue.
 pub(super) enum ClaimResult {
     ClaimedSession(Vec<ClaimedSession>),
     /// There are messages, and the receive takes none.
     Available,
-    /// There are messages, but the table has no room for their session.
+    /// There are messages, but the table has no capacity for their session.
     TableFull,
-    /// Nothing yet, and there is more to look at.
+    /// Nothing yet, but more sessions remain to be checked.
     More,
     Nothing,
 }
 
-/// One look of a receive at its group.
+/// The context of one claim attempt of a receive.
 pub(super) struct SessionClaimer<'a> {
     pub(super) state: &'a LiteGroupState,
     pub(super) queues: &'a LightQueues,
@@ -50,7 +50,7 @@ pub(super) struct SessionClaimer<'a> {
 }
 
 impl SessionClaimer<'_> {
-    /// Takes the client's ready queue out of `dispatch`, with its name there. A new one has all sessions to scan.
+    /// Takes the client's ready queue and its key out of `dispatch`. A new queue must scan all sessions.
     pub(super) fn take_ready_queue(&self, dispatch: &mut GroupDispatch) -> (Box<str>, ReadyQueue) {
         let name = if self.is_wildcard { WILDCARD_CLIENT } else { self.client };
         dispatch.ready_queues.remove_entry(name).unwrap_or_else(|| {
@@ -64,7 +64,7 @@ impl SessionClaimer<'_> {
         })
     }
 
-    /// Claims the next sessions of the ready queue, for so many messages. Each is emptied before the next.
+    /// Claims the next ready sessions for up to `remaining` messages, draining each before the next.
     pub(super) fn claim(
         &self,
         dispatch: &mut GroupDispatch,
@@ -79,7 +79,7 @@ impl SessionClaimer<'_> {
             let unread =
                 self.is_free(dispatch, &name, session).then(|| self.unread(&name, session)).flatten();
             if unread.is_some() && remaining == 0 {
-                // Another receive of this ready queue need not wait for this one's disk and log.
+                // Wake another receive, which need not wait for this one's read and commit.
                 ready.wakeup.notify_one();
                 fallback = Some(ClaimResult::Available);
                 break;
@@ -109,7 +109,8 @@ impl SessionClaimer<'_> {
         self.is_wildcard || session.has_subscriber(self.client)
     }
 
-    /// Whether the client may get the session's messages now. One that a consumer holds gets a timer.
+    /// Whether the client may get the session's messages now. Sets a timer if the session is still invisible or
+    /// blocked.
     fn is_free(&self, dispatch: &mut GroupDispatch, name: &Arc<str>, session: &LiteSession) -> bool {
         if !self.may_receive(session)
             || dispatch.claimed.contains(name)
@@ -136,7 +137,7 @@ impl SessionClaimer<'_> {
             .filter(|unread| !unread.is_empty())
     }
 
-    /// Moves some sessions that were not looked at yet into the ready queue.
+    /// Moves a batch of unscanned sessions into the ready queue.
     fn scan(&self, ready: &mut ReadyQueue) {
         let mut seen = ready.unscanned.len();
         while seen < SCANNED_MAX

@@ -1,8 +1,9 @@
-//! What only the leader knows of a lite group: which sessions may have messages for which client, and the leases.
+//! A lite group's leader-only state: which sessions may have messages for which client, and the leases.
 //!
-//! All of it is derived, so a new leader begins with nothing. Always true: a session with deliverable messages is in the ready queue of each
-//! client that may get them, or waits to be scanned for it, or is claimed, is being hidden, or has a timer. A ready queue may
-//! hold others too.
+//! All of it is derived, so a new leader starts empty.
+//!
+//! Invariant: a session with deliverable messages is ready or awaiting a scan for each eligible client, or else is
+//! claimed, has a pending ack, or has a timer. A ready queue may also contain other sessions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,16 +16,16 @@ use super::session::{LiteDelivery, LiteSession};
 
 /// The ready queue that all clients of a wildcard group share. No client has this id.
 pub(super) const WILDCARD_CLIENT: &str = "";
-/// How long a new leader leaves push consumers the messages that its predecessor may have renewed.
+/// How long a new leader honours push consumers' leases, which its predecessor may have renewed.
 const INHERITED_LEASE_TTL: Duration = Duration::from_secs(60);
 
 /// The sessions that may have messages for one client.
 #[derive(Debug, Default)]
 pub(super) struct ReadyQueue {
-    /// In the order in which they get their turn.
+    /// In the order in which they are served.
     order: VecDeque<Arc<str>>,
     members: HashSet<Arc<str>>,
-    /// Sessions that were not looked at since the ready queue began.
+    /// Sessions not checked since the ready queue was created.
     pub(super) unscanned: VecDeque<Arc<str>>,
     /// For a wildcard group, the shards of the light queues that were not scanned.
     pub(super) unscanned_shards: std::ops::Range<usize>,
@@ -55,13 +56,13 @@ impl ReadyQueue {
         self.order.len()
     }
 
-    /// Whether a receive has anything to look at.
+    /// Whether any session is ready or unscanned.
     pub(super) fn has_work(&self) -> bool {
         !(self.order.is_empty() && self.unscanned.is_empty() && self.unscanned_shards.is_empty())
     }
 }
 
-/// A client that this leader has heard from.
+/// When this leader last saw a client.
 #[derive(Debug)]
 pub(super) struct ConsumerActivity {
     pub(super) last_seen_at: Instant,
@@ -69,14 +70,14 @@ pub(super) struct ConsumerActivity {
     pub(super) last_consume_ms: i64,
 }
 
-/// The two clocks.
+/// One reading of both the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockReading {
     pub(super) at: Instant,
     pub(super) ms: i64,
 }
 
-/// Retention is about to delete the log before a position. The group gets no message from there meanwhile.
+/// Pauses deliveries from the log before a position, while retention is about to delete it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetentionPause {
     pub(super) before: u64,
@@ -89,22 +90,22 @@ pub(super) struct GroupDispatch {
     /// By client id, from its first receive on.
     pub(super) ready_queues: BTreeMap<Box<str>, ReadyQueue>,
     pub(super) consumers: BTreeMap<Box<str>, ConsumerActivity>,
-    /// Sessions whose messages a receive reads, or whose delivery is on its way to the log.
+    /// Sessions that a receive is reading, or whose delivery is not yet committed.
     pub(super) claimed: HashSet<Arc<str>>,
-    /// Sessions for which acknowledgements or changes of an invisible time are on their way to the log, with the number of these.
+    /// The number of in-flight acks and invisible time changes, by session.
     pub(super) pending_acks: HashMap<Arc<str>, u32>,
     pub(super) pause: Option<RetentionPause>,
     /// Sessions whose consumer may still process messages that retention has dead-lettered. The next ones must not overtake them.
     pub(super) blocked_until_ms: BTreeMap<Arc<str>, i64>,
-    /// The deliveries that were renewed: the time of each, and the end of its lease.
+    /// Renewed deliveries by session: the pop time and the end of the lease.
     leases: HashMap<Arc<str>, (i64, Instant)>,
-    /// When sessions with a delivery are looked at again.
+    /// When to recheck sessions that have a delivery.
     timers: BTreeSet<(i64, Arc<str>)>,
     timer_by_session: BTreeMap<Arc<str>, i64>,
 }
 
 impl GroupDispatch {
-    /// Notes that a session has changed, or is no longer claimed.
+    /// Reschedules a session that has changed or is no longer claimed.
     pub(super) fn offer(&mut self, name: &Arc<str>, session: &LiteSession) {
         if session.delivery.is_none() && !self.leases.is_empty() {
             self.leases.remove(name);
@@ -157,7 +158,7 @@ impl GroupDispatch {
         Some(name)
     }
 
-    /// Lets the lease of a session's delivery last until this time at least.
+    /// Extends the lease of a session's delivery to at least `until`.
     pub(super) fn renew(&mut self, name: &Arc<str>, popped_ms: i64, until: Instant) {
         let before = self.lease(name, popped_ms).unwrap_or(until);
         self.leases.insert(Arc::clone(name), (popped_ms, until.max(before)));
@@ -170,7 +171,7 @@ impl GroupDispatch {
             .map(|(_, until)| *until)
     }
 
-    /// Until when a delivery keeps others from its session, at a leader that began at `began`.
+    /// Until when a delivery locks its session, including leases.
     pub(super) fn invisible_until_ms(
         &self,
         name: &str,
@@ -186,7 +187,7 @@ impl GroupDispatch {
         delivery.visible_ms().max(leased_ms.min(delivery.popped_ms.saturating_add(RENEW_MS_MAX)))
     }
 
-    /// Forgets the ready queues, which are scanned again, and wakes their receives.
+    /// Drops the ready queues, forcing a rescan, and wakes their receives.
     pub(super) fn rescan(&mut self) {
         std::mem::take(&mut self.ready_queues).values().for_each(|ready| ready.wakeup.notify_waiters());
     }

@@ -1,4 +1,5 @@
-//! The table of lite groups in snapshots and in its file: lines of JSON, so that no step needs a second copy of a large table.
+//! The lite group table's format in snapshots and in its file: JSON lines, so that no step needs a second copy of a
+//! large table.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +13,7 @@ use super::group_state::LiteGroupState;
 use super::session::{LiteDelivery, LiteProgress, LiteSession, ReceiveAttempt, StoredLiteMessage};
 use crate::state::{StateError, decode, encode};
 
-/// Name, progress, the numbers of its subscribers among the group's clients, and the delivery.
+/// Name, progress, the subscribers' indexes in the group's client list, and the delivery.
 type StoredSession =
     (String, LiteProgress, Vec<usize>, Option<(ReceiveAttempt, i64, Vec<StoredLiteMessage>)>);
 
@@ -33,7 +34,7 @@ enum SnapshotLine {
 
 const FORMAT: u32 = 1;
 
-/// A group at one moment.
+/// A point-in-time copy of a group.
 #[derive(Debug)]
 pub(super) struct FrozenGroup {
     parent: String,
@@ -59,7 +60,7 @@ pub(super) fn encode_groups(groups: Vec<FrozenGroup>) -> Vec<u8> {
     encode_page(groups, ShardedMap::<()>::SHARD_RANGE)
 }
 
-/// Encodes the sessions in some shards. The pages of all shards, one after the other, are read as one table.
+/// Encodes the sessions of some shards. The concatenated pages of all shards decode as one table.
 pub(super) fn encode_page(groups: Vec<FrozenGroup>, numbers: Range<usize>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut put = |line: SnapshotLine| {

@@ -27,7 +27,7 @@ use crate::state::{Change, Table, split_into_changes};
 #[derive(Debug)]
 pub(crate) struct LiteFeature {
     pub(crate) table: Arc<LiteTable>,
-    /// Whether the broker closes its connections, so that no receive may wait.
+    /// Whether the broker is closing its connections, so that no receive may wait.
     pub(super) is_closed: AtomicBool,
     /// Set when the broker begins to serve.
     pub(super) service: OnceLock<Weak<LiteService>>,
@@ -42,7 +42,8 @@ impl LiteFeature {
         }
     }
 
-    /// The changes that bring the groups back to what this store has, after it lost the end of its log. They have consumed all of that.
+    /// The changes that rewind the groups after the store lost the end of its log. A rewound group has consumed
+    /// everything that remains.
     fn truncation_changes(&self, store: &MessageStore) -> Vec<Change> {
         // The spacer that begins a restored log lies where the first lost message was.
         let (start, end) = (store.commit_log_min(), store.applied());
@@ -78,7 +79,7 @@ impl LiteFeature {
         changes
     }
 
-    /// Calls `found` with the position and the size of each waiting message before a position.
+    /// Calls `visit` with the position and size of each pending message before a position.
     pub(crate) fn for_each_pending_before(
         &self,
         store: &MessageStore,
@@ -86,15 +87,15 @@ impl LiteFeature {
         visit: &mut dyn FnMut(u64, u32),
     ) {
         for PendingRetry { position, .. } in self.table.retries_before(store.queue_positions(), before) {
-            // Its dead letter reports the error of a message that cannot be read.
+            // An unreadable message is reported when it is dead-lettered.
             if let Ok(Some(record)) = store.any_message_at(position) {
                 visit(position, record.len() as u32);
             }
         }
     }
 
-    /// Dead-letters the waiting messages before a position. Their groups get no more of that part of the log, or they could have a
-    /// new retry there at each check of retention.
+    /// Dead-letters the pending messages before a position. Pauses their groups in that part of the log, or each
+    /// retention check could find a new retry there.
     pub(crate) async fn dead_letter_before(&self, before: u64) -> Result<(), BrokerError> {
         let service = self.service.get().and_then(Weak::upgrade).ok_or(LogError::Busy)?;
         let (table, writer) = (Arc::clone(&self.table), &service.parts.writer);
@@ -172,13 +173,13 @@ impl Feature for LiteFeature {
     }
 }
 
-/// Dead-letters messages of one session in their order. Each is done only when the log has its dead letter.
+/// Dead-letters one session's messages in order. Each is acked only after its dead letter is in the log.
 async fn dead_letter(service: &Arc<LiteService>, retries: Vec<PendingRetry>) -> Result<(), BrokerError> {
     for PendingRetry { parent, group, lite_topic, offset, last, .. } in retries {
         let message = delivered_message(&parent, &lite_topic, last.popped_ms, offset);
         let (store, queue) =
             (Arc::clone(&service.parts.writer.store), light_queue::queue_of(&parent, &lite_topic));
-        // A message that is damaged beyond repair has no record, and must not keep the disk full.
+        // An irreparably corrupt message has no record, and must not keep the disk full.
         let read = move || store.message_in_queue(&queue, 0, offset);
         if let Some(record) = service.parts.writer.runtime.run_blocking(read).await?
             && let Some(group) = service.find_group(&group)

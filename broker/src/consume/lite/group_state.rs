@@ -1,6 +1,7 @@
 //! The replicated state of one lite group.
 //!
-//! Always true: it is a function of the operations alone. The indexes and the totals agree with the sessions, and no session is empty.
+//! Invariant: the state depends only on the applied operations. The indexes and totals agree with the sessions, and no
+//! session is empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::change::{JoinPolicy, LiteOperation, SessionDelivery};
 use super::session::{LiteDelivery, LiteProgress, LiteSession, ReceiveAttempt, digest};
 use crate::state::Digest;
 
-/// About what a session, a subscriber and a delivered message take in a snapshot, beside the names.
+/// The approximate snapshot sizes of a session, a subscriber and a delivered message, without names.
 const SESSION_BYTES: usize = 40;
 const SUBSCRIBER_BYTES: usize = 8;
 const MESSAGE_BYTES: usize = 100;
@@ -24,7 +25,7 @@ pub(super) struct SessionTotals {
     pub(super) subscriptions: usize,
     pub(super) deliveries: usize,
     pub(super) offsets: usize,
-    /// About their size in a snapshot.
+    /// The approximate size in a snapshot.
     pub(super) bytes: usize,
     pub(super) digest: Digest,
 }
@@ -60,7 +61,7 @@ impl SessionTotals {
 /// A client with subscriptions.
 #[derive(Debug)]
 pub(super) struct Subscriber {
-    /// The list of subscribers of the sessions that it has to itself.
+    /// A one-element subscriber list, shared by all sessions that have only this client.
     sole_list: Arc<[Arc<str>]>,
     pub(super) names: BTreeSet<Arc<str>>,
 }
@@ -70,13 +71,13 @@ pub(super) struct Subscriber {
 pub(super) struct LiteGroupState {
     pub(super) sessions: ShardedMap<LiteSession>,
     pub(super) clients: BTreeMap<Arc<str>, Subscriber>,
-    /// The sessions with a delivery, by its receiver.
+    /// The sessions with a delivery, by the receive that got it.
     by_receiver: BTreeSet<(Arc<ReceiveAttempt>, Arc<str>)>,
     pub(super) totals: SessionTotals,
 }
 
 impl LiteGroupState {
-    /// Applies an operation, and calls `changed` with each session that may have messages to deliver now, or another delivery.
+    /// Applies an operation, and calls `changed` for each session that may have deliverable messages or a new delivery.
     pub(super) fn apply(
         &mut self,
         operation: LiteOperation,
@@ -220,12 +221,12 @@ impl LiteGroupState {
         }
     }
 
-    /// The open deliveries, with the names of their sessions.
+    /// The unacked deliveries, with the names of their sessions.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Arc<str>, &LiteDelivery)> {
         self.by_receiver.iter().filter_map(|(_, name)| Some((name, self.session(name).delivery.as_deref()?)))
     }
 
-    /// The sessions whose messages a client holds; with an id, from that receive.
+    /// The sessions whose messages a client holds, optionally only from the attempt `id`.
     pub(super) fn delivered_to<'a>(
         &'a self,
         client: &'a str,

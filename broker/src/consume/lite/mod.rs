@@ -1,7 +1,8 @@
-//! Lite groups: consumers subscribe to lite topics, and one receive takes messages of any of them.
+//! Lite groups: consumers subscribe to lite topics, and one receive takes messages from any of them.
 //!
-//! A lite topic is a light queue of the store. What a group has consumed, which clients subscribe to it, and which one holds its
-//! messages is all in the log (docs/design/consumers.md#ordered-groups-and-lite-groups).
+//! A lite topic is a light queue of the store. A *session* is one group's state in one lite topic: its progress,
+//! subscribers and unacked delivery. Sessions are replicated through the log
+//! (docs/design/consumers.md#ordered-groups-and-lite-groups).
 
 mod change;
 mod claim;

@@ -1,4 +1,4 @@
-//! What the broker adds to the sessions of the crate `progress`.
+//! Broker-side helpers for the sessions of the `progress` crate.
 
 pub(super) use progress::session::{
     ExpectedState, LiteDelivery, LiteProgress, LiteSession, LoggedAck, ReceiveAttempt, StoredLiteMessage,
@@ -8,12 +8,12 @@ use store::LightQueue;
 
 use crate::state::Digest;
 
-/// At an offset of this queue, or at its end.
+/// The progress at `offset`, clamped to the queue's end.
 pub(super) fn progress_at(offset: u64, queue: &LightQueue) -> LiteProgress {
     LiteProgress { offset: offset.min(queue.end), position: queue.last_position + 1 }
 }
 
-/// What replicas compare. An empty session counts nothing.
+/// The digest that replicas compare. An empty session contributes nothing.
 pub(super) fn digest(session: &LiteSession, name: &str) -> Digest {
     if *session == LiteSession::default() {
         return Digest::default();

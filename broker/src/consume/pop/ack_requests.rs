@@ -1,6 +1,6 @@
-//! The requests with which a consumer answers for one message, in every kind of group.
+//! Handlers that ack a message, change its invisible time or dead-letter it, for POP and lite groups.
 //!
-//! Always true: an answer to an earlier delivery of the message has no effect, and is no error.
+//! Invariant: an ack of an earlier delivery of the message has no effect, and is not an error.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::request::{self, Reply, Request, read_in_pool, signed, success};
 /// In CHANGE_MESSAGE_INVISIBLETIME, if `true`: the delivery does not count as an attempt. Source: RocketMQ 5.5.0
 /// `ChangeInvisibleTimeRequestHeader`.
 pub(crate) const SUSPEND: &str = "suspend";
-/// With `suspend`: only this message is meant, and the consumer has not got it.
+/// With [`SUSPEND`]: returns only this message, which never reached the consumer.
 pub(crate) const UNWRITTEN: &str = "unwritten";
-/// A value of that field: the message does not fit into the response, to any copy of the receive.
+/// A value of [`UNWRITTEN`]: the message does not fit into the response, even if the receive is retried.
 pub(crate) const LEFT_OUT: &str = "leftOut";
-/// How long a message stays hidden while its dead letter is stored. If that fails, another consumer gets it then.
+/// How long a message stays invisible while its dead letter is stored. If that fails, it is redelivered afterwards.
 const DEAD_LETTER_TIMEOUT_MS: i64 = 30_000;
 
 /// The lite topic that a request names; empty without one.
@@ -93,13 +93,13 @@ pub(crate) fn change_invisible<O: DeliveryOwner>(owner: &Arc<O>, request: Reques
     owner.apply_ack(ack_target(&request, &header, id), action, respond);
 }
 
-/// FORWARD_TO_DEAD_LETTERS: a consumer gives a message up. The copy is stored before the message counts as done.
+/// FORWARD_TO_DEAD_LETTERS: a consumer gives up on a message. The dead letter is stored before the message is acked.
 pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
     owner: Arc<O>,
     request: Request,
 ) -> request::HandlerResult {
     let dead_letters = owner.dead_letters();
-    // Between the copy and the acknowledgement, a transfer would have the next leader store another copy.
+    // A leadership transfer between the dead letter and the ack would duplicate the dead letter.
     let _guard = dead_letters.writer.log.defer_transfer();
     let (header, id) = parse_request(&*owner, &request)?;
     let target = AckTarget { expires: false, ..ack_target(&request, &header, id) };
@@ -130,7 +130,7 @@ pub(crate) async fn forward_to_dead_letters<O: DeliveryOwner>(
     to_response(ack_and_wait(&owner, target, AckAction::Done).await?, id)
 }
 
-/// Copies a message that was delivered so often to the dead letter queue of its group.
+/// Copies a message to its group's dead letter queue, after `attempts` deliveries.
 pub(crate) async fn store_dead_letter(
     dead_letters: &SendBackService,
     group: &Group,
@@ -141,7 +141,7 @@ pub(crate) async fn store_dead_letter(
     dead_letters.to_dead_letter_queue(group, &record, AdmissionClass::Delivery).await
 }
 
-/// Passes an answer on, and waits for its effect.
+/// Applies an ack, and waits for its result.
 pub(crate) async fn ack_and_wait<O: DeliveryOwner>(
     owner: &Arc<O>,
     target: AckTarget<'_>,
@@ -152,8 +152,8 @@ pub(crate) async fn ack_and_wait<O: DeliveryOwner>(
     receiver.await.unwrap_or_else(|_| Err(LogError::Unknown(UnknownCause::Interrupted).into()))
 }
 
-/// The outcome as RocketMQ reports it: only an ordered group gets an error for a message that was not its own. Endpoints of other
-/// protocols learn more from a field that RocketMQ's clients do not know.
+/// As in RocketMQ, only an ordered group gets an error for an unknown delivery. Endpoints of other protocols learn of
+/// an ineffective ack from a field that RocketMQ's clients ignore.
 fn to_response(ack_result: AckResult, id: DeliveryId) -> request::HandlerResult {
     match ack_result {
         AckResult::UnknownDelivery if id.is_ordered => {

@@ -15,7 +15,7 @@ use super::queue::PopQueue;
 pub(super) struct VisibilityAlarms {
     queues: Mutex<BTreeMap<(i64, u64), Weak<PopQueue>>>,
     next_number: AtomicU64,
-    /// Gets a note for each new alarm.
+    /// Signalled for each new alarm.
     pub(super) activity: Activity,
 }
 

@@ -1,5 +1,5 @@
-//! QUERY_ASSIGNMENT: a consumer that leaves the choice of its queues to the broker asks for them, and whether to pop or pull
-//! them. Also the requests with which administrators set that.
+//! QUERY_ASSIGNMENT: server-side rebalancing, which tells a consumer its queues and whether to pop or pull them. Also
+//! the admin requests for that mode.
 //!
 //! Source of the rules: RocketMQ `QueryAssignmentProcessor`.
 
@@ -20,13 +20,13 @@ use crate::log::{BrokerLog, commit_changes};
 use crate::metadata::name_server::TopicRouteCache;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
-/// An administrator sets how so many groups consume a topic at most.
+/// The most group and topic pairs with a configured request mode.
 const MODES_MAX: usize = 100_000;
 const MODES_ALLOWED: &str = "one of 100,000 groups and topics at most that have a mode";
 /// Allows a consumer to pop from any queue of a broker.
 const ANY_QUEUE: i32 = -1;
 
-/// What these requests need.
+/// The dependencies of the assignment handlers.
 #[derive(Debug)]
 pub(crate) struct AssignmentRequests {
     pub(crate) modes: Arc<RequestModes>,
@@ -163,8 +163,8 @@ impl AllocateStrategy {
     }
 }
 
-/// The queues that a member pops: any queue of every broker. Where only a few members share a queue, its own and those of the
-/// members after it.
+/// The queues that a member pops: any queue of every broker or, if `shared_by` limits sharing, its own and those of the
+/// next `shared_by` members.
 fn allocate_shared(
     queues: &[MessageQueue],
     members: &[String],

@@ -7,7 +7,7 @@ use protocol::broker_name;
 use crate::error::BrokerError;
 use crate::request::{Request, unsigned};
 
-/// More than one pop delivers from one queue, because a filter may leave gaps between the messages.
+/// Larger than a pop's batch, because a filter may leave gaps between the messages.
 const BITS_MAX: usize = 1 << 16;
 
 /// Reads the body. Deliveries from RocketMQ's retry topics are left out: their offsets are not those of the topic that they name.

@@ -1,7 +1,7 @@
-//! Messages that a pop has read and not delivered yet.
+//! Messages that a pop has claimed but not yet delivered.
 //!
-//! Always true: no other pop gets them meanwhile. Messages that are not delivered are returned when this is dropped, whatever
-//! ended the pop.
+//! Invariant: no other pop gets claimed messages. Dropping a claim releases the undelivered ones, however the pop
+//! ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::state::Change;
 #[derive(Debug)]
 pub(super) struct ClaimedRedelivery {
     pub(super) offset: u64,
-    /// Its last delivery.
+    /// The message's last delivery.
     pub(super) last: Delivery,
     pub(super) read: ReadState,
 }
@@ -62,10 +62,10 @@ pub(super) struct QueueClaim {
     pub(super) queue: Arc<PopQueue>,
     pub(super) redeliveries: Vec<ClaimedRedelivery>,
     pub(super) fresh: Vec<ClaimedMessage>,
-    /// The range in which new messages were read; `None` when another pop reads them.
+    /// The offset range read for new messages; `None` while another pop reads them.
     pub(super) read_range: Option<(u64, u64)>,
     is_in_order: bool,
-    /// Set when the pop looks again at once, or could not read the messages: no other pop has to be woken for them.
+    /// Set if the pop retries immediately or could not read the messages, so no other pop needs waking.
     pub(super) skips_wakeup: bool,
     is_finished: bool,
 }
@@ -129,7 +129,7 @@ impl QueueClaim {
         redelivery.chain(self.fresh.iter().map(|fresh| fresh.stored_ms)).max().unwrap_or(0)
     }
 
-    /// Changes the queue, unless it is gone, and wakes the next pop if messages are left for it.
+    /// Applies `change` unless the queue is detached, and wakes the next pop if messages remain.
     fn finish(&mut self, change: impl FnOnce(&mut Self, &mut LiveQueueState)) {
         self.is_finished = true;
         let (pop_service, queue) = (Arc::clone(&self.pop_service), Arc::clone(&self.queue));
@@ -239,7 +239,7 @@ impl QueueClaim {
         });
     }
 
-    /// Returns the messages, so that the next pop may take them.
+    /// Releases the messages for the next pop.
     fn release(&mut self) {
         self.finish(|claim, state| {
             state.is_claimed &= !claim.is_in_order;
@@ -261,7 +261,7 @@ impl QueueClaim {
                         deliveries.end_read(to);
                     }
                 }
-                // No message before this offset is wanted.
+                // No message before this offset matches the filter.
                 PopQueueState::Ordered(delivery) if claim.is_in_order => {
                     if let Some(to) = to.filter(|to| *to > delivery.first_unacked()) {
                         *delivery = FifoQueue::new(to);
@@ -292,18 +292,19 @@ pub(super) struct FetchResult {
     pub(super) rest_count: u64,
     /// Whether another pop reads one of the queues now.
     pub(super) is_busy: bool,
-    /// Whether no visited message is wanted, and there are more to visit.
+    /// Whether no visited message matched, and there are more to visit.
     pub(super) has_more: bool,
     /// The download that a queue's next messages wait for.
     pub(super) download: Option<PendingDownload>,
-    /// Why the object store does not give those of a queue.
+    /// The object store's error for one of the queues.
     pub(super) failure: Option<BrokerError>,
     /// The new messages that the pop has left to members with another filter, with their queues.
     pub(super) left_for_others: Vec<(u32, Bytes)>,
 }
 
 impl FetchResult {
-    /// Keeps an error of the object store, or a pending repair: these hold up only some messages. Returns any other.
+    /// Saves an object store error or a pending repair for later, because these block only some messages. Returns any
+    /// other error.
     pub(super) fn defer_remote_error<T: Default>(
         &mut self,
         read: Result<T, BrokerError>,
@@ -321,7 +322,7 @@ impl FetchResult {
         self.claims.iter().any(QueueClaim::is_backlog)
     }
 
-    /// The longest delay with which each of its backlogs still shrinks.
+    /// The longest throttling delay at which each of the backlogs still shrinks.
     pub(super) fn delay_max(&self) -> Option<Duration> {
         let delays = self.claims.iter().filter(|claim| claim.is_backlog()).filter_map(|claim| {
             let (from, to) = claim.read_range?;
@@ -336,7 +337,7 @@ impl FetchResult {
         delays.min()
     }
 
-    /// Whether the object store holds up some messages.
+    /// Whether some messages are blocked on the object store.
     pub(super) fn waits_for_object_store(&self) -> bool {
         self.download.is_some() || self.failure.is_some()
     }
@@ -347,12 +348,13 @@ impl FetchResult {
         self.claims.push(claim);
     }
 
-    /// Returns everything without waking other pops, because this one looks again at once.
+    /// Releases all claims without waking other pops, because this one retries immediately.
     pub(super) fn release_quietly(mut self) {
         self.claims.iter_mut().for_each(|claim| claim.skips_wakeup = true);
     }
 
-    /// The time that identifies this delivery: no message is younger, and no earlier delivery of one has the same time.
+    /// The pop time, which identifies this delivery: at least each new message's store time, and later than any earlier
+    /// delivery.
     pub(super) fn popped_ms(&self, now_ms: i64) -> i64 {
         self.claims.iter().map(QueueClaim::popped_ms).max().unwrap_or(0).max(now_ms)
     }

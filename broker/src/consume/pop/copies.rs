@@ -1,9 +1,10 @@
-//! Finds the copies of popped messages that have moved forward in the log (docs/design/retention.md#what-pins-the-log).
+//! Indexes the copies of popped messages that retention has moved forward in the log
+//! (docs/design/retention.md#what-pins-the-log).
 //!
-//! The body of a copy is the whole record of its original, so a redelivery has the same offset, id and receipt. The index is derived
-//! from the queue of the copies alone, and catches up with it whenever it is used.
+//! A copy's body is the whole original record, so a redelivery has the same offset, id and receipt. The index is
+//! derived from the `POP_COPIES` queue, and catches up on each use.
 //!
-//! Always true: a copy that cannot be read now may be that of any deleted message. It holds up only those that have no other copy.
+//! Invariant: an unreadable copy may belong to any deleted message. It blocks only messages that have no other copy.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -14,7 +15,7 @@ use protocol::message::MessageView;
 use protocol::topic::POP_COPIES;
 use store::{QueuePositions, StoreError};
 
-/// For the messages of one queue, by their offsets: the offset of the newest copy.
+/// Maps the offsets of one queue's messages to those of their newest copies.
 pub(super) type CopyOffsets = BTreeMap<u64, u64>;
 
 /// The index of the copies. All groups share a message's copy.
@@ -25,13 +26,13 @@ pub(super) struct CopyIndex(Mutex<Inner>);
 struct Inner {
     /// The offsets of the copies that it covers.
     covered: Range<u64>,
-    /// Those among them that could not be read.
+    /// Covered copies that could not be read.
     unread: BTreeSet<u64>,
     queues: HashMap<(Box<str>, u32), CopyOffsets>,
 }
 
 impl CopyIndex {
-    /// Looks at the copies of one queue's messages; `None` without any. May read the disk.
+    /// Calls `f` with one queue's copies; `None` without any. May read the disk.
     pub(super) fn with_copies<T>(
         &self,
         queues: &dyn QueuePositions,
@@ -52,7 +53,7 @@ impl CopyIndex {
         }
     }
 
-    /// Reads the unread copies again. Returns the first one that still fails, and its error.
+    /// Retries the unreadable copies. Returns the first that still fails, and its error.
     pub(super) fn first_unreadable(&self, queues: &dyn QueuePositions) -> Option<(u64, StoreError)> {
         let mut index = self.current(queues)?;
         let unread = std::mem::take(&mut index.unread);

@@ -1,4 +1,4 @@
-//! What the requests about delivered messages need of POP and of lite groups, so that each request has one handler.
+//! The interface that POP and lite groups both implement, so that they share the ack and lease handlers.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::metadata::consumer_group::Group;
 use crate::produce::SendBackService;
 use crate::request::{Request, signed, signed_id};
 
-/// What a leader remembers of the consumers of all kinds of groups. None of it is replicated.
+/// A leader's unreplicated state about POP and lite consumers.
 #[derive(Debug, Default)]
 pub(crate) struct InFlightState {
     pub(crate) leases: Mutex<Leases<DeliveredMessage>>,
@@ -30,7 +30,7 @@ pub(crate) struct InFlightState {
     pub(super) forwards: DeadLetterForwards,
 }
 
-/// A delivered message.
+/// The delivered message that an ack refers to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AckTarget<'a> {
     pub(crate) group: &'a Text,
@@ -38,12 +38,12 @@ pub(crate) struct AckTarget<'a> {
     /// Empty unless the group is a lite group.
     pub(crate) lite_topic: &'a str,
     pub(crate) id: DeliveryId,
-    /// Whether the handle ends with the invisible time. Otherwise it ends with the next delivery.
+    /// Whether the receipt handle expires with the invisible time, rather than at the next delivery.
     pub(crate) expires: bool,
 }
 
 impl AckTarget<'_> {
-    /// A hash that stands for the message in its group, in all its deliveries.
+    /// A hash that identifies the message in its group, across deliveries.
     pub(super) fn message_key(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.group.as_str(), self.topic.as_str(), self.lite_topic, self.id.queue, self.id.offset)
@@ -92,7 +92,7 @@ impl DeliveredMessage {
         })
     }
 
-    /// The request that takes back this message, which has reached no client.
+    /// The request that returns this message to its queue, because it reached no client.
     pub(crate) fn return_request(&self, group: &str) -> RemotingCommand {
         let receipt = ReceiptHandle { id: self.id, broker: "-", ..ReceiptHandle::default() };
         let header = ChangeInvisibleTimeRequestHeader {
@@ -114,10 +114,10 @@ impl DeliveredMessage {
     }
 }
 
-/// A message that is not done: its record, unless retention has deleted that, and the number of its deliveries.
+/// An unacked message: its record, unless retention has deleted it, and its delivery count.
 pub(crate) type UnackedRecord = (Option<Bytes>, u32);
 
-/// Keeps the open deliveries of one kind of group.
+/// Tracks the unacked deliveries of one kind of group: POP or lite.
 pub(crate) trait DeliveryOwner: Send + Sync + 'static {
     fn in_flight(&self) -> &InFlightState;
 
@@ -129,7 +129,7 @@ pub(crate) trait DeliveryOwner: Send + Sync + 'static {
     /// Checks a request about one message, and that this broker leads. Returns the delivery that it names.
     fn check(&self, request: &Request, header: &AckMessageRequestHeader) -> Result<DeliveryId, BrokerError>;
 
-    /// Takes an answer, and calls `respond` with its effect.
+    /// Applies an ack, and calls `respond` with the result.
     fn apply_ack(
         self: &Arc<Self>,
         target: AckTarget<'_>,
@@ -140,14 +140,14 @@ pub(crate) trait DeliveryOwner: Send + Sync + 'static {
     /// Keeps a message invisible for at least `ms`. Returns false if this consumer no longer holds it.
     fn renew(&self, target: AckTarget<'_>, ms: i64, owner: LeaseOwner) -> bool;
 
-    /// All open deliveries to a push consumer, leased or not.
+    /// All unacked deliveries to a push consumer, leased or not.
     fn leased_to(&self, group: &str, client: &str) -> Result<Vec<DeliveredMessage>, BrokerError>;
 
-    /// Reads a message, if it is open in that delivery.
+    /// Reads a message, if it is unacked in that delivery.
     fn read_unacked(&self, target: AckTarget<'_>) -> Result<Option<UnackedRecord>, BrokerError>;
 }
 
-/// The refusal of a receipt handle that cannot be read.
+/// The error for a malformed receipt handle.
 pub(crate) fn malformed_handle(text: &str) -> BrokerError {
     let value = text.chars().take(256).collect();
     BrokerError::Parameter { name: "extraInfo", value, allowed: "the receipt handle (POP_CK) of a message" }

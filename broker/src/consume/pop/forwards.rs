@@ -1,7 +1,7 @@
-//! The messages that consumers are forwarding to a dead letter queue.
+//! Serializes the requests that forward a message to a dead letter queue.
 //!
-//! Always true: the forwards of one message run one after the other. So a repeated request finds the message done, or stores the
-//! dead letter itself if the first request has failed.
+//! Invariant: the forwards of one message never overlap. So a retried request finds the message acked, or stores the
+//! dead letter itself if the first request failed.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,9 @@
-//! Tells an ordered delivery that its consumer is processing from one that waits for a retry (docs/design/retention.md#what-pins-the-log).
+//! Distinguishes an ordered delivery that is being processed from one that waits for a retry
+//! (docs/design/retention.md#what-pins-the-log).
 //!
-//! The stored state has no flag for that. Always true: an invisible time that a consumer has changed does not end a whole number of
-//! seconds after the delivery. A receive that asks for a fraction of a second looks the same, so retention keeps its messages.
+//! The stored state has no flag for this. Invariant: an invisible time that a consumer has changed never ends a whole
+//! number of seconds after the delivery. A receive with a fractional invisible time looks like a retry too, so
+//! retention keeps its messages.
 
 use progress::{AckAction, Delivery, LeaseOwner};
 
@@ -13,7 +15,7 @@ fn is_whole_seconds(popped_ms: i64, visible_ms: i64) -> bool {
     visible_ms.saturating_sub(popped_ms) % SECOND_MS == 0
 }
 
-/// Adds a millisecond to a changed invisible time that would look like that of the receive.
+/// Adds a millisecond to a changed invisible time that would otherwise look unchanged.
 pub(crate) fn mark_retry(action: AckAction, popped_ms: i64, now_ms: i64) -> AckAction {
     match action {
         AckAction::RetryAfter(ms @ 1..) if is_whole_seconds(popped_ms, now_ms.saturating_add(ms)) => {
@@ -30,7 +32,7 @@ pub(crate) fn is_with_consumer(last: &Delivery, now_ms: i64) -> bool {
     last.held_by.is_client() || (is_unchanged && now_ms < last.visible_ms)
 }
 
-/// Whether none of the open messages of an ordered delivery has failed. Retention treats them like the group's backlog.
+/// Whether no unacked message of an ordered delivery has failed. Retention then treats them as ordinary backlog.
 pub(crate) fn is_in_progress(mut unacked: impl Iterator<Item = Delivery>, now_ms: i64) -> bool {
     unacked.all(|last| {
         last.count == 1 && is_with_consumer(&last, now_ms) && now_ms - last.popped_ms < STUCK_TIMEOUT_MS

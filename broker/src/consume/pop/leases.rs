@@ -1,10 +1,11 @@
-//! Leases: the leader keeps a push consumer's messages invisible for as long as that consumer sends heartbeats.
+//! Leases: the leader keeps a push consumer's messages invisible while that consumer sends heartbeats.
 //!
-//! [`LeaseRequest`] serves every kind of group. An endpoint sends it as HELD_MESSAGES for queues, and as LITE_LEASES for lite topics.
-//! The endpoints of release 0.11.0 send both codes, and its leaders accept each code only for its own kind of group.
+//! [`LeaseRequest`] serves every kind of group. A gRPC endpoint sends it as HELD_MESSAGES for queues, and as
+//! LITE_LEASES for lite topics. Endpoints of release 0.11.0 send both codes, and its leaders accept each only for its
+//! own kind of group.
 //!
-//! Always true: a heartbeat renews only deliveries that an endpoint has confirmed. Any other delivery ends with its invisible time,
-//! because its consumer may never have got it (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Invariant: a heartbeat renews only deliveries that an endpoint has confirmed. Any other delivery ends with its
+//! invisible time, because it may never have arrived (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ use super::service::PopService;
 use crate::error::BrokerError;
 use crate::request::{self, Request, success};
 
-/// Which deliveries [`LeaseAction::Revoke`] concerns. After a longer break the leases have run out.
+/// [`LeaseAction::Revoke`] applies to deliveries this recent. After a longer outage the leases have expired anyway.
 const REVOKE_WINDOW_MS: i64 = LEASE_MS + 5_000;
-/// In a request: stands for the client's connection to a proxy that balances calls, if the proxy names it.
+/// In a request: identifies the client's connection to a load-balancing proxy, if the proxy reports it.
 pub(crate) const VIA: &str = "via";
 
 /// What an endpoint reports of a consumer.
@@ -30,9 +31,10 @@ pub(crate) enum LeaseAction {
     Confirm,
     /// The consumer has sent a heartbeat.
     Renew,
-    /// Its connection to a proxy has broken, so its latest deliveries may not have reached it. They are not renewed again.
+    /// The consumer's connection to a proxy broke, so its latest deliveries may be lost. They are not renewed again.
     Revoke,
-    /// The consumer has shut down. It may have fetched its messages only ahead, so most deliveries are no attempts (`shutdown_returns.rs`).
+    /// The consumer has shut down. Its messages may only have been prefetched, so most deliveries do not count as
+    /// attempts (`shutdown_returns.rs`).
     Release,
     /// The deliveries in the body did not reach the consumer, which may be of any kind.
     Return,
@@ -76,7 +78,7 @@ pub(crate) struct LeaseRequest<'a, I> {
 }
 
 impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
-    /// Does what it asks for. A message for which that fails keeps its invisible time.
+    /// Performs the action. A message for which it fails keeps its invisible time.
     pub(crate) fn serve<O: DeliveryOwner>(self, owner: &Arc<O>, request: &Request) -> request::HandlerResult {
         let (Self { group, client, action, listed }, in_flight) = (self, owner.in_flight());
         let (listed, lease_owner) = (listed.take(LEASES_MAX), LeaseOwner::from_client_id(Some(client)));

@@ -16,13 +16,12 @@ use crate::consume::held::{HeldId, HeldRequests, HeldTable, NewMessage, WakeInte
 pub(crate) struct PendingPops {
     /// By topic and group.
     held: HeldRequests<Box<str>, PopRequest>,
-    /// How often a message became visible early.
+    /// Counts explicit wakeups, so that a pop can detect one that raced with its hold.
     wakes: AtomicU64,
     pop_service: OnceLock<Weak<PopService>>,
 }
 
 impl PendingPops {
-    /// An empty table for at most `limit` pops.
     pub(crate) fn new(limit: usize, activity: Activity) -> Self {
         Self {
             held: HeldRequests::new(limit, activity),
@@ -65,8 +64,8 @@ impl PendingPops {
         self.held.take(topic, group, id)
     }
 
-    /// Wakes pops for a message that became visible. Most messages have none. Called after `LongPolling::arrived`, whose fence is
-    /// sufficient here too: the queue's new end is visible before it, and a pop checks that end once more after it is held.
+    /// Wakes pops for a new message; usually there are none. Called after `LongPolling::on_arrival`, whose fence
+    /// suffices here too: the queue's new end is visible before it, and a pop rechecks that end after it is held.
     pub(crate) fn arrived(&self, arrival: &Arrival<'_>) {
         if self.held.len() == 0 {
             return;
@@ -83,14 +82,14 @@ impl PendingPops {
         woken.into_iter().for_each(|pop| pop_service.submit(pop));
     }
 
-    /// The same for a light queue. Only the tag is looked at: a pop that finds nothing waits again.
+    /// Like [`Self::arrived`], for a light queue. Only the tag is checked: a pop that finds nothing waits again.
     pub(crate) fn light_arrived(&self, arrival: &LightArrival<'_>) {
         if self.held.len() == 0 {
             return;
         }
         let selects = |filter: &SubscriptionFilter| filter.matches_tags(arrival.tags_code);
         let interest = |pop: &PopRequest| match wake_interest(pop) {
-            // It may not want the message, so the next pop is woken as well.
+            // Its filter may reject the message, so wake the next pop as well.
             WakeInterest::Take if pop.filter.reads_messages() => WakeInterest::Read,
             interest => interest,
         };
@@ -106,7 +105,8 @@ impl PendingPops {
         self.wake_by(|held, woken| held.wake(topic, group, |_| true, interest, woken));
     }
 
-    /// Wakes a pop that wants a message which `from` has left to other members. It does not count as a wake-up, or `from` would never rest.
+    /// Wakes a pop that matches a message which `from` left to other members. Does not increment `wakes`, or `from`
+    /// would spin.
     pub(super) fn wake_other_member(&self, from: &PopRequest, queue: u32, record: &[u8]) {
         let selects = |filter: &SubscriptionFilter| *filter != *from.filter && filter.matches_message(record);
         let interest = |pop: &PopRequest| {
@@ -165,7 +165,7 @@ impl PendingPops {
         self.run(self.held.change(|held| held.take_all()));
     }
 
-    /// Answers all pops, and holds none from now on: the broker stops.
+    /// Responds to all pops and refuses new ones, for shutdown.
     pub(crate) fn close(&self) {
         self.run(self.held.close());
     }
@@ -181,7 +181,7 @@ impl PendingPops {
     }
 }
 
-/// What a pop does with a message that it wants.
+/// What a pop does with a message that its filter matches.
 fn wake_interest(pop: &PopRequest) -> WakeInterest {
     match (pop.is_cancelled(), pop.takes_messages()) {
         (true, _) => WakeInterest::Ignore,

@@ -7,14 +7,13 @@ use progress::LeaseOwner;
 
 use super::tag_set::TagSet;
 
-/// The result of a pop.
 #[derive(Debug)]
 pub(crate) enum PopResult {
     Messages(PopDelivery),
     /// There are messages, and the request takes none.
     Available,
     Empty,
-    /// Its attempt id has had its delivery.
+    /// The delivery for this attempt id is already finished.
     AttemptFinished,
     /// Too many pops wait already.
     Full,
@@ -51,7 +50,7 @@ impl PopDelivery {
         self.counts.push(count);
     }
 
-    /// Leaves the redeliveries with other tags out of the response. They stay open, for the member that wanted them.
+    /// Omits redeliveries with other tags from the response. They stay unacked, for the member that matches them.
     pub(super) fn withhold_others(&mut self, tags: &TagSet) {
         if tags.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! The receives of push consumers behind nginx, whose endpoint cannot learn whether a response has arrived (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Tracks the receives of push consumers behind nginx, where the endpoint cannot tell whether a response arrived
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,21 +11,21 @@ use super::delivery_owner::InFlightState;
 
 /// In a pop: its receive's assignment, number, and age in milliseconds. Endpoints and leaders share no clock.
 const RECEIVE: &str = "receive";
-/// In its response: the consumer has given the receive up, so the delivery must not be confirmed.
+/// In a pop's response: the consumer has abandoned the receive, so the delivery must not be confirmed.
 pub(crate) const SUPERSEDED: &str = "superseded";
 
 /// A receive as its endpoint knows it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProxiedCall {
-    /// Stands for the queue that the call names.
+    /// Identifies the queue that the call names.
     pub(crate) assignment: u64,
-    /// A random one.
+    /// A random id.
     pub(crate) number: u64,
     pub(crate) started_at: Instant,
 }
 
 impl ProxiedCall {
-    /// Names the receive in one of its pops.
+    /// Tags a pop with the receive that it serves.
     pub(crate) fn annotate(&self, pop: RemotingCommand, now: Instant) -> RemotingCommand {
         let age_ms = now.saturating_duration_since(self.started_at).as_millis();
         pop.with_ext(RECEIVE, &format!("{} {} {age_ms}", self.assignment, self.number))
@@ -37,7 +38,7 @@ impl ProxiedCall {
     }
 }
 
-/// The same at a leader.
+/// A proxied receive as the leader tracks it.
 #[derive(Debug)]
 pub(crate) struct ProxiedReceive {
     in_flight: Arc<InFlightState>,
@@ -45,7 +46,7 @@ pub(crate) struct ProxiedReceive {
 }
 
 impl ProxiedReceive {
-    /// Notes the receive of a pop of this group, topic and client; `None` if the pop names none.
+    /// Registers a pop's receive; `None` if the pop names none.
     pub(crate) fn register(
         in_flight: &Arc<InFlightState>,
         pop: &RemotingCommand,

@@ -19,7 +19,7 @@ pub(super) struct LiveQueueState {
     pub(super) is_detached: bool,
     /// Whether a pop reads the next messages of an ordered group, or the group's offset is being reset.
     pub(super) is_claimed: bool,
-    /// Whether the change that resets the group's offset is on its way to the log.
+    /// Whether a reset of the group's offset is in flight.
     pub(super) is_resetting: bool,
     /// When the table checks the queue for a message that becomes visible.
     pub(super) alarm_ms: i64,
@@ -36,18 +36,19 @@ pub(super) struct LiveQueueState {
     /// The filter of the last pop, for tools.
     pub(super) filter: Option<Arc<SubscriptionFilter>>,
     pub(super) pause: Option<RetentionPause>,
-    /// Its open messages in the budget, once they were counted.
+    /// This queue's share of the unacked message budget, once counted.
     pub(super) charge: Option<BudgetCharge>,
 }
 
-/// Retention is about to delete the messages before an offset. A group that has not passed them gets nothing meanwhile.
+/// Retention is about to delete the messages before an offset. A group that has not consumed them gets nothing
+/// meanwhile.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RetentionPause {
     pub(super) before_offset: u64,
     pub(super) until: Instant,
 }
 
-/// A queue of a group. Pops, answers and the table share it.
+/// A group's queue, shared by pops, acks and the table.
 #[derive(Debug)]
 pub(super) struct PopQueue {
     pub(super) name: GroupQueue,

@@ -1,10 +1,10 @@
-//! The fields of a pop's answer from which a remoting consumer builds its receipt handles (`POP_CK`).
+//! The fields of a pop's response from which a remoting consumer builds its receipt handles (`POP_CK`).
 
 use std::fmt::Write;
 
 use super::pop_result::PopDelivery;
 
-/// Each has an entry for each queue.
+/// Each field has one entry per queue.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ReceiptFields {
     /// For each queue the first offset.
@@ -19,7 +19,6 @@ pub(super) struct ReceiptFields {
 const NORMAL_TOPIC: char = '0';
 
 impl ReceiptFields {
-    /// The fields for these messages.
     pub(super) fn from_delivery(delivered: &PopDelivery) -> Self {
         let mut receipts = Self::default();
         let mut counts = delivered.counts.iter().copied();

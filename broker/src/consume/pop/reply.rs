@@ -1,4 +1,4 @@
-//! The answers to POP_MESSAGE and NOTIFICATION.
+//! The responses to POP_MESSAGE and NOTIFICATION.
 
 use progress::revive_queue;
 use protocol::header::{NotificationResponseHeader, PopMessageResponseHeader};
@@ -11,7 +11,7 @@ use crate::error::BrokerError;
 use crate::log::LogError;
 use crate::request::{Caller, Reply, Request, Responder, signed, success};
 
-/// The way back to the client of a request. `encode` makes the answer for its code.
+/// Wraps a request's reply. `encode` builds the response for its request code.
 pub(super) fn responder(
     request: Request,
     mut reply: Reply,
@@ -25,7 +25,6 @@ pub(super) fn responder(
     })
 }
 
-/// Answers POP_MESSAGE.
 pub(super) fn respond_pop(
     reply: Reply,
     result: Result<PopResult, BrokerError>,
@@ -64,19 +63,19 @@ pub(super) fn respond_pop(
     }
 }
 
-/// The answer to a late copy of a receive.
+/// The response to a late duplicate of a receive.
 pub(crate) fn attempt_finished() -> RemotingCommand {
     RemotingCommand::response(ResponseCode::PollingTimeout).with_ext(trireme_fields::ATTEMPT_FINISHED, "true")
 }
 
-/// Answers NOTIFICATION, which only asks whether a pop would find something.
+/// Responds to NOTIFICATION, which only asks whether a pop would find messages.
 pub(super) fn respond_notification(reply: Reply, result: Result<PopResult, BrokerError>) {
     let header = match result {
         Ok(popped) => NotificationResponseHeader {
             has_msg: matches!(popped, PopResult::Messages(_) | PopResult::Available),
             polling_full: matches!(popped, PopResult::Full),
         },
-        // The client asks again, and then reaches the current leader.
+        // The client retries, and then reaches the current leader.
         Err(BrokerError::Log(LogError::NotLeader { .. } | LogError::FenceTimeout)) => {
             NotificationResponseHeader::default()
         }

@@ -107,8 +107,8 @@ fn record_filter(pop_service: &PopService, request: &Request, header: &PopMessag
     }
 }
 
-/// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
-/// messages only shows those of another pop with its attempt id, which may have reached the client.
+/// The requests that make the messages of an undelivered response visible again, without counting an attempt. A pop for
+/// 0 messages is exempt: it only replays another pop's delivery, which may have reached the client.
 pub(crate) fn undo(request: &Request, response: &RemotingCommand) -> Vec<RemotingCommand> {
     let header = request.header::<PopMessageRequestHeader>().ok().filter(|header| header.max_msg_nums > 0);
     let (Some(header), Ok(popped)) = (header, response.header::<PopMessageResponseHeader>()) else {
@@ -152,7 +152,7 @@ fn notify(pop_service: &Arc<PopService>, request: Request, reply: Reply) {
         attempt_id: header.attempt_id,
         ..PopMessageRequestHeader::default()
     };
-    // A consumer that is too busy to pop keeps its filter in force this way. Source of the fields: RocketMQ 5.5.1
+    // This keeps the filter of a consumer that is too busy to pop in effect. Source of the fields: RocketMQ 5.5.1
     // `NotificationRequestHeader`.
     let field = |name| request.command.ext_fields.get(name).map(Into::into);
     if let Some(exp) = field("exp")
@@ -192,7 +192,7 @@ fn acknowledge_batch(pop_service: &Arc<PopService>, request: Request, reply: Rep
     }
 }
 
-/// A batch of acknowledgements. The client gets its answer after the last of them.
+/// Responds to a batch of acks when dropped, after the last of them.
 struct BatchReplyGuard(Mutex<Option<Reply>>);
 
 impl Drop for BatchReplyGuard {

@@ -1,9 +1,11 @@
-//! Redelivers what POP consumers had not acknowledged at the RocketMQ broker that wrote this store (docs/design/consumers.md#stores-from-rocketmq).
+//! Redelivers what POP consumers had not acknowledged at the RocketMQ broker that wrote this store
+//! (docs/design/consumers.md#stores-from-rocketmq).
 //!
-//! RocketMQ advances a group's offset at delivery. It keeps the open messages in its revive log, and copies of them in retry
-//! topics. The leader consumes both from RocketMQ's offsets on, and reopens each such message where it is stored.
+//! RocketMQ advances a group's offset at delivery. It records unacked messages in its revive log, and copies them to
+//! retry topics. The leader consumes both from RocketMQ's offsets, and *reopens* each such message: marks it unacked
+//! where it is stored.
 //!
-//! Always true: an offset in these topics advances only after the messages before it are durably open again.
+//! Invariant: an offset in these topics advances only after the messages before it are durably reopened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +38,7 @@ const RETRIES_MAX: u64 = 4_096;
 const ORPHAN_BYTES_MAX: usize = 16 << 20;
 /// The most messages of one read, and the most that are compared with a retry message.
 const READ_MAX: usize = 32;
-/// The pause while records are left or another broker leads, and the pause otherwise.
+/// The interval while records remain or another broker leads, and the idle interval.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -48,7 +50,7 @@ struct Reviver {
     delivered_before_ms: Box<dyn Fn() -> i64 + Send + Sync>,
 }
 
-/// What a part of the revive log or of a retry topic says.
+/// The work derived from one batch of the revive log or of a retry topic.
 #[derive(Debug, Default)]
 struct ReviveStep {
     /// The offsets to reopen.
@@ -60,7 +62,7 @@ struct ReviveStep {
     is_full: bool,
 }
 
-/// Starts the task.
+/// Spawns the task that redelivers messages popped at RocketMQ.
 pub(crate) fn start_reviver(
     tasks: &Tasks,
     pop_service: &Arc<PopService>,
@@ -104,7 +106,7 @@ impl Reviver {
         pause
     }
 
-    /// The queues that have records left, each with the group whose offset counts there.
+    /// The queues with unprocessed records, each with the group whose offset tracks it.
     fn sources(&self) -> Vec<GroupQueue> {
         let (store, mut sources) = (&self.writer.store, Vec::new());
         for topic in store.topics() {
@@ -125,11 +127,11 @@ impl Reviver {
         sources
     }
 
-    /// The groups that pop, and whose POP retry topic has this name. A group that pulls now, or pops in order, must not be moved
-    /// back.
+    /// The popping groups whose POP retry topic has this name. A group that has switched to pulls or ordered pops must
+    /// not be rewound.
     ///
-    /// `%RETRY%a_b_c` may belong to `a` or `a_b`, or to a group `a_b_c` that pulls. RocketMQ gives the owner an offset in it, but may
-    /// have stopped before it saved that.
+    /// `%RETRY%a_b_c` may belong to `a` or `a_b`, or to a pulling group `a_b_c`. RocketMQ gives the owner an offset in
+    /// it, but may have stopped before persisting that.
     fn groups_of_retry_topic<'a>(&self, name: &'a str) -> Vec<&'a str> {
         let parts = &self.pop_service.parts;
         let Some(rest) = name.strip_prefix(topic::RETRY_PREFIX) else { return Vec::new() };
@@ -170,7 +172,7 @@ impl Reviver {
         };
         to_reopen.retain(|name, _| exists(name));
         orphans.retain(|(name, _)| exists(name));
-        // This comes first, because a step that is repeated stores its copies again.
+        // Check first, because a retried step would store its copies again.
         to_reopen
             .keys()
             .chain(orphans.iter().map(|(name, _)| name))
@@ -248,7 +250,7 @@ impl Reviver {
         Ok(ReviveStep { commit_offset: (decided > from).then(|| decided - 1), ..step })
     }
 
-    /// Passes the records at these offsets to `found`. Returns the offset after the last one that the queue has.
+    /// Passes the records at these offsets to `visit`. Returns the offset after the last one that the queue has.
     fn for_each_record(
         &self,
         name: &GroupQueue,
@@ -343,8 +345,8 @@ impl Reviver {
         Ok(await_append(|done| self.writer.append_message(&copy, false, done)).await?.queue_offset)
     }
 
-    /// Makes these messages open, unless their topic or group is deleted or an operator is resetting the group. Returns the
-    /// changes that tell the next leader.
+    /// Marks these messages as unacked, unless their topic or group is deleted or the group is being reset. Returns the
+    /// changes to replicate.
     fn reopen(&self, name: &GroupQueue, offsets: &BTreeSet<u64>) -> Result<Vec<Change>, BrokerError> {
         let (parts, GroupQueue { group, topic, queue: id }) = (&self.pop_service.parts, name);
         let stored = offsets.range(parts.store.min_offset(topic, *id)..);
@@ -383,7 +385,8 @@ impl Reviver {
     }
 }
 
-/// The places of popped messages. Where RocketMQ assigned offsets twice, its offset may stand for several, and all are redelivered.
+/// Maps popped messages to logical offsets. Where RocketMQ assigned an offset twice, all candidates are returned for
+/// redelivery.
 pub(crate) fn logical_offsets(
     store: &MessageStore,
     popped: impl Iterator<Item = (GroupQueue, u64, i64)>,

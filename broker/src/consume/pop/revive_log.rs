@@ -1,7 +1,9 @@
-//! RocketMQ's revive log, in which it records each pop as a checkpoint, and each acknowledgement. Pure: time is an argument.
+//! Parses RocketMQ's revive log, which has a checkpoint for each pop and a record for each ack. No I/O.
 //!
-//! Its timers append a checkpoint one second before the invisible time ends, and the acknowledgements when it ends. Always true:
-//! a message counts as acknowledged only if a record says so. A checkpoint that is decided too early costs a duplicate.
+//! RocketMQ's timers append a checkpoint one second before the invisible time ends, and the acks when it ends.
+//!
+//! Invariant: a message counts as acked only if a record says so. Deciding a checkpoint too early causes a duplicate.
+//!
 //! Source: RocketMQ 5.3.3 `PopReviveService`, `PopCheckPoint`, `AckMsg`, `BatchAckMsg`.
 
 use std::collections::HashSet;
@@ -45,12 +47,12 @@ struct ReviveRecord {
     acknowledged_in_batch: Vec<u64>,
 }
 
-/// Names one pop in one queue: the queue, the offset at which it began, and its time.
+/// Identifies a pop in one queue: the queue, start offset and pop time.
 type PopKey = (GroupQueue, u64, i64);
 
 #[derive(Debug)]
 struct Checkpoint {
-    /// Its offset in the revive log.
+    /// The checkpoint's offset in the revive log.
     at: u64,
     pop: PopKey,
     offsets: Vec<u64>,
@@ -100,8 +102,8 @@ impl ReviveWindow {
         Ok(())
     }
 
-    /// The offset of the first checkpoint whose acknowledgements may still follow. `ended_ms` is the time, if the window reaches
-    /// the end of the queue.
+    /// The offset of the first checkpoint whose acks may still follow. `ended_ms` is the current time, if the window
+    /// reaches the queue's end.
     pub(super) fn first_undecided(&self, ended_ms: Option<i64>) -> Option<u64> {
         let is_decided = |checkpoint: &Checkpoint| {
             let is_after = |ms: i64, before: i64| ms.saturating_sub(before) >= ACK_TIMEOUT_MS;

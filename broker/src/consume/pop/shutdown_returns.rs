@@ -1,12 +1,14 @@
-//! Decides whether a message that a push consumer holds at its shutdown has used an attempt (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Decides whether a message that a push consumer holds at shutdown uses up an attempt
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
-//! Most such messages were only fetched ahead. But a message that hangs its listener is returned at every restart, and must become
-//! a dead letter in the end. No client reports what its listener has seen, so two facts stand in for that:
+//! Most such messages were only prefetched. But a message that hangs its listener is returned at every restart, and
+//! must eventually be dead-lettered. Clients do not report what their listener has seen, so two heuristics apply:
 //!
-//! - A consumer processes a queue in the order of delivery. Only its oldest message of each queue can have held up the others.
-//! - A rolling restart may pass a message through many consumers, but all of them ran before the first one shut down.
+//! - A consumer processes a queue in delivery order, so only its oldest message per queue can have hung.
+//! - A rolling restart may pass a message through many consumers, but all of them were running before the first shut
+//!   down. That counts as one restart.
 //!
-//! Always true: what this table forgets can only make a return free.
+//! Invariant: evicting an entry can only make a return count as no attempt.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,11 +19,11 @@ use protocol::Text;
 
 use super::delivery_owner::DeliveredMessage;
 
-/// The restarts after which a message comes again as the same attempt.
+/// How many restarts a message survives without using up an attempt.
 const FREE_RESTARTS: u32 = 3;
-/// A message's restarts are forgotten after this time without another one.
+/// A message's restart count expires after this time without another restart.
 const RESTARTS_TTL: Duration = Duration::from_secs(24 * 60 * 60);
-/// A consumer is forgotten after this time without a heartbeat.
+/// A consumer's entry expires after this time without a heartbeat.
 const CONSUMER_TTL: Duration = Duration::from_secs(120);
 /// The most consumers, and the most messages.
 const ENTRIES_MAX: usize = 100_000;
@@ -33,7 +35,7 @@ pub(super) struct ShutdownReturns {
     messages: HashMap<u64, Restarts>,
 }
 
-/// When the leader has heard of a consumer.
+/// When the leader first and last saw a consumer.
 #[derive(Debug, Clone, Copy)]
 struct SeenTimes {
     first_at: Instant,
@@ -48,7 +50,7 @@ struct Restarts {
 }
 
 impl ShutdownReturns {
-    /// Notes that a consumer runs, and returns since when it is known.
+    /// Records that a consumer is running, and returns when it was first seen.
     pub(super) fn touch(&mut self, group: &str, owner: LeaseOwner, now: Instant) -> Instant {
         let mut hasher = DefaultHasher::new();
         (group, owner).hash(&mut hasher);
@@ -60,7 +62,7 @@ impl ShutdownReturns {
         seen.first_at
     }
 
-    /// The answers for the messages of a consumer that has run since `started_at`, and shuts down.
+    /// The ack action for each message of a consumer that has run since `started_at` and is shutting down.
     pub(super) fn release(
         &mut self,
         group: &Text,
@@ -86,13 +88,13 @@ impl ShutdownReturns {
         actions
     }
 
-    /// Forgets silent consumers, and messages that are no longer returned.
+    /// Evicts idle consumers, and messages that are no longer returned.
     pub(super) fn expire(&mut self, now: Instant) {
         self.consumers.retain(|_, seen| now < seen.last_at + CONSUMER_TTL);
         self.messages.retain(|_, restarts| now < restarts.last_at + RESTARTS_TTL);
     }
 
-    /// Returns the restarts of a message. A consumer that already ran at the last one belongs to that one.
+    /// Counts and returns a message's restarts. A consumer that was already running at the last restart adds none.
     fn count_restart(&mut self, key: u64, started_at: Instant, now: Instant) -> u32 {
         if self.messages.len() >= ENTRIES_MAX {
             self.messages.clear();

@@ -1,4 +1,4 @@
-//! The tags that a consumer wants, by their text. A queue has only their hashes.
+//! A consumer's tags, matched by text. A consume queue has only their hashes.
 
 use protocol::message::MessageView;
 use protocol::tags::TagExpression;
@@ -14,7 +14,7 @@ impl From<TagExpression> for TagSet {
 }
 
 impl TagSet {
-    /// Those of an expression. One that is missing or malformed names none.
+    /// Parses a tag expression. A missing or malformed one matches everything.
     pub(crate) fn parse(expression: Option<&str>) -> Self {
         expression.and_then(|text| TagExpression::parse(text).ok()).map(Self::from).unwrap_or_default()
     }
@@ -24,7 +24,7 @@ impl TagSet {
         self.0.is_empty()
     }
 
-    /// Whether a record has one of them. One that cannot be read is not skipped.
+    /// Whether a record has one of the tags. An unparsable record matches.
     pub(crate) fn matches(&self, record: &[u8]) -> bool {
         let contains = |tag: &str| self.0.binary_search_by(|one| one.as_str().cmp(tag)).is_ok();
         let is_other = |message: MessageView<'_>| !message.tags().is_some_and(contains);

@@ -1,7 +1,7 @@
-//! Delays the responses to consumers that replay a backlog, by the budget of the process for bulk reads (docs/adr/0009).
+//! Throttles responses to consumers that read a backlog, using the process's bulk read budget (docs/adr/0009).
 //!
-//! Always true: a consumer near the end of its queue is not delayed, and no response is delayed until its client gives up. A classic
-//! broker delays nothing.
+//! Invariant: a consumer near the end of its queue is never delayed, and no delay reaches the client's timeout. A
+//! classic broker delays nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,16 +26,16 @@ const WAIT_LIMIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_LIMIT_MAX: Duration = Duration::from_secs(8);
 /// How often a delayed response checks whether its client has left, or the leader has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A consumer group counts as slowed when its delays add up to the first time, until it has had none for the second.
+/// A consumer group counts as slowed once its delays total this threshold, until it has had none for [`SLOWED_TTL`].
 const SLOWED_THRESHOLD: Duration = Duration::from_secs(1);
 const SLOWED_TTL: Duration = Duration::from_secs(30);
 /// The most consumer groups whose delays are remembered.
 const GROUPS_MAX: usize = 1_000;
 
-/// What a response has of one queue.
+/// One queue's part of a response.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueRead<'a> {
-    /// Begins with its first message.
+    /// Bytes that start with the first message.
     pub(crate) first: &'a [u8],
     pub(crate) bytes: usize,
     /// The number of offsets that it covers, with those that a filter has left out.
@@ -108,8 +108,8 @@ impl BacklogReadThrottle {
             && MessageView::iter(read.first).next().is_some_and(|first| first.is_ok_and(is_old))
     }
 
-    /// The longest delay with which a response of so many offsets still shrinks its backlog: two thirds of the time in which the queue
-    /// has last grown by as many. An operator's fixed rate has no such exception.
+    /// The longest delay at which a response covering `offsets` still shrinks its backlog: two thirds of the time that
+    /// the queue last took to grow by as many. `None` under an operator's fixed rate.
     pub(crate) fn delay_max(
         &self,
         store: &MessageStore,
@@ -126,7 +126,8 @@ impl BacklogReadThrottle {
         Some(Duration::from_millis(self.runtime.unix_ms().abs_diff(stored_ms)) * 2 / 3)
     }
 
-    /// Waits for the turn of a response. A client that leaves takes nothing from the budget, and a leader that stops is not held up.
+    /// Waits for a response's share of the budget. Returns early, using none, if the client leaves or the leadership
+    /// changes.
     pub(crate) async fn wait(&self, group: &str, response: ThrottledResponse) {
         let started = self.runtime.now();
         let time_left = response.deadline.map_or(Duration::ZERO, |deadline| deadline - started);
@@ -156,7 +157,7 @@ impl BacklogReadThrottle {
         }
     }
 
-    /// Waits for the turn of a part of a backup.
+    /// Waits for the budget for one chunk of a backup.
     pub(crate) async fn wait_for_backup(&self) {
         self.budget.acquire(diagnostics::BULK_READ_BYTES, WAIT_LIMIT_MIN).await;
     }

@@ -27,7 +27,7 @@ const HOLD_MAX: Duration = Duration::from_secs(120);
 pub(crate) static MATCH_ALL: LazyLock<Arc<SubscriptionFilter>> =
     LazyLock::new(|| Arc::new(SubscriptionFilter::All));
 
-/// A pull that was refused, with the way back to its client.
+/// A refused pull's error and responder.
 type RefusedPull = (BrokerError, Responder<PullResult>);
 
 /// The objects that the header names.
@@ -40,7 +40,6 @@ struct CheckedHeader {
 }
 
 impl PullService {
-    /// Checks one pull.
     pub(crate) fn check(
         &self,
         header: &PullMessageRequestHeader,
@@ -139,9 +138,10 @@ impl PullService {
         mixed
     }
 
-    /// The filter for a retry topic, to which clients subscribe without one. With `filterSupportRetry` a message is delivered
-    /// again only if its group still wants it. Source: RocketMQ `ExpressionForRetryMessageFilter`, which never gets so far: it
-    /// looks for an expression in the subscription to the retry topic itself, and no client sends one.
+    /// The filter for a retry topic, to which clients subscribe without one. With `filterSupportRetry`, a message is
+    /// redelivered only if it still matches the group's filter. Source: RocketMQ `ExpressionForRetryMessageFilter`,
+    /// which never takes effect: it expects an expression in the retry topic's own subscription, and no client sends
+    /// one.
     fn filter_for_retry_topic(
         &self,
         topic: &Topic,

@@ -19,9 +19,9 @@ pub(crate) fn response_code(status: GetStatus, offset: i64) -> ResponseCode {
     }
 }
 
-/// A slave's code for an offset that it does not have. The master may have it, so the consumer asks there at once, as in RocketMQ.
-/// While the master is away, new messages can only arrive here, and the pull waits for them. RocketMQ answers 20 in that case too,
-/// which makes consumers repeat the pull as fast as they can.
+/// A slave's code for an offset that it does not have. The master may have it, so the consumer retries there
+/// immediately, as in RocketMQ. While the master is down, the pull waits here instead. RocketMQ responds with 20 then
+/// too, which makes consumers busy-loop.
 pub(crate) fn code_on_slave(status: GetStatus, is_master_connected: bool) -> ResponseCode {
     if status == GetStatus::OffsetTooSmall || is_master_connected {
         ResponseCode::PullRetryImmediately

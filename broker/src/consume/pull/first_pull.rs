@@ -1,8 +1,8 @@
-//! What counts as beginning for a consumer that pulls (docs/design/consumers.md#initial-offsets): its first pull of a queue. Clients commit
-//! nothing in a queue that stays idle during a short run.
+//! Sets a pull group's initial offset, at its first pull of a queue (docs/design/consumers.md#initial-offsets). A
+//! commit may never come: clients commit nothing in a queue that stays idle during a short run.
 //!
-//! Always true: the recorded offset replaces no other one, and is no later than where the group would begin without it. A consumer
-//! that does not rely on its group's offset gets none, because that would be a lag without an end.
+//! Invariant: the recorded offset replaces no other, and is no later than where the group would start without it. A
+//! consumer that does not rely on its group's offset gets none, because that would show as permanent lag.
 
 use protocol::body::MessageModel;
 
@@ -14,11 +14,11 @@ use crate::metadata::initial_offset::{StartFrom, is_fresh_queue};
 use crate::request::signed;
 
 impl PullService {
-    /// Called at a leader for each pull, before its commit is noted.
+    /// Called on a leader for each pull, before its commit is buffered.
     pub(crate) fn record_first_offset(&self, pull: &PullRequest) {
         let QueueConsumer { group, topic, queue, .. } = pull.consumer();
         let PullServiceParts { offsets, store, clients, initial_offsets, .. } = &self.parts;
-        // A group begins a light queue at its first message anyway.
+        // A group starts a light queue at its first message anyway.
         if offsets.newest(group, topic, queue).is_some() || pull.topic.is_light() || is_system_group(group) {
             return;
         }
@@ -50,8 +50,8 @@ impl PullService {
         }
     }
 
-    /// Where a push consumer has begun that has asked a slave, an earlier leader or an earlier process. It may have prefetched messages
-    /// since, so the pull's offset counts only if the group would otherwise begin at the end.
+    /// Infers where a push consumer started if it queried a slave, an earlier leader or an earlier process. It may have
+    /// prefetched since, so the pull's offset counts only if the group would otherwise start at the end.
     fn infer_initial_offset(&self, pull: &PullRequest, settings: ConsumerSettings) -> Option<i64> {
         if is_fresh_queue(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
             return Some(0);

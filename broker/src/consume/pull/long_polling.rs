@@ -1,7 +1,7 @@
-//! Wakes waiting pulls when the store makes new messages visible.
+//! Wakes held pulls when the store makes new messages visible.
 //!
-//! Always true: a pull that is woken, expired or taken back runs exactly once more. The store's threads run only a few woken pulls
-//! themselves, because a switch to another thread costs more than the read; all further ones run on the reader threads.
+//! Invariant: a pull that is woken, expired or taken back runs exactly once more. The store's threads run the first few
+//! woken pulls inline, because a thread switch costs more than the read. The rest run on the reader threads.
 
 use std::sync::atomic::{Ordering::SeqCst, fence};
 use std::sync::{Arc, OnceLock, Weak};
@@ -32,7 +32,6 @@ pub(crate) struct LongPolling {
 }
 
 impl LongPolling {
-    /// An empty table for at most `limit` pulls.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             held: HeldRequests::new(limit, Activity::default()),
@@ -60,7 +59,6 @@ impl LongPolling {
         );
     }
 
-    /// The number of waiting pulls.
     pub(crate) fn len(&self) -> usize {
         self.held.len()
     }
@@ -119,7 +117,7 @@ impl Feature for LongPolling {
 /// Called by `Arrivals` before all features that follow the log.
 impl ArrivalListener for LongPolling {
     fn on_arrival(&self, arrival: &Arrival<'_>) {
-        // Answers to everything that arrived together are sent by this thread, without waking each connection's task.
+        // This thread sends the responses for the whole batch, without waking each connection's task.
         write_batching::begin();
         // The queue's new end is visible before this, and a pull checks that end once more after it is held.
         // So a zero here misses no pull.

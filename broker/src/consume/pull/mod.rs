@@ -1,8 +1,9 @@
-//! Serves pulls, from the queue to the client's answer.
+//! Serves pulls, from the queue read to the response. `long_polling` holds the pulls that wait.
 //!
-//! Always true: every pull that passed its checks is answered once, with all four offsets, at its deadline at the latest. A
-//! consumer's offset is noted when its pull arrives, not when it is woken. A read that may wait for the disk runs on a reader
-//! thread. `long_polling` keeps the pulls that wait.
+//! Invariants:
+//! - A valid pull gets one response, with all four offsets, at its deadline at the latest.
+//! - A consumer's offset is buffered when its pull arrives, not when it is woken.
+//! - A read that may wait for the disk runs on a reader thread.
 
 mod backlog_throttle;
 mod check;
@@ -49,14 +50,14 @@ use response::PullResult;
 
 /// A pull this many messages before its queue's end may need pages that are no longer in memory.
 const COLD_LAG_MESSAGES: u64 = 8_192;
-/// So may a pull this many bytes before the log's end.
+/// A pull this many bytes before the log's end may also need the disk.
 const COLD_LAG_BYTES: u64 = 128 << 20;
 /// The longest wait of a pull at a slave whose queue ends before the requested offset.
 const HOLD_BEYOND_END_MAX: Duration = Duration::from_secs(1);
-/// The longest wait of a pull before a message for another member. Nothing wakes it when that member leaves.
+/// The longest wait of a pull that is blocked by another member's message. Nothing wakes it when that member leaves.
 const HOLD_BLOCKED_MAX: Duration = Duration::from_secs(1);
 
-/// What pulling needs.
+/// The dependencies of [`PullService`].
 #[derive(Debug)]
 pub(crate) struct PullServiceParts {
     pub(crate) topics: Arc<TopicTable>,
@@ -82,7 +83,8 @@ pub(crate) struct PullServiceParts {
 #[derive(Debug)]
 pub(crate) struct PullService {
     pub(crate) parts: PullServiceParts,
-    /// Clients that are being asked for their subscriptions, by address: the clients of a follower share its connection.
+    /// One lock per client whose subscriptions are being fetched. Keyed by address, because a follower's clients share
+    /// its connection.
     subscription_fetches: Mutex<HashMap<SocketAddr, Arc<tokio::sync::Mutex<()>>>>,
     pub(crate) filter_memory: FilterMemory,
 }
@@ -90,32 +92,29 @@ pub(crate) struct PullService {
 /// A pull that passed its checks, with everything that is needed to run it now or later.
 #[derive(Debug)]
 pub(crate) struct PullRequest {
-    /// The way back to the client.
     pub(crate) reply: Responder<PullResult>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) queue: u32,
     pub(crate) group: Arc<Group>,
     /// The first requested offset, as the client sent it.
     pub(crate) offset: i64,
-    /// The most messages.
     pub(crate) count_max: usize,
-    /// The most bytes.
     pub(crate) bytes_max: Option<usize>,
-    /// The filter.
     pub(crate) filter: Arc<SubscriptionFilter>,
     /// The memory of a long filter expression that the pull carries.
     pub(crate) _filter_permit: Option<FilterMemoryPermit>,
     /// The subscription whose counters include this pull.
     pub(crate) subscription: Option<Arc<Subscription>>,
-    /// The offset to note for the group, if the request carries one.
+    /// The offset to commit for the group, if the request carries one.
     pub(crate) commit: Option<i64>,
     /// Until when the client waits for a message; `None` if it does not wait.
     pub(crate) hold_until: Option<Instant>,
-    /// Whether everything is applied here that another replica may have shown before this pull arrived.
+    /// Whether this replica has applied everything that another may have exposed before this pull arrived.
     pub(crate) is_fenced: bool,
     /// Whether its next message is for a member with another filter, so that new messages are of no use to it.
     pub(crate) is_blocked: bool,
-    /// Where its light queue began in the log when it arrived. A lite topic may expire and begin again while the pull waits.
+    /// The log position of its light queue's start when the pull arrived. A lite topic may expire and be recreated
+    /// while it waits.
     pub(crate) light_first_position: Option<u64>,
     /// How often it has waited for the object store.
     pub(crate) downloads: u8,
@@ -182,8 +181,8 @@ impl PullService {
         }
     }
 
-    /// The client knows of a newer subscription than its heartbeats have reported. It would be refused until the next heartbeat,
-    /// which may take 30 s, so the broker asks it, once for all of its waiting pulls. A replica that starts first waits for its peers'
+    /// Fetches a client's subscriptions, once for all its waiting pulls, when they are newer than its last heartbeat.
+    /// Otherwise the pulls would be refused for up to 30 s. A starting replica first waits for its peers'
     /// subscriptions.
     async fn fetch_subscriptions_and_start(
         self: Arc<Self>,
@@ -211,8 +210,9 @@ impl PullService {
         }
     }
 
-    /// Whether a pull finds a committed message here, and needs nothing of the leader: a new group, its first offset, a subscription,
-    /// a reset, its record of what differing filters skip, or after a loss that of how far each connection has read.
+    /// Whether a follower can serve a pull: it has a committed message at that offset, and needs nothing from the
+    /// leader. The leader handles new groups, initial offsets, missing subscriptions, resets, skips by differing
+    /// filters, and read tracking after a data loss.
     pub(crate) fn can_serve_locally(&self, header: &PullMessageRequestHeader, caller: &Caller) -> bool {
         let (Ok(queue), Ok(offset)) = (u32::try_from(header.queue_id), u64::try_from(header.queue_offset))
         else {
@@ -244,9 +244,10 @@ impl PullService {
             )
     }
 
-    /// The first run of a pull: notes its offset, answers with a reset if one waits, otherwise reads.
+    /// The first run of a pull: responds with a pending reset, or else buffers its commit and reads.
     fn start(self: &Arc<Self>, pull: PullRequest) {
         let parts = &self.parts;
+        // Only a leader with a valid lease checks, resets and commits offsets. Other replicas just read.
         if parts.log.has_lease() {
             let (group, topic, queue) = (&pull.group.config.group_name, pull.topic.name(), pull.queue);
             match self.provenance(pull.consumer(), pull.offset, pull.commit.is_some()) {
@@ -290,7 +291,8 @@ impl PullService {
         if self.is_cold_read(&pull) { self.run_on_reader(pull, Self::run) } else { self.run(pull) }
     }
 
-    /// Only the pull of a push consumer `commits`. It may arrive before the heartbeat.
+    /// Checks whether an offset may predate a data loss. `commits` identifies a push consumer, whose pull may arrive
+    /// before its heartbeat.
     fn provenance(
         &self,
         consumer: QueueConsumer<'_>,
@@ -305,7 +307,7 @@ impl PullService {
         offsets.provenance(store, consumer, membership, offset)
     }
 
-    /// Starts a consumer's first pull of a queue since a loss or a reset again, once the log has recorded it.
+    /// Proposes the change that records a consumer's first pull after a data loss or reset, then restarts the pull.
     fn propose_and_restart(self: &Arc<Self>, change: Change, pull: PullRequest) {
         let this = Arc::clone(self);
         let done = Box::new(move |outcome: Result<(), LogError>| match outcome {
@@ -315,13 +317,13 @@ impl PullService {
         self.parts.log.propose(&[change], done);
     }
 
-    /// Runs a pull that was woken or has expired. It is answered now, whatever the read finds.
+    /// Runs a pull that was woken or has expired. It gets its response now, whatever the read finds.
     pub(crate) fn run_woken(self: &Arc<Self>, mut pull: PullRequest) {
         pull.hold_until = None;
         self.run(pull);
     }
 
-    /// Runs a pull on a reader thread. When too many wait, the client has to repeat it.
+    /// Runs a pull on a reader thread. If the pool is full, the client must retry.
     pub(crate) fn run_on_reader(self: &Arc<Self>, pull: PullRequest, run: PullFn) {
         let this = Arc::clone(self);
         let refused =
@@ -353,6 +355,7 @@ impl PullService {
             } else {
                 response_code(read.status, pull.offset)
             };
+            // Before moving the consumer, rule out that this replica is merely behind.
             if code == ResponseCode::PullOffsetMoved {
                 match self.parts.log.missing_offset() {
                     MissingOffset::MayBeAhead
@@ -364,7 +367,8 @@ impl PullService {
                         code = code_on_slave(read.status, is_connected);
                         read.next_begin_offset = unsigned(pull.offset);
                     }
-                    // A gap behind the uploaded messages. A consumer that is moved would drop those that it has prefetched.
+                    // A gap after the messages in tiered storage. Moving the consumer would make it drop its prefetched
+                    // messages.
                     _ if (read.min_offset + 1..read.next_begin_offset).contains(&unsigned(pull.offset)) => {
                         code = ResponseCode::PullRetryImmediately;
                     }
@@ -375,7 +379,7 @@ impl PullService {
                 return self.respond_with_read(pull, read, code);
             };
             if read.status == GetStatus::OffsetOverflowBadly {
-                // Only a slave gets here. Its master may be available again soon, so the consumer should ask there before long.
+                // Only a slave gets here. Its master may be back soon, so the consumer should retry there.
                 deadline = deadline.min(self.parts.runtime.now() + HOLD_BEYOND_END_MAX);
             } else if pull.is_blocked {
                 deadline = deadline.min(self.parts.runtime.now() + HOLD_BLOCKED_MAX);
@@ -387,7 +391,7 @@ impl PullService {
         }
     }
 
-    /// Answers with the error of a read, or runs the pull again when the messages have come from the object store.
+    /// Responds with a read's error, or reruns the pull after its messages are downloaded from the object store.
     fn fail_or_download(self: &Arc<Self>, mut pull: PullRequest, error: BrokerError) {
         let Some(download) = pending_download(&error).filter(|_| pull.downloads < DOWNLOADS_MAX) else {
             return pull.reply.respond(Err(error));
@@ -400,8 +404,8 @@ impl PullService {
         }));
     }
 
-    /// Runs a pull again once everything is applied here that any replica may have shown. A follower may apply an entry, and
-    /// show it, before its leader does: a consumer that continues at the leader must not get the answer that its offset is wrong.
+    /// Reruns a pull after a fence. A follower may apply and expose an entry before its leader does, and a consumer
+    /// that then continues at the leader must not be told that its offset is invalid.
     fn run_fenced(self: &Arc<Self>, mut pull: PullRequest) {
         let this = Arc::clone(self);
         self.parts.tasks.spawn(in_current_process(async move {
@@ -427,6 +431,7 @@ impl PullService {
                 return None;
             }
         };
+        // Recheck after holding: a message that arrived since the read did not wake this pull.
         let has_grown = !is_blocked && self.parts.store.max_offset(topic.name(), queue) > offset;
         if has_grown { self.parts.long_polling.take(topic.name(), queue, id) } else { None }
     }
@@ -434,7 +439,7 @@ impl PullService {
     fn read(&self, pull: &PullRequest, filter: &Arc<SubscriptionFilter>) -> Result<ReadResult, BrokerError> {
         let tags = |tags_code: i64| filter.matches_tags(tags_code);
         let by_properties = filter.reads_messages().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
-        // A light queue may begin above the offset at which its consumer has waited. A slave may lack its beginning.
+        // A light queue may start above the offset at which its consumer waited. A slave may be missing its start.
         let light = (pull.topic.is_light() && self.parts.log.is_leader()).then(|| self.parts.store.light());
         let first = light.and_then(|light| light.get(pull.topic.name())).map_or(0, |queue| queue.first);
         let request = ReadRequest {
@@ -468,12 +473,12 @@ impl PullService {
         Ok(read)
     }
 
-    /// Where a light queue begins in the log; `None` for an empty one, and for any other topic.
+    /// The log position where a light queue starts; `None` for an empty one, and for any other topic.
     pub(crate) fn light_first_position(&self, topic: &Topic) -> Option<u64> {
         if topic.is_light() { Some(self.parts.store.light().get(topic.name())?.first_position) } else { None }
     }
 
-    /// Whether a read may wait for the disk: far before the end of the queue, or of the log. That of a light queue always may.
+    /// Whether a read may wait for the disk: it is far behind the end of the queue or log, or in a light queue.
     fn is_cold_read(&self, pull: &PullRequest) -> bool {
         let store = &self.parts.store;
         if pull.topic.is_light() {

@@ -31,8 +31,8 @@ pub(crate) fn handlers(puller: &Arc<PullService>) -> Vec<HandlerSpec> {
     vec![spec(RequestCode::PullMessage), spec(RequestCode::LitePullMessage)]
 }
 
-/// Makes a pull carry its member's filter while the group's filter changes. Only the connection identifies the member, and the
-/// leader does not have that connection.
+/// Adds the member's filter to a forwarded pull during a filter change. Only the connection identifies the member, and
+/// the leader does not have it.
 fn add_member_filter(clients: &Clients, request: &mut Request) {
     if clients.has_filter_changes()
         && let Ok(header) = request.header::<PullMessageRequestHeader>()

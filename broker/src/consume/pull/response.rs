@@ -1,4 +1,4 @@
-//! The answer to a pull: always the four offsets, and the stored bytes themselves as the body.
+//! The response to a pull: always the four offsets, with the stored bytes as the body.
 
 use std::sync::Arc;
 
@@ -29,7 +29,6 @@ pub(crate) struct PullResult {
 }
 
 impl PullResult {
-    /// Answers PULL_MESSAGE.
     pub(crate) fn respond(self, reply: Reply) {
         let Self { code, header, remark, messages, bytes } = self;
         let head = RemotingCommand::response(code).with_header(&header).with_remark(remark);
@@ -38,7 +37,6 @@ impl PullResult {
 }
 
 impl PullService {
-    /// Answers with the result of a read.
     pub(crate) fn respond_with_read(&self, pull: PullRequest, read: ReadResult, code: ResponseCode) {
         self.record_pulled(&pull, signed(read.next_begin_offset));
         if code == ResponseCode::Success {
@@ -82,7 +80,7 @@ impl PullService {
         }));
     }
 
-    /// Answers at once, unless the connection is congested.
+    /// Responds immediately, unless the connection is congested.
     fn respond_with_backpressure(&self, reply: Responder<PullResult>, result: PullResult) {
         match reply.caller().channel().reserve(result.bytes) {
             Some(mut reservation) if reservation.must_wait() => {
@@ -106,7 +104,8 @@ impl PullService {
         })
     }
 
-    /// Notes the next offset of the group. A pull that carries its own subscription may still belong to a registered group.
+    /// Records the group's next offset. A pull that carries its own subscription may still belong to a registered
+    /// group.
     fn record_pulled(&self, pull: &PullRequest, next: i64) {
         self.parts.offsets.record_response(&self.parts.store, pull.consumer(), next);
         if let Some(subscription) = &pull.subscription {
@@ -119,7 +118,7 @@ impl PullService {
         }
     }
 
-    /// Answers a pull of a group whose offset was reset with the new one.
+    /// Responds with the offset to which the group was reset.
     pub(crate) fn respond_with_reset(&self, pull: PullRequest, offset: i64) {
         self.record_pulled(&pull, offset);
         let (topic, queue) = (pull.topic.name(), pull.queue);
@@ -141,8 +140,8 @@ impl PullService {
         }));
     }
 
-    /// The broker that the consumer should pull from next. A consumer far behind is sent to a slave, where slaves may be read, and
-    /// back once it has caught up. A slave that may not be read still answers, because its master may be gone, but always suggests
+    /// The broker that the consumer should pull from next. If slave reads are enabled, a lagging consumer is sent to a
+    /// slave until it catches up. Otherwise a slave still responds, because its master may be down, but always suggests
     /// the master.
     fn suggested_broker(&self, pull: &PullRequest, is_slow: bool) -> i64 {
         match (self.parts.config.get().broker.slave_read, is_slow) {

@@ -1,4 +1,4 @@
-//! Finds messages by key, by physical offset, and by their place in a queue.
+//! Finds messages by key, by physical offset, and by queue offset.
 
 pub(crate) mod queue_offsets;
 
@@ -25,14 +25,14 @@ use crate::request::{
     Access, HandlerResult, HandlerSpec, Request, Runner, queue_id, read_in_pool, signed, success, unsigned,
 };
 
-/// The most bytes of one answer. The first message is always included.
+/// The most bytes of one response. The first message is always included.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Marks the key as a unique key. Source: RocketMQ `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
-/// The most entries of a consume queue in one answer.
+/// The most consume queue entries in one response.
 const UNITS_MAX: usize = 1_000;
 
-/// What message queries need.
+/// The dependencies of the query handlers.
 pub(crate) struct MessageQueries {
     pub(crate) initial_offsets: Arc<InitialOffsets>,
     pub(crate) store: Arc<MessageStore>,
@@ -67,7 +67,7 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
         (limit, limit)
     } else {
         let limit = queries.config.get().store.key_query_max as usize;
-        // One message beyond the limit shows that the limit leaves some out.
+        // One extra message reveals that the result is truncated.
         (usize::try_from(header.max_num).unwrap_or(0).clamp(1, limit + 1), limit)
     };
     let header = Arc::new(header);
@@ -112,7 +112,7 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
         index_last_update_timestamp: found.index_timestamp,
         index_last_update_phyoffset: signed(found.index_offset),
     };
-    // What was found is worth a response without the rest.
+    // Return a partial result even if the rest of the search failed.
     let mut response = success();
     if let Some(position) = found.next_before {
         response = response.with_ext("nextSearchBefore", &position.to_string());
@@ -123,7 +123,7 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
     Ok(response.with_header(&header).with_body(body))
 }
 
-/// The first messages that fit into an answer, and the reason if that leaves some out.
+/// The first messages that fit into a response, and the reason for any truncation.
 fn encode_body(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
     let mut body = BytesMut::new();
     for (count, message) in messages.iter().enumerate() {

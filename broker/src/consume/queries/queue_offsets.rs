@@ -1,4 +1,4 @@
-//! The ends of queues, and the offset that belongs to a time.
+//! Queries for a queue's minimum and maximum offsets, and for the offset at a time.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ fn resolve_queue(
     queue_id(queries.topics.resolve_queue(&request.command, topic, id)?)
 }
 
-/// A consumer asks for the end, or for a time, in order to begin there. It must not pass a message that it is owed.
+/// Adjusts a queried offset, because a consumer may start there and must not skip messages that it is owed.
 fn adjust_for_client(
     queries: &MessageQueries,
     request: &Request,

@@ -1,4 +1,4 @@
-//! The configuration of consumer groups, which each broker name keeps for itself.
+//! Looks up the configuration of consumer groups, which each broker name stores separately.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,22 +14,21 @@ use super::super::status::{CallResult, refused, status_from_response};
 use super::{ClusterView, TopicRoute, Upstream};
 use crate::metadata::consumer_group::Group;
 
-/// How long the configuration from another process is reused.
+/// How long a configuration from a remote broker is cached.
 const CACHE_TTL: Duration = Duration::from_secs(3);
-/// The most cached groups.
 const GROUPS_MAX: usize = 10_000;
 
-/// The groups that other processes were asked for, by broker name and group.
+/// Groups fetched from remote brokers, by broker name and group.
 #[derive(Debug, Default)]
 pub(super) struct GroupCache(Mutex<HashMap<GroupKey, (Instant, Arc<Group>)>>);
 
 type GroupKey = (Arc<str>, Box<str>);
 
 impl ClusterView {
-    /// The configuration of a group on the first of these broker names that has it; `None` if none does. A follower that does not
-    /// have the group yet asks its leader: with the defaults, a client would consume an ordered group's messages in parallel.
+    /// The configuration of a group on the first of `brokers` that has it. A follower without the group queries its
+    /// leader: with the defaults, a client would consume an ordered group's messages in parallel.
     ///
-    /// A broker name that is down counts with what it said last. It fails the lookup only if no other one answers.
+    /// For a broker name that is down, the last cached value is used. The lookup fails only if no broker name responds.
     pub(in crate::grpc) async fn group(
         &self,
         name: &str,
@@ -38,8 +37,8 @@ impl ClusterView {
         self.find_group(name, brokers, false).await
     }
 
-    /// The same on the broker names of a topic. The groups of a FIFO topic are created in advance, so one that is found nowhere
-    /// probably is on the broker name that is down, and ordered: the lookup fails.
+    /// Like [`Self::group`], on the broker names of a route. For a FIFO topic, fails if the group is not found and a
+    /// broker name is down: such groups are created in advance, so it is probably there, and ordered.
     pub(in crate::grpc) async fn group_for_route(
         &self,
         name: &str,
@@ -82,7 +81,7 @@ impl ClusterView {
         }
     }
 
-    /// The configuration of a group on the broker names of a topic, if that is known without asking another process.
+    /// The configuration of a group on the broker names of a route, if it is local or cached.
     pub(in crate::grpc) fn cached_group_for_route(
         &self,
         name: &str,
@@ -96,7 +95,7 @@ impl ClusterView {
         name: &str,
         mut brokers: impl Iterator<Item = &'a Arc<Upstream>> + Clone,
     ) -> Option<Arc<Group>> {
-        // A broker name that was added later has created the group with the defaults.
+        // Prefer a lite or ordered configuration: a broker name added later auto-creates the group with defaults.
         let local = brokers.clone().filter_map(|broker| broker.replica()?.parts.groups.get(name));
         let local = local.min_by_key(|group| (group.lite().is_none(), !group.config.consume_message_orderly));
         local.or_else(|| {

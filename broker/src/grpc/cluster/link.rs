@@ -1,7 +1,7 @@
-//! One connection to a broker in another process, which carries the requests of all clients. `request/endpoint_link.rs` is its
-//! other end.
+//! The connection to a remote broker that carries the requests of all clients. `request/endpoint_link.rs` is the other
+//! end.
 //!
-//! Always true: a call that is dropped is cancelled at the broker, and messages that it got all the same are given back.
+//! Invariant: a dropped call is cancelled at the broker, and any messages that it already popped are returned.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,11 +25,10 @@ use crate::request::endpoint_link;
 use crate::request::endpoint_link::HandshakeResult;
 use crate::request::{Caller, ClientChannel, Request};
 
-/// How long a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a broker may take to answer a greeting, or a request of the endpoint itself.
+/// The timeout of a handshake, and of the endpoint's own requests.
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long a client's request may take, beyond the time for which the broker holds it.
+/// The timeout of a client's request, in addition to its long-polling time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why there is no link to a broker.
@@ -50,7 +49,7 @@ pub(super) enum LinkError {
 }
 
 impl LinkError {
-    /// Whether the broker is up, and cannot be served until an operator acts.
+    /// Whether the broker is up, but unusable until an operator acts.
     pub(super) fn is_refusal(&self) -> bool {
         matches!(self, Self::Foreign(_) | Self::Untrusted(_))
     }
@@ -132,14 +131,14 @@ pub(super) struct Link {
     /// Whether a response has arrived since the last ping began.
     has_responded: AtomicBool,
     next_call: AtomicI64,
-    /// The clients that have used the link, by number.
+    /// The clients that have used the link, by connection id.
     clients: Mutex<BTreeMap<u64, Weak<dyn ClientChannel>>>,
 }
 
 type LinkResult = Result<RemotingCommand, RemotingError>;
 
 impl Link {
-    /// Whether the broker could serve changes at the last ping.
+    /// Whether the broker could serve writes at the last ping.
     pub(super) fn has_leader(&self) -> bool {
         self.has_leader.load(Relaxed)
     }
@@ -178,7 +177,7 @@ impl Link {
         LinkCall { link: Arc::clone(self), client: connection_id, call, pop, response }
     }
 
-    /// Makes popped messages visible that no client has got.
+    /// Makes popped messages that reached no client visible again.
     fn return_messages(&self, pop: &Request, response: &RemotingCommand) {
         let commands = if RequestCode::PopLiteMessage == pop.command.code {
             crate::consume::lite::undo(pop, response)
@@ -187,7 +186,7 @@ impl Link {
         };
         for mut command in commands {
             endpoint_link::add_client_fields(&mut command, &pop.caller, None);
-            // On a closed link they become visible when their time is over.
+            // If the link is closed, their invisible time simply expires.
             let _ = self.connection.oneway(command);
         }
     }
@@ -200,7 +199,7 @@ impl Link {
         }
     }
 
-    /// Forgets the clients that were dropped without being closed.
+    /// Disconnects the clients that were dropped without being closed.
     pub(super) fn prune(&self) {
         let is_dropped = |(_, client): &(&u64, &Weak<dyn ClientChannel>)| client.strong_count() == 0;
         let dropped: Vec<u64> =
@@ -213,7 +212,7 @@ impl Link {
         self.has_responded.store(false, Relaxed);
         match endpoint_link::send_hello(&self.connection, None, CONTROL_TIMEOUT).await {
             Ok(HandshakeResult::Linked { has_leader, .. }) => self.has_leader.store(has_leader, Relaxed),
-            // The ping waits behind other requests.
+            // The broker is alive; the ping is queued behind other requests.
             Err(_) if self.has_responded() => {}
             Ok(_) | Err(_) => self.connection.close(),
         }
@@ -240,9 +239,9 @@ fn hold_time(command: &RemotingCommand) -> Duration {
 pub(super) struct LinkCall {
     link: Arc<Link>,
     client: u64,
-    /// Its number, while the broker may hold it.
+    /// The call number, used to cancel a long poll.
     call: Option<i64>,
-    /// The request, if it takes messages.
+    /// The request, if it is a pop.
     pop: Option<Arc<Request>>,
     response: oneshot::Receiver<LinkResult>,
 }
@@ -267,7 +266,7 @@ impl Future for LinkCall {
 impl Drop for LinkCall {
     fn drop(&mut self) {
         if self.call.is_some() {
-            // If this is lost, the broker's response finds no client, and its messages are given back.
+            // If the cancellation is lost, the response finds no receiver and its messages are returned.
             let _ = self.link.connection.oneway(endpoint_link::cancel_request(self.client, self.call));
         }
         if let Some(pop) = &self.pop {
@@ -291,7 +290,7 @@ impl Handler for BrokerRequestHandler {
                 link.target_client(&request)
             });
             if request.is_oneway() {
-                // The broker repeats what had no effect.
+                // The broker resends requests that had no effect.
                 let _ = client.map(|client| client.send_oneway(request));
                 continue;
             }

@@ -10,7 +10,7 @@ use crate::metadata::consumer_group::GroupTable;
 use crate::metadata::topic::TopicTable;
 use crate::request::Dispatcher;
 
-/// What the endpoint reads of such a broker without a request.
+/// The state of a local broker that the endpoint reads directly.
 #[derive(Debug)]
 pub(crate) struct LocalBrokerParts {
     pub(crate) topics: Arc<TopicTable>,
@@ -36,7 +36,7 @@ impl LocalBroker {
         Self { parts: Arc::new(parts), dispatcher: dispatcher.clone(), is_slave, is_stopped: Arc::default() }
     }
 
-    /// The broker stops while the endpoint continues: other replicas get its requests from now on.
+    /// Routes requests to other replicas, because this broker stops while the endpoint continues.
     pub(crate) fn mark_stopped(&self) {
         self.is_stopped.store(true, Relaxed);
     }

@@ -1,7 +1,7 @@
-//! The cluster as an endpoint sees it: its broker names, the way to each, and the routes of topics (docs/adr/0041).
+//! The endpoint's view of the cluster: broker names, the connections to them, and topic routes (docs/adr/0041).
 //!
-//! Always true: a request for a broker name goes to a replica in this process if that can serve or forward it, and otherwise over
-//! the one link that all clients share. A request that stays in the process waits for no other process.
+//! Invariant: a request goes to a replica in this process if that can serve or forward it, and otherwise over the
+//! broker name's one shared link. A request that stays in the process waits for no other process.
 
 mod groups;
 mod link;
@@ -39,7 +39,7 @@ use crate::request::Caller;
 pub(super) struct ClusterView {
     /// The broker names with a replica in this process.
     local: Vec<Arc<Upstream>>,
-    /// The others that a name server has listed.
+    /// The other broker names that a name server has listed.
     remote: RwLock<BTreeMap<Arc<str>, Arc<Upstream>>>,
     /// When the name servers were last asked for all broker names.
     listed_at: Mutex<Option<Instant>>,
@@ -87,8 +87,8 @@ impl ClusterView {
         self.local.iter().flat_map(|upstream| upstream.replicas())
     }
 
-    /// Sends a client's request to the broker of this name, and returns the response, whatever that says. The request is on its way
-    /// when this returns, unless a link has to be opened first. Dropping the future cancels it.
+    /// Sends a client's request to a broker name and returns the response, whatever its code. The request is in flight
+    /// on return, unless a link must be opened first. Dropping the future cancels it.
     pub(super) fn call<'a>(
         self: &'a Arc<Self>,
         broker: &str,
@@ -108,7 +108,8 @@ impl ClusterView {
         })
     }
 
-    /// A handle or a transaction id may name a broker that this endpoint has not used yet, or the master of its slave.
+    /// Looks up the broker, then sends the request. A handle or transaction id may name a broker not used yet, or the
+    /// master of a local slave.
     async fn discover_and_call(
         self: &Arc<Self>,
         broker: String,
@@ -116,7 +117,7 @@ impl ClusterView {
         caller: Caller,
     ) -> CallResult<RemotingCommand> {
         if let Some(topic) = command.ext_fields.get("topic") {
-            // A route that is refused has still made its brokers known.
+            // Even a refused route records its brokers' addresses.
             let _ = self.current_route(topic).await;
         }
         match self.find(&broker) {
@@ -124,7 +125,7 @@ impl ClusterView {
                 Some(replica) => upstream.call_local(replica, command, caller).await,
                 None => upstream.call_remote(command, caller).await,
             },
-            // A client takes an unknown broker for final, and would not repeat its acknowledgement.
+            // Clients treat an unknown broker as a permanent error, and would not retry their ack.
             None if self.name_servers.are_failing() => refused(
                 Code::InternalServerError,
                 format!("cannot look up broker {broker}: no name server answers"),
@@ -139,7 +140,7 @@ impl ClusterView {
         local.cloned().or_else(|| self.remote.read().get(name).cloned())
     }
 
-    /// Takes over the addresses that a name server lists for a broker name.
+    /// Records the addresses that a name server lists for a broker name.
     fn update_addresses(&self, name: &str, addresses: &BTreeMap<i64, String>) -> Arc<Upstream> {
         let upstream = self.find(name).unwrap_or_else(|| {
             let new = || Upstream::new(name.into(), Vec::new(), &self.dialer, &self.name_servers);
@@ -154,7 +155,7 @@ impl ClusterView {
         self.local.iter().chain(self.remote.read().values()).cloned().collect()
     }
 
-    /// The broker names that are to know a client: those of this endpoint's cluster and of all routes in use, unless they are down.
+    /// The broker names that clients register at: those of this cluster and of all routes in use, unless down.
     pub(super) async fn reachable_brokers(self: &Arc<Self>) -> Vec<Arc<Upstream>> {
         self.list_brokers().await;
         let mut brokers = self.known_brokers();
@@ -162,7 +163,7 @@ impl ClusterView {
         brokers
     }
 
-    /// Tells all brokers that the client with this number has disconnected.
+    /// Tells all brokers that a client has disconnected.
     pub(super) fn client_closed(&self, connection_id: u64) {
         self.known_brokers().iter().for_each(|upstream| upstream.client_closed(connection_id));
     }

@@ -1,7 +1,7 @@
 //! The endpoint's requests to the name servers.
 //!
-//! Always true: a name server that is down delays a lookup by [`HEDGE_DELAY`], and only once: the one that answered last is asked
-//! first.
+//! Invariant: a name server that is down delays a lookup by [`HEDGE_DELAY`], and only once, because the last one to
+//! succeed is queried first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,39 +21,38 @@ use runtime::in_current_process;
 use super::{ClusterView, Upstream};
 use crate::config::LiveConfig;
 
-/// How long a name server may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time without a result the next name server is asked as well.
+/// After this time without a result, the next name server is queried too.
 const HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// How long the list of all broker names is reused.
 const BROKER_LIST_TTL: Duration = Duration::from_secs(10);
 
-/// What the name servers say.
+/// The result of a name server lookup.
 #[derive(Debug)]
 pub(super) enum LookupResult<T> {
     Found(T),
     /// No name server knows it, or none is configured.
     Unknown,
-    /// No name server has answered, for this reason.
+    /// No name server responded; holds the reason.
     Failed(String),
 }
 
-/// What a name server says of the broker names that a route lacks.
+/// A name server's information on broker names missing from a route.
 #[derive(Debug, Default)]
 pub(super) struct AbsentBrokers {
-    /// Those that an operator has given up.
+    /// Removed with `mqadmin forgetBroker`.
     pub(super) forgotten: BTreeSet<String>,
-    /// The write queues of those that are down, in the form of an order configuration.
+    /// The write queues of broker names that are down, formatted like `orderTopicConf`.
     pub(super) down: String,
 }
 
 #[derive(Debug)]
 pub(super) struct NameServerClient {
-    /// Has their addresses, which may change.
+    /// Holds the name servers' addresses, which may change.
     config: Arc<LiveConfig>,
     pub(super) network: Network,
     client: RemotingClient,
-    /// The index of the one that had the last result.
+    /// The index of the last name server to succeed.
     preferred: AtomicUsize,
     is_failing: AtomicBool,
 }
@@ -69,12 +68,12 @@ impl NameServerClient {
         }
     }
 
-    /// Whether none of them answered the last request.
+    /// Whether no name server responded to the last request.
     pub(super) fn are_failing(&self) -> bool {
         self.is_failing.load(Relaxed)
     }
 
-    /// The route of a topic, and the broker names that it lacks.
+    /// The route of a topic, and the broker names missing from it.
     pub(super) async fn route(&self, topic: &str) -> (LookupResult<TopicRouteData>, AbsentBrokers) {
         let mut absent = AbsentBrokers::default();
         let record_absent = |response: &RemotingCommand| {
@@ -168,7 +167,7 @@ impl ClusterView {
             };
             let config = cluster.config.get();
             for (name, broker) in &broker_addr_table {
-                // A proxy has no cluster of its own.
+                // A proxy belongs to no cluster, so it accepts all.
                 let is_own = cluster.local.is_empty() || broker.cluster == config.broker.cluster_name;
                 if is_own || cluster.find(name).is_some() {
                     cluster.update_addresses(name, &broker.broker_addrs);
@@ -176,7 +175,7 @@ impl ClusterView {
             }
         }));
         if is_empty || is_first && !self.name_servers.are_failing() {
-            // A task that was aborted has learned nothing, and the next call tries again.
+            // If the task was aborted, the next call retries.
             let _ = listing.await;
         }
     }

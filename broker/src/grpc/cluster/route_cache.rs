@@ -1,13 +1,14 @@
-//! The routes of the topics in use: from the name servers, and from the tables of this process's brokers.
+//! Caches the routes of the topics in use, built from the name servers and the local brokers' topic tables.
 //!
-//! Always true:
-//! - A topic that is in use is refreshed in the background, by one task at a time.
-//! - The tables of this process count before the name servers, which may be down, or not know a new topic yet.
-//! - A broker name with write queues leaves a route only when it says itself that it no longer has the topic, or after
-//!   `mqadmin forgetBroker`. A name server also drops a broker name that is down, and the message groups of all queues
-//!   would move. One that this endpoint has never seen keeps its message groups for as long as a name server reports it as down.
-//! - A route with a broker that cannot be served is refused as a whole. A broker name that was served and is no longer listed
-//!   counts as down, whatever answers at its address.
+//! Invariants:
+//! - A topic in use is refreshed in the background, by one task at a time.
+//! - Local topic tables take precedence over the name servers, which may be down or not know a new topic yet.
+//! - A broker name with write queues leaves a route only if it reports that it no longer has the topic, or after
+//!   `mqadmin forgetBroker`. Name servers also drop a broker name that is down; following them would remap all message
+//!   groups. A broker name this endpoint has never seen keeps its message groups while a name server reports it as
+//!   down.
+//! - A route with an unusable (foreign or untrusting) broker is refused as a whole. A previously linked broker name
+//!   that is no longer listed counts as down, whatever responds at its address.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -28,13 +29,13 @@ use super::topic_route::BrokerWriteQueues;
 use super::{ClusterView, RouteEntry, TopicRoute, Upstream};
 use crate::metadata::topic::Topic;
 
-/// An older route is refreshed in the background.
+/// The age at which a route is refreshed in the background.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-/// A call waits for the refresh of an older route: its topic was not in use.
+/// The age at which a call waits for a refresh; only an idle topic's route gets this old.
 const ROUTE_TTL: Duration = Duration::from_secs(10);
-/// The same for a client that asks for the route itself.
+/// Like [`ROUTE_TTL`], for a client's explicit route query.
 const CURRENT_ROUTE_TTL: Duration = Duration::from_millis(250);
-/// How long a call waits for a refresh while it has an older route.
+/// How long a call waits for a refresh before it uses the stale route.
 const REFRESH_WAIT_MAX: Duration = Duration::from_millis(1_500);
 /// The most cached routes, and the most refreshes at a time.
 const ROUTES_MAX: usize = 100_000;
@@ -64,11 +65,11 @@ impl CachedRoute {
     }
 }
 
-/// What a broker name says about a topic.
+/// Whether a broker name has a topic.
 enum TopicPresence {
     Present(Arc<Topic>),
     Missing,
-    /// It is down, or was not asked.
+    /// The broker name is down, or was not queried.
     Unknown,
 }
 
@@ -86,7 +87,7 @@ impl ClusterView {
         self.route_with_max_age(topic, ROUTE_TTL).await
     }
 
-    /// The same as the name servers have it now.
+    /// Like [`Self::route`], but with the shorter [`CURRENT_ROUTE_TTL`].
     pub(in crate::grpc) async fn current_route(self: &Arc<Self>, topic: &str) -> CallResult<Arc<TopicRoute>> {
         self.route_with_max_age(topic, CURRENT_ROUTE_TTL).await
     }
@@ -159,7 +160,7 @@ impl ClusterView {
             let result = fetched.as_ref().map_err(Clone::clone).and_then(CachedRoute::to_result);
             cluster.routes.store(&topic, fetched.ok());
             cluster.routes.refreshes.lock().remove(&topic);
-            // Nothing may be waiting for it.
+            // There may be no receiver.
             let _ = done.send(Some(result));
         }));
         Ok(refreshed)
@@ -174,13 +175,14 @@ impl ClusterView {
         let unlisted =
             if matches!(lookup, LookupResult::Failed(_)) { self.known_brokers() } else { self.local.clone() };
         let candidates = self.candidates(&unlisted, listed, previous.as_deref());
-        // A follower may not have a new topic yet. Its leader is asked only if the name servers cannot tell.
+        // A follower may not have a new topic yet. Query its leader only if nothing else knows the topic.
         let is_unknown = listed.is_none() && local_topics.iter().all(Option::is_none);
         let presences =
             join_all(candidates.iter().map(|candidate| candidate.presence(name, is_unknown))).await;
         let (mut entries, mut attributes, mut config, mut refusal) = (Vec::new(), None, None, None);
         for (candidate, presence) in candidates.iter().zip(presences) {
             let is_down = candidate.listed.is_none() && matches!(presence, TopicPresence::Unknown);
+            // A broker name that is down keeps its write queues until `mqadmin forgetBroker`.
             if is_down && absent.forgotten.contains(&**candidate.broker.name()) {
                 continue;
             }
@@ -210,6 +212,7 @@ impl ClusterView {
         };
         let down = down_write_queues(listed, &absent, previous.as_deref());
         let route = TopicRoute::new(topic, entries, down, config.unwrap_or_else(|| Arc::clone(&self.config)));
+        // Continue the round robin, or every refresh would restart it at the same broker name.
         if let Some(previous) = previous.filter(|previous| previous.entries.len() > 1) {
             route.send_counter.store(previous.send_counter.load(Relaxed), Relaxed);
         }
@@ -270,7 +273,7 @@ impl RouteCache {
 }
 
 impl RouteCandidate<'_> {
-    /// Looks into the table of a replica in this process, or asks the broker.
+    /// Checks a local replica's topic table, or queries the broker.
     async fn presence(&self, name: &str, is_unknown: bool) -> TopicPresence {
         if let Some(replica) = self.broker.replica() {
             if let Some(topic) = replica.parts.topics.get(name) {
@@ -294,7 +297,7 @@ impl RouteCandidate<'_> {
         }
     }
 
-    /// Why it cannot be served, unless the refusal may come from a stranger at its former address.
+    /// Why the broker is unusable, unless the refusal may come from a foreign server at its former address.
     fn refusal(&self) -> Option<Status> {
         self.broker.refusal().filter(|_| self.listed.is_some() || !self.broker.was_linked())
     }
@@ -302,15 +305,15 @@ impl RouteCandidate<'_> {
     /// Its entry in the route, if it has one.
     fn entry(&self, presence: &TopicPresence, route: Option<&TopicRouteData>) -> Option<RouteEntry> {
         let replica = self.broker.replica();
-        // The name server also knows the permission of the broker as a whole, and what `wipeWritePerm` has taken. Without the
-        // master it may have taken the write permission itself.
+        // The listed permission reflects the broker's permission and `wipeWritePerm`. Ignore it without a master: the
+        // name server may then have cleared the write permission itself.
         let listed_perm = self.listed.filter(|(_, master)| master.is_some()).map(|(queues, _)| queues.perm);
         let is_slave = replica.is_some_and(|replica| replica.is_slave);
         let own_perm =
             replica.filter(|_| !is_slave).map(|replica| replica.parts.config.get().broker.broker_permission);
         let (read, write, permitted) = match (presence, self.listed, self.previous) {
             (TopicPresence::Missing, ..) | (TopicPresence::Unknown, None, None) => return None,
-            // Only the name server's last answer has the permission of another process's broker.
+            // A remote broker's permission is known only from the last listing.
             (TopicPresence::Present(_), _, Some(previous))
                 if listed_perm.or(own_perm).is_none() && !is_slave =>
             {
@@ -346,7 +349,7 @@ impl RouteCandidate<'_> {
     }
 }
 
-/// The broker names that a name server reports as down. Without a route from a name server, they are those of before.
+/// The write queues of the broker names that a name server reports as down; the previous ones if none returned a route.
 fn down_write_queues(
     listed: Option<&TopicRouteData>,
     absent: &AbsentBrokers,

@@ -1,6 +1,6 @@
-//! The queues of one topic on all broker names, and the choice among them for a message.
+//! The queues of a topic on all broker names, and queue selection for a message.
 //!
-//! Always true: a message group has the queue that RocketMQ's proxy gives it, whichever broker names are up.
+//! Invariant: a message group maps to the same queue as in RocketMQ's proxy, whichever broker names are up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -15,20 +15,20 @@ use crate::metadata::topic::Topic;
 /// Lets the broker choose the queue.
 const ANY_QUEUE: i32 = -1;
 
-/// Where a topic is.
+/// The broker names and queues of a topic.
 #[derive(Debug)]
 pub(in crate::grpc) struct TopicRoute {
     /// Its configuration on one broker, for the name and the attributes.
     pub(in crate::grpc) topic: Arc<Topic>,
-    /// At least one, in the order of the names.
+    /// Never empty; sorted by broker name.
     pub(in crate::grpc) entries: Vec<RouteEntry>,
-    /// The broker names that are down, and have write queues only by a name server's record. They matter only to message groups.
+    /// Broker names that are down and known only from a name server. They only affect the mapping of message groups.
     pub(super) down: Vec<BrokerWriteQueues>,
     /// The write queues of `entries` and `down`, in the order of the names.
     write_layout: Vec<BrokerWriteQueues>,
     /// The settings of a broker of this process that has the topic, or else the endpoint's.
     pub(in crate::grpc) config: Arc<LiveConfig>,
-    /// Counts the messages that may go to any queue.
+    /// The round-robin counter for messages that may go to any queue.
     pub(super) send_counter: AtomicU32,
 }
 
@@ -51,8 +51,8 @@ pub(super) struct BrokerWriteQueues {
 }
 
 impl TopicRoute {
-    /// Sorts the entries as RocketMQ sorts queues. The first sends go to a broker of this process, so that the endpoints of a
-    /// cluster do not all begin at the same one.
+    /// Sorts the entries as RocketMQ sorts queues. The round robin starts at a local broker, so that endpoints do not
+    /// all start at the same one.
     pub(super) fn new(
         topic: Arc<Topic>,
         mut entries: Vec<RouteEntry>,
@@ -77,18 +77,17 @@ impl TopicRoute {
         Self { topic, entries, down, write_layout, config, send_counter }
     }
 
-    /// Its broker names.
     pub(in crate::grpc) fn brokers(&self) -> Vec<Arc<Upstream>> {
         self.entries.iter().map(|entry| Arc::clone(&entry.broker)).collect()
     }
 
-    /// Whether only a name server's record has the queues of this broker name.
+    /// Whether this broker name is down and known only from a name server.
     pub(in crate::grpc) fn is_down(&self, broker: &str) -> bool {
         self.down.iter().any(|broker_queues| *broker_queues.broker == *broker)
     }
 
-    /// The broker name and the queue of a message; `None` if no queue may be written. A topic that drops duplicates gets equal ids
-    /// on one broker name.
+    /// Selects a message's broker name and queue; `None` if no queue is writable. With deduplication, equal message ids
+    /// go to the same broker name.
     pub(in crate::grpc) fn select_queue(
         &self,
         group: Option<&str>,
@@ -120,7 +119,8 @@ impl TopicRoute {
     }
 }
 
-/// The write queue whose index among those of all these brokers `choose` computes from their number; `None` if there are none.
+/// Passes the total number of write queues to `choose`, and returns the broker and queue at the resulting index; `None`
+/// if there are none.
 fn queue_at<B>(
     mut brokers: impl Iterator<Item = (B, u32)> + Clone,
     choose: impl FnOnce(u32) -> u32,

@@ -1,7 +1,7 @@
-//! One broker name, and the way to it: a replica in this process, or a link to another one.
+//! The connection to one broker name: a replica in this process, or a link to a remote one.
 //!
-//! Always true: a link leads to the address with id 0 when that can be reached, and otherwise to another replica or a slave. A
-//! broker name that is down costs one connection attempt a second, however many calls want it.
+//! Invariant: the link goes to the address with id 0 if that is reachable, and otherwise to another replica or a slave.
+//! A broker name that is down costs one connection attempt per second, however many calls need it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -24,12 +24,12 @@ use crate::request::endpoint_link::has_leader;
 
 /// The pause after a failed attempt to open a link.
 const RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
-/// How often an open link is pinged, and after how many pings its dropped clients are forgotten.
+/// How often an open link is pinged, and after how many pings its dropped clients are removed.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PINGS_PER_PRUNE: u64 = 30;
-/// While a ping has no answer, the name servers are asked for another leader at this interval.
+/// How often the name servers are queried for a new leader while a ping is pending.
 const LEADER_LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
-/// For how long sends avoid a broker name that has answered "not available", as one with a full disk does.
+/// How long sends avoid a broker name after SERVICE_NOT_AVAILABLE, as from a full disk.
 const AVOID_MS: i64 = 5_000;
 /// The id of a master, or of a leader. Source: RocketMQ `MixAll.MASTER_ID`.
 const MASTER_ID: i64 = 0;
@@ -45,7 +45,7 @@ pub(in crate::grpc) struct Upstream {
     link: RwLock<Option<Arc<Link>>>,
     /// Why the last attempt to open a link failed, and when.
     failure: Mutex<Option<(LinkError, Instant)>>,
-    /// Held during such an attempt.
+    /// Held while opening a link.
     connecting: tokio::sync::Mutex<()>,
     is_connecting_in_background: AtomicBool,
     /// In milliseconds since 1970; 0 if it is not avoided.
@@ -84,13 +84,13 @@ impl Upstream {
         &self.replicas
     }
 
-    /// Its broker in this process, whose tables are at hand.
+    /// A usable replica in this process, whose metadata can be read directly.
     pub(in crate::grpc) fn replica(&self) -> Option<&LocalBroker> {
         self.replicas.iter().find(|replica| replica.is_usable())
     }
 
-    /// The broker in this process that gets its requests; `None` if they go over the link. A slave's requests go to its master. A
-    /// replica that has refused requests for want of a leader may be cut off from a group that has one.
+    /// The local broker that gets the requests; `None` if they go over the link. A slave is bypassed for its master. So
+    /// is a leaderless replica that has refused requests, if the link finds a leader: the replica may be partitioned.
     pub(super) fn serving_replica(self: &Arc<Self>) -> Option<&LocalBroker> {
         let replica = self.replica()?;
         let is_bypassed = if replica.is_slave {
@@ -102,7 +102,7 @@ impl Upstream {
         (!is_bypassed).then_some(replica)
     }
 
-    /// Whether its broker in this process needs one in another, which has not been looked up yet.
+    /// Whether the local broker is a slave or unusable, and no remote address is known yet.
     pub(super) fn needs_lookup(&self) -> bool {
         self.replicas.first().is_some_and(|replica| replica.is_slave || !replica.is_usable())
             && self.addresses.lock().is_empty()
@@ -126,7 +126,7 @@ impl Upstream {
         self.replica().is_some() || self.may_connect()
     }
 
-    /// Why it cannot be served, although it is up.
+    /// Why the broker name is unusable although it is up.
     pub(super) fn refusal(&self) -> Option<Status> {
         let failure = self.failure.lock();
         failure.as_ref().filter(|(error, _)| error.is_refusal()).map(|(error, _)| self.status_of(error))
@@ -137,7 +137,7 @@ impl Upstream {
         self.link.read().is_some()
     }
 
-    /// Draws conclusions from a response.
+    /// Makes sends avoid the broker name after SERVICE_NOT_AVAILABLE.
     fn observe_response(&self, response: &RemotingCommand) {
         if ResponseCode::ServiceNotAvailable == response.code {
             self.avoided_until.store(self.dialer.runtime.unix_ms() + AVOID_MS, Relaxed);
@@ -146,12 +146,12 @@ impl Upstream {
 
     fn is_avoided(&self) -> bool {
         let until = self.avoided_until.load(Relaxed);
-        // The range also ends the wait when the clock was set back.
+        // The upper bound ends the wait after a clock rollback.
         until != 0 && (1..=AVOID_MS).contains(&(until - self.dialer.runtime.unix_ms()))
     }
 
     pub(super) fn set_addresses(&self, addresses: &BTreeMap<i64, String>) {
-        // The link first needs a follower's address at a failover, when DNS may be down too.
+        // Resolve now: a follower's address is first needed at a failover, when DNS may be down too.
         addresses.values().for_each(|address| self.name_servers.network.resolver().prefetch(address));
         let mut known = self.addresses.lock();
         if addresses.get(&MASTER_ID).is_some_and(|master| known.get(&MASTER_ID) != Some(master)) {
@@ -202,12 +202,12 @@ impl Upstream {
     /// Waits for the link, if requests need one: only requests on an open link keep their order.
     pub(in crate::grpc) async fn await_link(self: &Arc<Self>) {
         if self.serving_replica().is_none() && self.may_connect() {
-            // The requests fail with the reason.
+            // On failure, each request reports the error.
             let _ = self.connect().await;
         }
     }
 
-    /// Sends the leader or master in another process a request of the endpoint itself, as the brokers' user.
+    /// Sends the endpoint's own request to the remote leader or master, with the brokers' credentials.
     pub(in crate::grpc) async fn query(
         self: &Arc<Self>,
         mut command: RemotingCommand,
@@ -257,7 +257,7 @@ impl Upstream {
         }
         let upstream = Arc::clone(self);
         tokio::spawn(in_current_process(async move {
-            // A failure is logged and kept.
+            // `connect` logs and records a failure.
             let _ = upstream.connect().await;
             upstream.is_connecting_in_background.store(false, Relaxed);
         }));
@@ -322,7 +322,8 @@ impl Upstream {
         self.addresses.lock().values().filter(|address| !is_local(address)).cloned().collect()
     }
 
-    /// Moves to the address with the lowest id, if the link leads elsewhere. The requests on the old link are still answered.
+    /// Opens a link to the address with the lowest id, if `link` goes elsewhere. Requests in flight on the old link
+    /// still complete.
     async fn follow_leader(&self, link: &Link) -> Option<Arc<Link>> {
         let first = self.other_addresses().into_iter().next().filter(|first| *first != link.address)?;
         let _connecting = self.connecting.lock().await;
@@ -333,7 +334,7 @@ impl Upstream {
         is_current.then(|| Arc::clone(current.insert(better)))
     }
 
-    /// Returns the link to another leader, once this one is silent and the name servers list a successor.
+    /// Returns a link to a new leader, once `link` is unresponsive and the name servers list a successor.
     async fn replace_if_unresponsive(&self, link: &Link) -> Arc<Link> {
         loop {
             tokio::time::sleep(LEADER_LOOKUP_INTERVAL).await;
@@ -361,8 +362,8 @@ impl Upstream {
     }
 }
 
-/// Pings a link and keeps it at the leader, until it closes. The link before it stays usable for its calls and clients until the
-/// connection is idle, unless it is silent: then its calls fail, and are repeated at the successor.
+/// Pings a link and follows the leader, until the link closes. A replaced link stays usable until its connection is
+/// idle. An unresponsive one is closed, so its calls fail and are retried at the successor.
 async fn monitor_link(upstream: Weak<Upstream>, mut link: Arc<Link>) {
     let mut _previous = None;
     for pings in 1_u64.. {

@@ -1,13 +1,14 @@
-//! The groups that this broker has deleted with their offsets. Requests that passed their checks before may still report offsets.
+//! Tracks consumer groups that were deleted with their offsets, because requests validated before the deletion may
+//! still report offsets.
 //!
-//! Always true: no offset of a group is proposed from the beginning of its deletion until the group exists again. So the deletion is
-//! final with its first entry, also if the leader dies then.
+//! Invariant: no offset of a group is proposed from the start of its deletion until the group exists again. So the
+//! deletion's first log entry is final, even if the leader then crashes.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// With more names than this, those of finished deletions are forgotten.
+/// At this many names, those of finished deletions are evicted.
 const NAMES_MAX: usize = 1_024;
 
 /// Group → the number of its deletions in flight.

@@ -9,10 +9,10 @@ use crate::error::BrokerError;
 
 /// Source: RocketMQ 5.5.1 `SubscriptionGroupAttributes`.
 const CLIENT_QUOTA_DEFAULT: usize = 2_000;
-/// RocketMQ's limit for the news that wait for one client. It has no effect here.
+/// RocketMQ's limit on pending events per client. It has no effect here.
 const EVENTS_MAX: &str = "lite.sub.client.max.event.cnt";
 
-/// What the `lite.*` attributes of a group say.
+/// The parsed `lite.*` attributes of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LiteGroup {
     /// The topic whose lite topics it consumes.
@@ -25,7 +25,7 @@ pub(crate) struct LiteGroup {
     pub(crate) client_quota: usize,
     /// Whether the offset goes back to the first message when a subscriber is evicted.
     pub(crate) resets_at_eviction: bool,
-    /// The same when a client unsubscribes.
+    /// Whether the offset goes back to the first message when a client unsubscribes.
     pub(crate) resets_at_unsubscribe: bool,
 }
 
@@ -39,7 +39,7 @@ impl LiteGroup {
         Some(Self {
             parent,
             is_exclusive: is(light_queue::SUB_MODEL, "Exclusive"),
-            // RocketMQ takes any text for true.
+            // RocketMQ treats any value as true.
             is_wildcard: attributes.contains_key(light_queue::WILDCARD)
                 && !is(light_queue::WILDCARD, "false"),
             client_quota: quota.unwrap_or(CLIENT_QUOTA_DEFAULT),
@@ -84,7 +84,7 @@ fn truncated(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// Fails unless this broker takes new messages for light queues and lite topics.
+/// Fails unless light queues and lite topics are enabled.
 pub(crate) fn require_light_queues(config: &Config) -> Result<(), BrokerError> {
     if !(config.broker.lmq && config.broker.multi_dispatch) {
         return Err(BrokerError::LightQueuesDisabled);

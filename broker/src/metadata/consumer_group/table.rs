@@ -1,7 +1,6 @@
-//! The consumer groups, by name, and the topics that are forbidden to them.
+//! The consumer groups, by name, and the topics that each is forbidden to read.
 //!
-//! Always true: each change gives the table another version. An automatically created group never replaces an
-//! existing one.
+//! Invariant: each change gives the table a new version. An auto-created group never replaces an existing one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,13 +20,12 @@ use crate::state::{
     next_version, pretty, read_file,
 };
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::ConsumerGroups;
 
-/// One change of the consumer groups.
+/// A change of the consumer groups.
 ///
-/// `limit` is the leader's `groupsMax`, so that all replicas add the same groups. Changes of earlier releases lack it, and are applied as
-/// those did: with this broker's own limit.
+/// `limit` is the leader's `groupsMax`, so that all replicas add the same groups. Changes from earlier releases have
+/// none, and use the local limit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum GroupChange {
     /// Adds or replaces groups.
@@ -61,10 +59,10 @@ impl From<GroupChange> for Change {
 /// One consumer group.
 #[derive(Debug)]
 pub struct Group {
-    /// Its configuration.
+    /// The group's configuration.
     pub config: SubscriptionGroupConfig,
     lite: Option<Box<LiteGroup>>,
-    /// Whether it is a light group, which the table does not have.
+    /// Light groups are not stored in the table.
     is_light: bool,
 }
 
@@ -77,7 +75,7 @@ impl Group {
         Self { config: SubscriptionGroupConfig::new(name), lite: None, is_light: true }
     }
 
-    /// How it consumes lite topics, if it is a lite group.
+    /// The lite topic settings, if this is a lite group.
     pub(crate) fn lite(&self) -> Option<&LiteGroup> {
         self.lite.as_deref()
     }
@@ -87,8 +85,8 @@ impl Group {
         self.is_light
     }
 
-    /// A popped message with more deliveries than this goes to the dead letter queue. A group whose name is too long to have one,
-    /// or is no topic's name, gets its messages again and again.
+    /// A popped message with more deliveries than this goes to the dead letter queue. Unlimited if the group's name
+    /// yields no valid DLQ topic name.
     pub(crate) fn retries_max(&self) -> u32 {
         let name = &self.config.group_name;
         let is_too_long = topic::DLQ_PREFIX.len() + name.len() > topic::RETRY_OR_DLQ_LEN_MAX;
@@ -98,24 +96,24 @@ impl Group {
         self.retry_limit(None).unsigned_abs()
     }
 
-    /// The retries of a message: the number that its consumer has sent, or else the group's. A negative number sets no limit.
+    /// The retry limit: the consumer's, or else the group's. A negative value counts as unset.
     pub(crate) fn retry_limit(&self, consumer_limit: Option<i32>) -> i32 {
         let mut limits = consumer_limit.into_iter().chain([self.config.retry_max_times]);
         limits.find(|limit| *limit >= 0).unwrap_or(i32::MAX)
     }
 
-    /// Its name in statistics. All light groups share one.
+    /// The group's name in statistics. All light groups share one.
     pub(crate) fn stats_name(&self) -> &str {
         if self.is_light { topic::LMQ_PREFIX } else { &self.config.group_name }
     }
 
-    /// The number of queues of its retry topic. An old store may contain a number that no topic can have.
+    /// The queue count of the retry topic, capped because an old store may hold an invalid one.
     pub(crate) fn retry_queues(&self) -> i32 {
         self.config.retry_queue_nums.min(topic::QUEUES_MAX)
     }
 
-    /// How many of a hundred pops look at urgent messages first. The others keep the rest from starving. Source: RocketMQ 5.5.0
-    /// `SubscriptionGroupAttributes`.
+    /// The percentage of pops that try high-priority messages first. The remaining pops prevent starvation. Source:
+    /// RocketMQ 5.5.0 `SubscriptionGroupAttributes`.
     pub(crate) fn priority_percent(&self) -> u32 {
         self.config.attributes.get("priority.factor").and_then(|percent| percent.parse().ok()).unwrap_or(100)
     }
@@ -124,7 +122,7 @@ impl Group {
 /// Topic → forbidden bits, by group.
 type ForbiddenTopics = BTreeMap<String, BTreeMap<String, i32>>;
 
-/// The consumer groups at one moment. A copy shares them.
+/// A snapshot of the consumer groups. Clones share the groups.
 #[derive(Debug, Clone, Default)]
 pub struct GroupSet {
     groups: HashMap<Box<str>, Arc<Group>>,
@@ -299,7 +297,8 @@ impl GroupTable {
         Ok(differs)
     }
 
-    /// A group of the table, or a light group: one named `%LMQ%…`, of which only its offsets are kept. MQTT has one for each client.
+    /// Looks up a group, falling back to a light group: one named `%LMQ%…`, of which only the offsets are stored. MQTT
+    /// has one per client.
     pub(crate) fn get_or_light(&self, name: &str, config: &LiveConfig) -> Option<Arc<Group>> {
         self.get(name).or_else(|| {
             let is_light = light_queue::is_light(name)

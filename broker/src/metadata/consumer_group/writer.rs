@@ -23,7 +23,7 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 /// Attribute → value.
 type Attributes = BTreeMap<String, String>;
 
-/// Checks a group's configuration: its retry topic gets as many queues as this says.
+/// Validates a group's name, retry queue count and encoded size.
 fn check(config: &SubscriptionGroupConfig) -> Result<(), BrokerError> {
     topic::validate_group(&config.group_name)?;
     let invalid = |name, value, allowed| Err(BrokerError::Parameter { name, value, allowed });
@@ -36,8 +36,8 @@ fn check(config: &SubscriptionGroupConfig) -> Result<(), BrokerError> {
     }
 }
 
-/// The attributes of a group after a request: `+key` sets one, `-key` removes it, and what is not named stays. Source: RocketMQ 5.3.3
-/// `AttributeUtil.alterCurrentAttributes`, which refuses a key without a sign; here it is set.
+/// Applies a request's attribute changes: `+key` sets, `-key` removes, other attributes stay. Source: RocketMQ 5.3.3
+/// `AttributeUtil.alterCurrentAttributes`, which rejects a key without a sign; here it is set.
 fn alter_attributes(known: Option<Attributes>, changes: Attributes) -> Attributes {
     let mut attributes = known.unwrap_or_default();
     for (change, value) in changes {
@@ -105,13 +105,13 @@ impl GroupWriter {
         Ok(self.creations.create(&*self.log, names, changes).await?)
     }
 
-    /// A group of the table, or a light one.
+    /// Looks up a stored or light group.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<Group>> {
         self.table.get_or_light(name, &self.config)
     }
 
-    /// A group, which is created if it is missing and that is allowed. A slave creates none: it serves consumers even if its copy
-    /// does not have their group yet.
+    /// Returns a group, auto-creating it if allowed. A slave returns a transient group instead, so that it can serve
+    /// consumers whose group it has not replicated yet.
     pub(crate) async fn get_or_create(&self, name: &str) -> Result<Arc<Group>, BrokerError> {
         if let Some(group) = self.find(name) {
             return Ok(group);

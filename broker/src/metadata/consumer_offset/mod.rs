@@ -1,4 +1,4 @@
-//! The progress of consumer groups.
+//! The committed offsets of consumer groups.
 
 pub(crate) mod table;
 

@@ -17,12 +17,12 @@ use crate::metadata::consumer_offset::{Outage, StartChange};
 
 /// The pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A name that stays registered for this long without a response is running but unreachable, as behind NAT. Name servers drop a dead
-/// broker after two minutes.
+/// A broker that stays registered this long without responding is running but unreachable, as behind NAT. Name servers
+/// drop a dead broker after two minutes.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_mins(3);
 /// A name that has been down for this long counts as retired. It is the default retention time.
 const ABSENT_MS_MAX: i64 = 72 * 3_600_000;
-/// For so many groups at a time, the other names are requested when the group started.
+/// How many groups' start times are queried concurrently.
 const ROUND_CONCURRENCY: usize = 256;
 
 /// The progress of one catch-up.
@@ -53,12 +53,13 @@ pub(super) async fn run(initial_offsets: Arc<InitialOffsets>) {
 async fn catch_up_after_outage(initial_offsets: &InitialOffsets) {
     let topics = &initial_offsets.topics;
     let Some(outage) = topics.offsets.outage() else { return };
-    // Once this name is in the routes again, the others tell it of each new group.
+    // Once this broker is in the routes again, its peers announce each new group to it.
     topics.registration.register().await;
     let mut progress = CatchUpProgress::default();
     loop {
         let is_complete = try_catch_up(initial_offsets, outage, &mut progress).await;
-        // An unfinished catch-up must outlast a restart: the next outage ends later, and groups would skip what lies between.
+        // Persist an unfinished catch-up: after a restart the outage would end later, and groups would skip the
+        // messages in between.
         let pending = (!is_complete).then_some(outage);
         let is_persisted = topics.offsets.persisted_outage() == pending
             || initial_offsets.persist(vec![StartChange::Outage(pending)]).await.is_ok();
@@ -90,14 +91,15 @@ async fn try_catch_up(
             progress.finished.insert(name.clone());
         }
     }
-    // No group has started on a name that was already down before the outage. A clock that was set back says nothing about that.
+    // No group can have started on a broker that was already down before the outage. After a clock rollback, that
+    // cannot be determined.
     let since_outage_ms = initial_offsets.topics.store.unix_ms().saturating_sub(outage.last_message_ms);
     names.absent.retain(|_, absent_ms| since_outage_ms < 0 || *absent_ms <= since_outage_ms);
     names.absent.retain(|_, absent_ms| *absent_ms < ABSENT_MS_MAX);
     names.running.keys().chain(names.absent.keys()).all(|name| progress.finished.contains(name))
 }
 
-/// Starts the groups that have offsets on another name, and none here.
+/// Starts the groups that have offsets on another broker name, and none here.
 async fn start_missed_groups(
     initial_offsets: &InitialOffsets,
     name: &str,

@@ -1,8 +1,10 @@
-//! Chooses the position of the log at which a consumer group starts on a topic, and agrees on it with the topic's other broker names.
+//! Chooses the log position at which a consumer group starts on a topic, in agreement with the topic's other broker
+//! names.
 //!
-//! Invariant: once a group has started on any name, it is owed every later message, in every queue and on every name. So before a new
-//! group gets its first response, every name of the topic sets a mark at the end of its log. When the group then consumes, the names
-//! persist their marks, and turn them into offsets. An initial offset never replaces another offset.
+//! Invariant: once a group has started on any broker name, it is owed every later message in every queue of every
+//! broker name. So before a new group gets its first response, each broker records the end of its log as the group's
+//! start mark. When the group then consumes, the brokers persist their marks and convert them to offsets. An initial
+//! offset never replaces another offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +29,7 @@ use crate::metadata::topic::{Topic, TopicWriter};
 use crate::request::{Caller, HandlerResult, signed, success};
 use crate::state::TableId;
 
-/// The least time between two writes for groups that have started.
+/// The minimum interval between writes of start positions.
 const PERSIST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Decides where groups start on the topics of one broker name.
@@ -41,7 +43,7 @@ pub(crate) struct InitialOffsets {
     unsaved: Mutex<Vec<StartChange>>,
     /// Notified when a group has started.
     started: Notify,
-    /// Runs what no request waits for.
+    /// Runs background work.
     tasks: Handle,
 }
 
@@ -72,8 +74,8 @@ impl InitialOffsets {
             && !self.marks.lock().has_finished_round(group, topic, self.topics.runtime.now())
     }
 
-    /// Whether the invariant holds for a group and a topic. Tools keep no position, and clients read retries and light queues from their
-    /// first messages.
+    /// Whether the start mark protocol applies. Tools store no offsets, and clients read retry topics and light queues
+    /// from the first message.
     pub(crate) fn applies_to(&self, group: &str, name: &str) -> bool {
         !is_system_group(group)
             && !topic::is_retry(name)
@@ -81,12 +83,12 @@ impl InitialOffsets {
             && self.topics.table.get(name).is_some()
     }
 
-    /// Whether this name knows nothing of a group that has started on another one.
+    /// Whether a group that started on another broker name is unknown here.
     pub(super) fn has_missed(&self, group: &str, topic: &str) -> bool {
         self.applies_to(group, topic) && !self.has_started(group, topic)
     }
 
-    /// Finds the start of a group that this name has missed. It is no later than `latest`, the end of this name's outage.
+    /// Finds the start of a group that this broker missed, capped at `latest`, the end of its outage.
     pub(super) async fn missed_start(&self, group: &str, topic: &str, latest: u64) -> StartChange {
         self.decide(group, topic).await;
         let start = self.start_of(group, topic).unwrap_or_default();
@@ -94,14 +96,14 @@ impl InitialOffsets {
         StartChange::Started { group: group.to_owned(), topic: topic.to_owned(), start }
     }
 
-    /// Sets the group's mark, here and on the other names of the topic.
+    /// Sets the group's start mark, here and on the topic's other brokers.
     pub(crate) async fn decide(&self, group: &str, topic: &str) {
         let round = self.marks.lock().round(group, topic, self.topics.runtime.now());
         round.get_or_init(|| self.run_round(group, topic)).await;
     }
 
-    /// Where a pull consumer starts in a queue in which its group has no offset. With `None` it chooses, and the end that it then
-    /// requests is that of the group's start position.
+    /// The initial offset of a pull consumer whose group has no offset in the queue. With `None` the consumer chooses,
+    /// and its next max-offset query is capped at the group's start position.
     pub(crate) fn offset_for(
         &self,
         QueueConsumer { group, topic, queue, caller }: QueueConsumer<'_>,
@@ -126,7 +128,7 @@ impl InitialOffsets {
         None
     }
 
-    /// The response to a client that requests the end of a queue, or a time, where the queue has `offset`.
+    /// Caps `offset`, the result of a max-offset or by-timestamp query, as arranged by [`Self::offset_for`].
     pub(crate) fn clamp_queried_offset(&self, caller: &Caller, topic: &str, queue: u32, offset: i64) -> i64 {
         let end = self.marks.lock().take_end(caller.address(), topic, queue, self.topics.runtime.now());
         end.map_or(offset, |end| end.min(offset))
@@ -138,7 +140,7 @@ impl InitialOffsets {
         Some(self.initial_offset(StartFrom::End, Some(position), topic, queue))
     }
 
-    /// Starts the group here, and on the other names of the topic.
+    /// Starts the group here and on the topic's other brokers.
     pub(crate) fn start_group(&self, group: &str, topic: &Topic, start_from: StartFrom) {
         let needs_round = start_from == StartFrom::ConsumerChoice && self.is_undecided(group, topic.name());
         self.start_locally(group, topic, start_from);
@@ -156,7 +158,7 @@ impl InitialOffsets {
         }
     }
 
-    /// Called before a commit is noted. A group's first commit starts it, unless a pull has.
+    /// Called before a commit is buffered. A group's first commit starts it, unless a pull has.
     pub(crate) fn start_on_commit(&self, group: &str, topic: &Topic) {
         if !self.topics.offsets.has_any(group, topic.name()) {
             self.start_group(group, topic, StartFrom::ConsumerChoice);
@@ -179,7 +181,7 @@ impl InitialOffsets {
         }));
     }
 
-    /// Whether a new group that starts at this place gets all messages of a queue.
+    /// Whether a new group with this `start_from` gets all messages of a queue.
     pub(crate) fn starts_at_first(&self, start_from: StartFrom, topic: &str, queue: u32) -> bool {
         let config = self.topics.config.get();
         match start_from {
@@ -204,7 +206,7 @@ impl InitialOffsets {
         let start = self.start_of(group, topic);
         let (step, end) = (request.ext_fields.get(GROUP_START_STEP).unwrap_or_default(), self.end_of_log());
         match StartFrom::from_name(step) {
-            // Another name has announced the group first, or a restart has lost the mark.
+            // Another broker announced the group first, or a restart lost the mark.
             Some(_) if self.marks.lock().unused(group, topic).is_none() => {}
             Some(start_from) => {
                 // The log drops the offsets of a group that does not exist here.
@@ -224,7 +226,7 @@ impl InitialOffsets {
         Ok(round::response(has_started, age_ms, end.position))
     }
 
-    /// Makes these changes durable, and the initial offsets that groups have got so far.
+    /// Makes `starts` durable, along with all initial offsets buffered so far.
     pub(crate) async fn persist(&self, starts: Vec<StartChange>) -> Result<(), LogError> {
         let log = Arc::clone(&self.topics.log);
         for chunk in StartChange::pack(starts) {
@@ -266,9 +268,10 @@ impl InitialOffsets {
         GroupStart { unix_ms: store.unix_ms(), position: store.applied() }
     }
 
-    /// Returns the addresses of the other names that have set their marks.
+    /// Returns the addresses of the peers that have set their marks.
     async fn run_round(&self, group: &str, topic: &str) -> Vec<String> {
-        // Read both before the requests: a group that has not started when a name responds had not started at this position.
+        // Read both before the requests: if a peer responds that the group has not started, it had not started at this
+        // position.
         let end = self.end_of_log();
         let outage_end = self.topics.offsets.outage().map(|outage| outage.position);
         let responses = if self.applies_to(group, topic) {
@@ -279,16 +282,19 @@ impl InitialOffsets {
         let mark = if responses.has_started {
             let earlier = self.marks.lock().unused(group, topic);
             match (earlier, responses.started_ms) {
+                // This broker was marked before the group started: that mark is still right.
                 (Some(earlier), started_ms) if started_ms.is_none_or(|ms| precedes_round(earlier, ms)) => {
                     return responses.marked;
                 }
+                // This broker missed the start: find the position by its time.
                 (_, Some(unix_ms)) => {
                     GroupStart { position: self.position_at(topic, unix_ms).await, unix_ms }
                 }
+                // The start time is unknown, so the group may skip nothing.
                 (_, None) => GroupStart::default(),
             }
         } else if responses.is_incomplete {
-            // Unless this name was down, the others have told it of every group that has started.
+            // Unless this broker was down, its peers have announced every group that has started.
             GroupStart { position: outage_end.unwrap_or(end.position), ..end }
         } else {
             end
@@ -325,7 +331,7 @@ impl InitialOffsets {
                 );
             }
         }
-        // Without a mark, the group is owed all messages of this name's other queues.
+        // Without a mark, the group is owed all messages in this broker's other queues.
         let mark = self.marks.lock().take(group, name);
         let start = mark.or_else(|| is_new.then(|| GroupStart { position: 0, ..self.end_of_log() }));
         if let Some(start) = start.filter(|_| self.applies_to(group, name)) {
@@ -348,7 +354,7 @@ impl InitialOffsets {
         signed(skipped.min(first_new).max(min))
     }
 
-    /// The end that a queue had at a position of the log; its first offset if that is not known.
+    /// A queue's end offset at a log position; its first offset if that is unknown.
     fn end_at(&self, position: u64, topic: &str, queue: u32) -> u64 {
         let store = &self.topics.store;
         let end =
@@ -373,8 +379,8 @@ impl InitialOffsets {
     }
 }
 
-/// Whether a mark precedes the first response to a group whose round started at this time. A round that could not reach the group's
-/// first name sets a later one.
+/// Whether a mark precedes the first response to a group whose round started at `round_ms`. A round that could not
+/// reach the group's first broker sets a later mark.
 fn precedes_round(mark: GroupStart, round_ms: i64) -> bool {
     mark.unix_ms.saturating_sub(round_ms) < ROUND_TIMEOUT.as_millis() as i64
 }

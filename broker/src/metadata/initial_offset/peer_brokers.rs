@@ -17,26 +17,26 @@ use remoting::{NoRequests, RemotingClient};
 
 use crate::metadata::topic::TopicWriter;
 
-/// How long a name server or a broker may take. A table of offsets can be large.
+/// The timeout for a name server or a broker. An offset table can be large.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A name server that responds so much later than another one counts as down.
+/// A name server that responds this much later than the first counts as down.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a consumer waits for the name servers.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a broker name has not done what it was asked.
+/// Why a request to another broker failed.
 #[derive(Debug)]
 pub(super) enum PeerError {
-    /// It may respond later.
+    /// The failure may be transient.
     Unavailable,
-    /// It would refuse again, for this reason.
+    /// The failure is permanent, for this reason.
     Refused(String),
 }
 
 /// The other broker names of one topic.
 #[derive(Debug)]
 pub(super) struct PeerRoute {
-    /// Each with the address of its master, or else of a slave.
+    /// Broker name → the address of its master, or else of a slave.
     pub(super) addresses: BTreeMap<String, String>,
     /// Whether a further name is down, or may be.
     pub(super) is_incomplete: bool,
@@ -47,7 +47,7 @@ pub(super) struct PeerRoute {
 pub(super) struct ClusterBrokers {
     /// The names that have a master, each with its address.
     pub(super) running: BTreeMap<String, String>,
-    /// The names that a name server knows, but lists without a master. Each has been so for at least this many milliseconds.
+    /// The names known to have no master, each with a lower bound on its downtime in milliseconds.
     pub(super) absent: BTreeMap<String, i64>,
 }
 
@@ -70,7 +70,7 @@ impl PeerBrokers {
         Arc::new(Self { topics, broker, name_servers, brokers, last_known: Mutex::default() })
     }
 
-    /// Returns any response that is not about a passing state of the other broker.
+    /// Sends a request. Busy, unavailable, denied and unsupported responses become errors.
     pub(super) async fn call(
         &self,
         address: &str,
@@ -105,7 +105,7 @@ impl PeerBrokers {
         self.topics.runtime.run_blocking(decode).await
     }
 
-    /// The other names that a name server knows to be down, whatever their topics are.
+    /// The other broker names that a name server knows to be down, regardless of topic.
     pub(super) async fn lost_brokers(&self) -> Option<BTreeSet<String>> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
         Some(
@@ -144,7 +144,7 @@ impl PeerBrokers {
         Some(names)
     }
 
-    /// The route of a topic. While no name server responds, it has all names that this broker has heard of.
+    /// The route of a topic; if no name server responds, all broker names last known.
     pub(super) async fn route_or_last_known(&self, topic: &str) -> PeerRoute {
         let route = tokio::time::timeout(ROUTE_TIMEOUT, self.route(topic)).await.ok().flatten();
         route.unwrap_or_else(|| PeerRoute { addresses: self.last_known.lock().clone(), is_incomplete: true })

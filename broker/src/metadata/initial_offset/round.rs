@@ -1,7 +1,8 @@
-//! The requests between the broker names of a topic about a new consumer group. Each is a NOTIFICATION with the field [`GROUP_START_STEP`].
+//! The requests that a topic's brokers exchange about a new consumer group. Each is a NOTIFICATION with the field
+//! [`GROUP_START_STEP`].
 //!
-//! A round precedes the group's first response: [`QUERY`], and then [`MARK`] if no name knows the group. When the group then consumes,
-//! the marked names get the [`StartFrom`] at which it has started.
+//! A round precedes the group's first response: [`QUERY`], then [`MARK`] if no broker knows the group. When the group
+//! then consumes, its [`StartFrom`] is announced to the marked brokers.
 
 use std::time::Duration;
 
@@ -17,37 +18,37 @@ use crate::request::success;
 
 /// The field with [`QUERY`], [`MARK`], or the name of a [`StartFrom`].
 pub(crate) const GROUP_START_STEP: &str = "groupBegin";
-/// Whether a group has started. It changes nothing.
+/// Queries whether a group has started. Read-only.
 const QUERY: &str = "ask";
-/// A group is about to start.
+/// Sets the start mark of a group that is about to start.
 pub(super) const MARK: &str = "mark";
-/// In the response: the end of the log. [`MARK`] returns it, so that a delayed request marks no later position.
+/// In the response: the end of the log. [`MARK`] echoes it, so that a delayed request marks no later position.
 pub(super) const LOG_END: &str = "groupMark";
-/// In the response: whether the group has started on the responding name.
+/// In the response: whether the group has started on the responding broker.
 const HAS_STARTED: &str = "groupHasBegun";
 /// In the response: how many milliseconds ago it started, if that is known.
 const AGE_MS: &str = "groupAgeMs";
 /// In the response: release 0.11.0 ignores [`HAS_STARTED`] without this, and would skip messages during a rolling upgrade.
 const PARTICIPATES: &str = "groupAsks";
-/// How long a consumer waits for the other names. Remoting clients wait three seconds or more for their offset.
+/// How long a consumer waits for the other brokers. Remoting clients wait three seconds or more for their offset.
 pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The part of that time for [`QUERY`].
+/// The part of [`ROUND_TIMEOUT`] for [`QUERY`].
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// What the other broker names have responded in a round.
+/// The combined responses of a round.
 #[derive(Debug, Default)]
 pub(super) struct RoundResult {
-    /// The addresses of the names that were sent [`MARK`].
+    /// The addresses of the brokers that were sent [`MARK`].
     pub(super) marked: Vec<String>,
-    /// Whether a name or the name servers did not respond.
+    /// Whether a broker or the name servers did not respond.
     pub(super) is_incomplete: bool,
-    /// Whether the group has already started on one of the names.
+    /// Whether the group has already started on another broker.
     pub(super) has_started: bool,
-    /// When it started by this broker's clock, if one of them knows. The estimate errs on the early side.
+    /// The start time by this broker's clock, if a peer knows it. The estimate errs on the early side.
     pub(super) started_ms: Option<i64>,
 }
 
-/// Has the other names of a topic set their marks for a group, unless it has started on one of them.
+/// Has the topic's other brokers set start marks for a group, unless it has started on one of them.
 pub(super) async fn request_marks(
     peers: &PeerBrokers,
     store: &MessageStore,
@@ -91,7 +92,8 @@ pub(super) async fn request_marks(
     responses
 }
 
-/// Tells these names that a group has started. A name that misses it learns of the group when it catches up, or when a consumer arrives.
+/// Announces that a group has started. A broker that misses this learns of the group when it catches up, or when a
+/// consumer arrives.
 pub(super) async fn announce(
     peers: &PeerBrokers,
     addresses: &[String],
@@ -106,7 +108,7 @@ pub(super) async fn announce(
     join_all(calls).await;
 }
 
-/// The response to any of these requests.
+/// The response to any step of a round.
 pub(super) fn response(has_started: bool, age_ms: Option<i64>, log_end: u64) -> RemotingCommand {
     let response = success().with_ext(HAS_STARTED, &has_started.to_string()).with_ext(PARTICIPATES, "true");
     let response = response.with_ext(LOG_END, &log_end.to_string());

@@ -11,16 +11,16 @@ use crate::store_config::read_limits;
 pub(crate) enum StartFrom {
     /// At the first message.
     First,
-    /// At the last message before its mark. Source: RocketMQ `PopMessageProcessor.getInitOffset`.
+    /// At the last message before the start mark. Source: RocketMQ `PopMessageProcessor.getInitOffset`.
     Last,
-    /// At its mark.
+    /// At the start mark.
     End,
-    /// The consumer chooses in each queue, but no later than its mark.
+    /// The consumer chooses in each queue, but no later than the start mark.
     ConsumerChoice,
 }
 
 impl StartFrom {
-    /// What a push consumer's heartbeat says.
+    /// Converts the setting in a push consumer's heartbeat.
     pub(crate) fn from_consume_from_where(from: ConsumeFromWhere) -> Self {
         match from {
             ConsumeFromWhere::ConsumeFromFirstOffset | ConsumeFromWhere::ConsumeFromMinOffset => Self::First,
@@ -29,12 +29,12 @@ impl StartFrom {
         }
     }
 
-    /// The place that another broker name has announced.
+    /// Parses the value that another broker has announced.
     pub(super) fn from_name(name: &str) -> Option<Self> {
         [Self::Last, Self::End, Self::ConsumerChoice].into_iter().find(|start_from| start_from.name() == name)
     }
 
-    /// Its name in requests to other broker names.
+    /// The wire name in requests to other brokers.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Last => "last",
@@ -48,7 +48,7 @@ impl StartFrom {
 pub(crate) fn is_fresh_queue(store: &MessageStore, config: &Config, topic: &str, queue: u32) -> bool {
     let readable = store.min_offset(topic, queue);
     let Some(queue) = store.find_queue(topic, queue) else { return true };
-    // Messages in flight during the deletion of a topic make the next queue of that name begin above 0.
+    // Messages in flight during a topic's deletion make the recreated queue start above 0.
     let min = queue.min_offset();
     let has_expired =
         |before| queue.unit(before).is_ok_and(|unit| unit.is_some_and(|unit| unit.is_message()));

@@ -16,8 +16,8 @@ const ENTRIES_MAX: usize = 100_000;
 /// For this long, one round of requests to the other broker names serves all consumers of a group.
 const FRESH_TTL: Duration = Duration::from_secs(10);
 
-/// The requests to the other broker names about one group. All its consumers wait for the same ones. The result has the addresses of the
-/// names that have set their marks.
+/// The requests to the other broker names about one group, shared by all its consumers. Yields the addresses of the
+/// brokers that set their marks.
 pub(super) type Round = Arc<OnceCell<Vec<String>>>;
 
 /// Where a group will start, if its consumers go on to consume.
@@ -49,7 +49,8 @@ impl StartMarks {
         (!mark.is_used).then_some(mark.start)
     }
 
-    /// Sets a mark, unless there is a recent one before it. An old mark may be that of a client that never consumed.
+    /// Sets a mark, unless a recent one has an earlier position. A stale mark may belong to a client that never
+    /// consumed.
     pub(super) fn set(&mut self, group: &str, topic: &str, start: GroupStart, now: Instant) {
         let key = hash_of((group, topic));
         let recent = self.marks.fresh(key, now).filter(|recent| !recent.is_used);
@@ -85,12 +86,12 @@ impl StartMarks {
         self.rounds.fresh(hash_of((group, topic)), now).is_some_and(|round| round.initialized())
     }
 
-    /// Remembers what a client gets if it next requests the end of a queue.
+    /// Records the result for a client's next max-offset query.
     pub(super) fn add_end(&mut self, client: SocketAddr, topic: &str, queue: u32, end: i64, now: Instant) {
         self.ends.insert(hash_of((client, topic, queue)), end, now);
     }
 
-    /// Returns the end of [`Self::add_end`] once.
+    /// Takes the value recorded by [`Self::add_end`], unless it has expired.
     pub(super) fn take_end(
         &mut self,
         client: SocketAddr,

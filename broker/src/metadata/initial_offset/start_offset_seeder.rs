@@ -1,8 +1,8 @@
-//! Gives start offsets to the groups of a topic that is new on this broker name, and that they have begun on another one. Retention then
-//! keeps their messages before any of their consumers has arrived here.
+//! Seeds offsets in a topic that is new on this broker, for the groups that already consume it on another broker name.
+//! Retention then keeps their messages even before their consumers arrive here.
 //!
-//! Always true: the creation of a topic never fails because of another broker name. A name that does not respond is asked again until
-//! it has, and then no more. Only RocketMQ's own requests are sent, so the other name may be RocketMQ's.
+//! Invariant: topic creation never fails because of another broker. An unresponsive broker is retried until it responds
+//! once. Only RocketMQ's standard requests are sent, so the peer may run RocketMQ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,17 +22,18 @@ use crate::error::BrokerError;
 use crate::metadata::consumer_group::{GroupWriter, is_system_group};
 use crate::metadata::topic::TopicWriter;
 
-/// How long the creation of a topic waits for the offsets. Its queues stay young for much longer, so groups begin at 0 meanwhile.
+/// How long topic creation waits for the offsets. The queues stay fresh for much longer, so groups start at 0
+/// meanwhile.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time until a broker name that has not responded is asked again.
+/// The delay before an unresponsive broker is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The most groups that one change creates.
 const GROUP_BATCH_MAX: usize = 1_000;
 
-/// Topic → the broker names that need not be asked about it any more.
+/// Topic → the broker names already queried about it.
 type NewTopics = BTreeMap<String, BTreeSet<String>>;
 
-/// Asks the other broker names of new topics for their groups.
+/// Fetches the groups of new topics from the other broker names.
 #[derive(Debug)]
 pub(crate) struct StartOffsetSeeder {
     topics: Arc<TopicWriter>,
@@ -56,7 +57,7 @@ impl StartOffsetSeeder {
         service
     }
 
-    /// The topics that would be created, or get more queues, with these configurations. No other change moves a table.
+    /// The topics that these configurations would create or add queues to. Other changes need no seeding.
     pub(crate) fn growing_topics(&self, configs: &[TopicConfig]) -> Vec<String> {
         let grows = |config: &&TopicConfig| {
             let queues = i64::from(config.read_queue_nums.max(config.write_queue_nums));
@@ -68,7 +69,7 @@ impl StartOffsetSeeder {
         configs.iter().filter(grows).map(|config| config.topic_name.clone()).collect()
     }
 
-    /// Called after an administrator has made these topics grow.
+    /// Called after an administrator has created these topics or added queues.
     pub(crate) async fn seed(&self, names: Vec<String>) {
         let mut topics = self.fresh_topics(names);
         let _ = tokio::time::timeout(SEED_TIMEOUT, self.query_peers(&mut topics)).await;
@@ -80,8 +81,8 @@ impl StartOffsetSeeder {
         self.finish_later(self.fresh_topics(vec![name]));
     }
 
-    /// The topics in which every group without an offset would still begin at the first message. More queues in an old topic give
-    /// no group its old messages.
+    /// The topics in which a group without an offset would still start at the first message. Adding queues to an old
+    /// topic must not expose its old messages.
     fn fresh_topics(&self, mut names: Vec<String>) -> NewTopics {
         let TopicWriter { table, store, config, .. } = &*self.topics;
         let config = config.get();
@@ -113,13 +114,13 @@ impl StartOffsetSeeder {
         }
     }
 
-    /// Removes the topics that are finished. It may be cancelled at any point.
+    /// Queries the peers and removes the finished topics. Cancellation safe.
     async fn query_peers(&self, topics: &mut NewTopics) {
         topics.retain(|name, _| self.topics.table.get(name).is_some());
         if topics.is_empty() || !self.topics.log.is_leader() {
             return;
         }
-        // A name that is down is in no route, and may have any of the topics.
+        // A broker that is down is in no route, and may have any of the topics.
         let Some(lost) = self.peers.lost_brokers().await else { return };
         let mut by_broker = BTreeMap::<String, (String, Vec<String>)>::new();
         for (name, queried) in &*topics {
@@ -193,7 +194,7 @@ impl StartOffsetSeeder {
         })
     }
 
-    /// Retention keeps messages only for groups that exist, so those are created now that their heartbeats would create later.
+    /// Creates the groups without waiting for their heartbeats, because retention only considers groups that exist.
     async fn create_groups_and_offsets(
         &self,
         groups: &GroupsByTopic,
@@ -209,7 +210,8 @@ impl StartOffsetSeeder {
         self.topics.init_offsets(groups).await
     }
 
-    /// Whether any group is connected or has offsets. A topic that is new everywhere has none, and needs no whole table.
+    /// Whether the peer has any group for these topics. This avoids fetching its whole offset table for a topic that is
+    /// new everywhere.
     async fn has_groups(&self, address: &str, names: &[String]) -> Result<bool, PeerError> {
         for name in names {
             let header = QueryTopicConsumeByWhoRequestHeader { topic: name.as_str().into() };

@@ -1,5 +1,6 @@
-//! The body of a registration. As a rule it has all topics, so that a restarted name server knows everything after one registration.
-//! After a change a broker sends only the topics that changed, where the name server takes that (docs/design/replication.md#saving-the-tables).
+//! The body of a registration. It normally lists all topics, so that one registration restores a restarted name server.
+//! After a change, only the changed topics are sent if the name server supports that
+//! (docs/design/replication.md#saving-the-tables).
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use tokio::sync::OnceCell;
 use crate::log::Registration;
 use crate::metadata::topic::{Topic, TopicTable};
 
-/// A longer body is compressed: a frame has room for 16 MiB.
+/// A longer body is compressed: a frame is limited to 16 MiB.
 const PLAIN_BYTES_MAX: usize = 4 << 20;
 
 /// Encodes the body, once for all name servers.
@@ -32,7 +33,7 @@ pub(super) struct RegistrationBody {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RegistrationState {
     pub(super) role: Registration,
-    /// A topic permits nothing that the broker as a whole does not permit.
+    /// The broker's permission, which masks each topic's.
     pub(super) permission: i32,
 }
 
@@ -66,11 +67,11 @@ impl RegistrationBody {
         };
         let broker = Arc::clone(&self.broker);
         let encoding = move || encode(&broker, &all, version, state.permission, revision);
-        // 100,000 topics take a second, which a network thread does not have.
+        // Encoding 100,000 topics takes a second, too long for a network thread.
         EncodedBody { revision, ..body.get_or_init(|| runtime.run_blocking(encoding)).await.clone() }
     }
 
-    /// The body with the topics that changed since this revision; `None` when they are not known any more.
+    /// The body with the topics changed since revision `since`; `None` if that history is gone.
     pub(super) fn incremental(&self, state: RegistrationState, since: u64) -> Option<EncodedBody> {
         let topics = self.topics.read();
         let changed: Vec<_> = topics.changed_since(since)?.cloned().collect();
@@ -112,10 +113,9 @@ fn encode(
     }
 }
 
-/// The version with which topics are registered. A name server reads the topics only if it does not know this version yet,
-/// and the table's own version does not depend on the broker's permission. So each permission changes the time stamp,
-/// and the same permission leads to the same time stamp after a restart. The term is a fence: a name server refuses id 0 from an
-/// older one.
+/// The data version to register. A name server skips the topics if it knows the version, so the broker's permission is
+/// added to the timestamp, which is stable across restarts. The term is a fence: a name server rejects id 0 from an
+/// older term.
 fn registered_version(topics: &DataVersion, state: RegistrationState) -> DataVersion {
     DataVersion {
         state_version: state.role.term.unwrap_or(topics.state_version),

@@ -1,5 +1,6 @@
-//! A replica asks each name server which group has its broker name, and a leader reports how far the group has committed
-//! (docs/design/membership.md#who-owns-a-broker-name). The request is QUERY_DATA_VERSION, which every name server knows; only ours read and write the fields.
+//! Queries each name server for the Raft group that owns this broker name, and reports the group's commit progress
+//! (docs/design/membership.md#who-owns-a-broker-name). It uses extra fields of QUERY_DATA_VERSION, which RocketMQ's
+//! name servers ignore.
 
 use std::time::{Duration, Instant};
 
@@ -14,24 +15,24 @@ use super::registrar::RegistrarParts;
 use crate::config::{Config, Identity};
 use crate::log::Leadership;
 
-/// How often a leader reports new entries, and a replica without a leader asks.
+/// How often a leader reports new entries, and a leaderless replica polls.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a replica asks while nothing changes, and how soon it asks a name server again that keeps no groups.
+/// The polling interval while nothing changes, or if the name server does not track groups.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a name server that is down may delay the first vote of a member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it may delay the founding of a group, which is in no hurry.
+/// How long a name server that is down may delay a bootstrap, which is not urgent.
 const BOOTSTRAP_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until it is dropped, on a replica.
 pub(super) async fn run_group_reports(parts: &RegistrarParts, client: &RemotingClient, server: &str) {
     let Some(replica) = parts.log.replica() else { return };
     if replica.claim().is_none() {
-        // A founder must not take a slow lookup for a name server that is down.
+        // A bootstrapping replica must not mistake a slow DNS lookup for a name server that is down.
         parts.network.resolver().await_first_lookups(&[server]).await;
     }
     let leadership = parts.log.leadership();
-    // What the name server last heard, when, and whether it keeps groups.
+    // The last claim reported, when, and whether the name server tracks groups.
     let mut last: Option<(Option<GroupClaim>, Instant, bool)> = None;
     let mut had_conflict = false;
     while !replica.is_retired() {
@@ -61,14 +62,14 @@ pub(super) async fn run_group_reports(parts: &RegistrarParts, client: &RemotingC
         }
         tokio::select! {
             biased;
-            // No other group may take the name from then on.
+            // Report the first message at once: from then on no other group may take the name.
             () = replica.wait_for_first_message(), if was_empty => {}
             () = parts.runtime.grid().sleep(REPORT_INTERVAL) => {}
         }
     }
 }
 
-/// The request with this claim.
+/// Builds the query that carries `claim`.
 pub(crate) fn group_query(
     config: &Config,
     identity: &Identity,
@@ -102,7 +103,7 @@ fn known_standbys(response: &RemotingCommand) -> Standbys {
         .unwrap_or_default()
 }
 
-/// The group in the answer; `None` from a name server that keeps no groups.
+/// The group in the response; `None` from a name server that does not track groups.
 pub(crate) fn known_group(response: &RemotingCommand) -> Option<Option<KnownGroup>> {
     serde_json::from_str(response.ext_fields.get(trireme_fields::KNOWN_GROUP)?).ok()
 }

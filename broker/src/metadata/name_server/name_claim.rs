@@ -1,6 +1,8 @@
-//! A classic master's claim to its broker name: what it says of its store, and what follows from the responses (docs/design/membership.md#who-owns-a-broker-name).
+//! A classic master's claim to its broker name: what it reports about its store, and how it handles the responses
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: a name server lists a master in the place of an unrelated store with messages only after the master has begun a loss epoch.
+//! Invariant: a name server lets a master replace an unrelated, non-empty store only after the master has started a
+//! loss epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::metadata::consumer_offset::OffsetTable;
 use crate::metadata::topic::RegistrationBarrier;
 use crate::state::{Change, TableId};
 
-/// The name servers that run respond to a master within this time after its start, also if they first probe another one.
+/// Running name servers respond within this time of a master's start, even if they first probe another master.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// The claim of one run of a master.
@@ -29,27 +31,27 @@ pub(crate) struct NameClaim {
     runtime: Runtime,
     barrier: Arc<RegistrationBarrier>,
     responses: Mutex<ClaimResponses>,
-    /// The previous store for which the last epoch began, and where.
+    /// The id of the replaced store and the log position of the last loss epoch.
     last_epoch: tokio::sync::Mutex<Option<(u64, u64)>>,
 }
 
 #[derive(Debug, Default)]
 struct ClaimResponses {
-    /// The name servers that respond.
+    /// The last response of each responsive name server.
     latest: BTreeMap<String, ClaimResponse>,
-    /// Those that have listed this broker since its start.
+    /// The name servers that have listed this broker since its start.
     listed_by: BTreeSet<String>,
-    /// Whether there have been objections ever since this broker was new or empty.
+    /// Whether the claim has been rejected continuously since this broker was new or empty.
     is_newcomer: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ClaimResponse {
-    /// The name server keeps the name for this store.
+    /// The name server reserves the name for this store.
     Reserved,
-    /// It lists every broker, as those of RocketMQ do.
+    /// The name server lists every broker, as RocketMQ's do.
     Listed,
-    /// It keeps the name for another broker, for this reason.
+    /// The name server reserves the name for another broker, for this reason.
     Rejected(String),
 }
 
@@ -103,14 +105,15 @@ impl NameClaim {
         }
     }
 
-    /// Protects the consumers of the store that had the name at this name server. They hold offsets of that store's log.
+    /// Starts a loss epoch, if needed, for consumers of the store that previously owned the name. They hold offsets of
+    /// that store's log.
     pub(super) async fn replace_store(&self, server: &str, previous: u64, log: &Arc<dyn BrokerLog>) {
         let (is_first_here, is_first) = {
             let listed = &self.responses.lock().listed_by;
             (!listed.contains(server), listed.is_empty())
         };
-        // Messages under a new id continue the name's log: the store was promoted, imported, restored or upgraded. Its start has
-        // begun the epoch that it needs.
+        // A non-empty store with a new id continues the name's log: it was promoted, imported, restored or upgraded.
+        // Startup has already started any epoch that it needs.
         let has_new_id = matches!(self.id.origin, IdOrigin::Generated | IdOrigin::Promotion);
         let continues = previous == 0 || (has_new_id && is_first_here);
         if self.end_at_start > 0 && continues {
@@ -128,15 +131,16 @@ impl NameClaim {
         );
         if let Err(error) = start_epoch(OffsetTable::start_foreign_epoch(position), log, &self.runtime).await
         {
-            // A broker serves on a full disk too, so that an operator can make room on it.
+            // Keep serving on a full disk, so that an operator can free space.
             tracing::warn!(%error, "failed to save the loss epoch; consumers may skip messages after a crash");
         }
     }
 
-    /// Takes a name server's response to a registration; `None` if there was none, or if the broker no longer registers there.
+    /// Records a name server's response to a registration; `None` if there was none, or if the broker no longer
+    /// registers there.
     ///
-    /// No consumer finds the messages of a broker that no name server lists, so that refuses sends. One that has just started or is
-    /// empty does so at the first objection: the name servers that list it may only have missed the master that serves.
+    /// A broker that all name servers reject refuses sends, because no consumer would find the messages. A new or empty
+    /// broker does so at the first rejection: the name servers that list it may merely have missed the real master.
     pub(super) fn record_response(&self, server: &str, response: Option<&RemotingCommand>) {
         let mut responses = self.responses.lock();
         match response {
@@ -157,7 +161,7 @@ impl NameClaim {
             }
             _ => _ = responses.latest.remove(server),
         }
-        // While all name servers are silent, their last word stands.
+        // While no name server responds, the last decision holds.
         if !responses.latest.is_empty() {
             let rejections = responses
                 .latest

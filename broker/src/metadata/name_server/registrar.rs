@@ -1,7 +1,7 @@
-//! The registration: one task for each name server. It registers at the start, every 30 s, after each change of topics or
-//! addresses and after a lost connection. It unregisters at the stop, and when its name server leaves `namesrvAddr`.
+//! Registers the broker, with one task per name server: at startup, every 30 s, after each change of topics or
+//! addresses, and after a lost connection. It unregisters at shutdown, and when a name server leaves `namesrvAddr`.
 //!
-//! Always true: a name server that does not answer delays only its own registration.
+//! Invariant: an unresponsive name server delays only its own registration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::stats::Stats;
 
 /// Topic changes within this time share one registration.
 const DEBOUNCE: Duration = Duration::from_millis(2);
-/// The delay before a name server that did not answer is tried again.
+/// The delay before an unresponsive name server is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The limits of the configured period. Source: RocketMQ `BrokerController.start`.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ enum RegistrationError {
     NoResponse(#[from] RemotingError),
 }
 
-/// What registering needs.
+/// The dependencies of [`Registrar`].
 pub(crate) struct RegistrarParts {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) shared_config: Arc<SharedConfig>,
@@ -78,9 +78,9 @@ pub(crate) struct Registrar {
 struct LastRegistration {
     state: RegistrationState,
     revision: u64,
-    /// The connections that were lost before. Behind a new one there may be another name server.
+    /// The disconnect count at that time. A new connection may lead to another name server.
     disconnects: u64,
-    /// When it gets all topics again: an operator may have changed or deleted some there.
+    /// When the next full registration is due: an operator may have changed or deleted topics at the name server.
     full_due_at: Instant,
 }
 
@@ -124,7 +124,7 @@ impl Registrar {
         tasks.spawn("registration", |shutdown| registrar.follow_name_servers(shutdown));
     }
 
-    /// Keeps one task for each name server of the configuration. A change of the configuration asks for a registration.
+    /// Runs one task per configured name server. A configuration change requests a registration, which wakes this loop.
     async fn follow_name_servers(self: Arc<Self>, shutdown: Shutdown) {
         let mut registration_requests = self.parts.barrier.subscribe();
         let mut running = BTreeMap::<String, Tasks>::new();
@@ -189,7 +189,7 @@ impl Registrar {
             let ticket = self.parts.barrier.start_registration();
             let current = self.parts.config.get().advertised(&self.parts.identity);
             if current != address {
-                // First, because RocketMQ 4's name server unregisters the id, whichever address has it.
+                // Unregister first: RocketMQ 4's name server removes the broker id regardless of its address.
                 self.unregister(server, &address).await;
                 (address, last) = (current, None);
             }
@@ -219,7 +219,8 @@ impl Registrar {
             }
         }
         if is_registered_as_unused && !self.parts.barrier.awaits_first_message() {
-            // The stop has overtaken the report of the first message. Without that, another store could hide the message.
+            // Shutdown came before the first message was reported. Report it, or another store could take the name and
+            // hide it.
             _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.register(server, &address, last)).await;
         }
         self.parts.stats.history.failing_name_servers.lock().remove(server);
@@ -254,7 +255,7 @@ impl Registrar {
         }
     }
 
-    /// The time until the next registration. A slave without a master asks often where the master is.
+    /// The time until the next registration. It is short for a slave that needs its master's address.
     fn interval(&self) -> Duration {
         let period = self.parts.config.get().broker.register_period.duration();
         let period = period.clamp(INTERVAL_MIN, INTERVAL_MAX);
@@ -265,8 +266,8 @@ impl Registrar {
         }
     }
 
-    /// A standby stays out of the routes: clients would cross the distance twice. So does a retired replica, and one whose
-    /// broker name leads to another group.
+    /// Registers, unless the replica must stay out of the routes: it is a standby (clients would cross to the remote
+    /// site twice), it is retired, or another group owns its broker name.
     async fn register_unless_unlisted(
         &self,
         server: &str,
@@ -287,7 +288,8 @@ impl Registrar {
         Ok(None)
     }
 
-    /// Registers the changes of what the name server knows, or else all topics. Returns what it knows afterwards, if it takes changes.
+    /// Registers incrementally if possible, or else in full. Returns the name server's new state if it supports
+    /// incremental registrations.
     async fn register(
         &self,
         server: &str,
@@ -297,8 +299,8 @@ impl Registrar {
         let runtime = &self.parts.runtime;
         let (state, disconnects) = (self.current_state(), self.disconnect_handler.count.load(Relaxed));
         let mut last = last.filter(|last| (last.state, last.disconnects) == (state, disconnects));
-        // The changes go first also when all topics are due. A name server that gets all topics under a new version replaces its
-        // entries, which undoes `wipeWritePerm`.
+        // Send the changes first even if a full registration is due. A full one under a new version replaces the name
+        // server's entries, which undoes `wipeWritePerm`.
         let changes = last.and_then(|last| self.body.incremental(state, last.revision));
         let due = match last.take_if(|last| runtime.now() >= last.full_due_at) {
             Some(_) => Some(self.body.full(state, runtime).await),
@@ -329,7 +331,8 @@ impl Registrar {
         RegistrationState { role: self.parts.log.registration(), permission }
     }
 
-    /// Sends one registration. Returns the body's revision if the name server has taken it, and takes changes of it.
+    /// Sends one registration. Returns the body's revision if the name server accepted it and supports incremental
+    /// ones.
     async fn send(
         &self,
         server: &str,
@@ -354,7 +357,8 @@ impl Registrar {
         let mut request =
             RemotingCommand::request_with(RequestCode::RegisterBroker, &header).with_body(body.bytes);
         if term.is_some() {
-            // Our own name servers let another replica stand in for id 0; others ignore this (docs/design/membership.md#who-owns-a-broker-name).
+            // Trireme's name servers let another replica substitute for id 0; others ignore this
+            // (docs/design/membership.md#who-owns-a-broker-name).
             request.ext_fields.insert(trireme_fields::RAFT_GROUP, "true");
             request.ext_fields.insert_i64(trireme_fields::REPLICA_ID, own_id);
         }
@@ -398,7 +402,8 @@ impl Registrar {
         Ok(response.ext_fields.contains(trireme_fields::SUPPORTS_INCREMENTAL).then_some(body.revision))
     }
 
-    /// Sends the registration of a master. A name server that knows the name from another store takes it only the second time.
+    /// Registers a master. If another store owned the name, the name server reports it, and accepts only a second
+    /// request that confirms the replacement.
     async fn claim_name(
         &self,
         claim: &NameClaim,

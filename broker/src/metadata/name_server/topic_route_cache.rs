@@ -14,14 +14,13 @@ use runtime::Runtime;
 
 use crate::config::LiveConfig;
 
-/// How long a route is reused: consumers ask every 20 s, and many at the same time.
+/// How long a route is cached: consumers query every 20 s, many at the same time.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 /// The most topics with a cached route.
 const TOPICS_MAX: usize = 10_000;
-/// How long a name server may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A route, and the time of the name server's answer.
+/// A route, and when it was fetched.
 type CachedRoute = (Instant, Arc<TopicRouteData>);
 
 /// Fetches routes from the name servers, and caches them for a while.

@@ -1,4 +1,5 @@
-//! A replica that waits tells the name servers what it sees, so that tools find it although it may be in no route (docs/design/replication.md#a-group-that-waits).
+//! Reports a blocked replica's view of its Raft group to the name servers, so that tools can find it even if it is in
+//! no route (docs/design/replication.md#a-group-that-waits).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use super::group_report::group_query;
 use crate::config::{Identity, LiveConfig};
 use crate::log::raft::WaitDiagnostics;
 
-/// How often the report is repeated, and how long a name server may take for it.
+/// The report interval, and the timeout of each report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped. A name server forgets the report when its connection closes.
+/// Runs until dropped. A name server discards the report when the connection closes.
 pub(crate) async fn run_wait_reports(
     wait_diagnostics: &WaitDiagnostics,
     config: &LiveConfig,

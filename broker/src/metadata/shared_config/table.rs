@@ -12,21 +12,22 @@ use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
 pub(crate) const TABLE: TableId = TableId::SharedConfig;
 
-/// Before a key: the change withdraws the key's value. The same change has the key itself, because a replica takes over only the keys
-/// that have changed.
+/// The key prefix that unsets a value. The change also includes the plain key, because a replica applies only keys that
+/// changed.
 pub(crate) const UNSET: char = '-';
 
-/// The keys of a [`GroupZone`]. They begin with [`UNSET`], so that no replica takes them for a setting.
+/// The keys of a [`GroupZone`]. They start with [`UNSET`], so that no replica mistakes them for settings.
 const ZONE: &str = "-groupZone";
 const ZONE_HOME: &str = "-groupZoneHome";
-/// The key of the filters in which the members of consumer groups differ (docs/design/consumers.md#filters). It is no setting either.
+/// The key that records where members of a consumer group use different filters (docs/design/consumers.md#filters). Not
+/// a setting.
 const FILTERS: &str = "-differingFilters";
 
 /// The zone that all replicas of a group register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupZone {
     pub(crate) name: String,
-    /// The replica whose zone the group takes when it leads, unless another one is preferred.
+    /// The replica whose zone the group adopts when it leads, unless another replica is preferred.
     pub(crate) home: String,
 }
 
@@ -42,16 +43,16 @@ impl GroupZone {
     }
 }
 
-/// Key → the number of its last change, and its value. The number makes a replica take a value again that it has changed on its own.
+/// Key → version and value. A new version makes a replica reapply a value that it has changed locally.
 type VersionedValues = BTreeMap<String, (u64, String)>;
 
 /// The table. A change maps keys to their new values.
 #[derive(Debug, Default)]
 pub(crate) struct SharedConfig {
     values: RwLock<VersionedValues>,
-    /// The values that this replica's configuration has taken over.
+    /// The values applied to this replica's configuration.
     applied: RwLock<VersionedValues>,
-    /// The values that replaced those with which this replica was started, each with the number of its change.
+    /// The shared values that override this replica's startup values, each with its version.
     overridden: RwLock<BTreeMap<String, (u64, OverriddenSetting)>>,
     pub(crate) changed: Notify,
     /// Grows after each change of [`FILTERS`].
@@ -59,7 +60,7 @@ pub(crate) struct SharedConfig {
 }
 
 impl SharedConfig {
-    /// Calls `put_into_force` with each key and value that has changed since the last call; with `None` if the value was withdrawn.
+    /// Calls `apply` for each key changed since the last call; with `None` if the value was unset.
     pub(crate) fn apply_pending(&self, mut apply: impl FnMut(&str, Option<&str>)) {
         let (values, applied) = (self.values.read().clone(), self.applied.read().clone());
         for (key, _) in values.iter().filter(|(key, entry)| applied.get(*key) != Some(entry)) {
@@ -71,7 +72,8 @@ impl SharedConfig {
         *self.applied.write() = values;
     }
 
-    /// Remembers the present values that replace others. `given` gets a key and its value, and returns the one that it replaces.
+    /// Records which shared values override local ones. `given` maps a key and its shared value to the overridden
+    /// value.
     pub(crate) fn find_overridden(&self, given: impl Fn(&str, &str) -> Option<String>) {
         let values = self.values.read().clone();
         let overridden = values.iter().filter_map(|(key, (version, _))| {
@@ -84,7 +86,7 @@ impl SharedConfig {
         *self.overridden.write() = overridden.collect();
     }
 
-    /// Those of them that no administrator has changed since.
+    /// The overriding values that no administrator has changed since [`Self::find_overridden`].
     pub(crate) fn overridden(&self) -> BTreeMap<String, OverriddenSetting> {
         let mut found = self.overridden.read().clone();
         let values = self.values.read();
@@ -103,17 +105,17 @@ impl SharedConfig {
         self.values.read().get(FILTERS).map(|(_, text)| text.clone()).unwrap_or_default()
     }
 
-    /// A number that grows when that record has changed.
+    /// Grows when [`Self::filters`] changes.
     pub(crate) fn filters_version(&self) -> u64 {
         self.filters_version.load(Ordering::Acquire)
     }
 
-    /// The change that replaces that record.
+    /// The change that replaces [`Self::filters`].
     pub(crate) fn filters_change(text: &str) -> Change {
         Change::new(TABLE, &BTreeMap::from([(FILTERS, text)]))
     }
 
-    /// The change after a restore that gives the group the longer retentions of this configuration.
+    /// After a restore: the change that raises the shared retention times to those of `config`.
     pub(crate) fn raise_retention(&self, config: &Config) -> Option<Change> {
         let values = self.values.read();
         let raised = values
@@ -123,20 +125,20 @@ impl SharedConfig {
         (!raised.is_empty()).then(|| Change::new(TABLE, &raised))
     }
 
-    /// Whether every change has been taken over.
+    /// Whether every change has been applied to the configuration.
     pub(crate) fn is_applied(&self) -> bool {
         *self.values.read() == *self.applied.read()
     }
 }
 
-/// The configuration's value, if the key is a retention and the shared one is shorter. An operator raises it before restoring an old
-/// backup, whose messages would expire at once.
+/// The local value, if `key` is a retention time and the shared value is shorter. An operator raises it before
+/// restoring an old backup, whose messages would expire at once.
 pub(crate) fn longer_retention(own: &Config, key: &str, shared: &str) -> Option<String> {
     let own = own.value(key).filter(|_| matches!(key, "fileReservedTime" | "tieredStoreFileReservedTime"))?;
     (own.parse::<u64>().ok()? > shared.trim().parse::<u64>().ok()?).then_some(own)
 }
 
-/// The value of a setting, unless it was withdrawn.
+/// The value of a setting, unless it was unset.
 fn value_of<'v>(values: &'v VersionedValues, key: &str) -> Option<&'v str> {
     let (version, value) = values.get(key).filter(|_| !key.starts_with(UNSET))?;
     let withdrawn = values.get(&format!("{UNSET}{key}"));

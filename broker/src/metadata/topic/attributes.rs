@@ -30,7 +30,7 @@ pub(crate) fn parse(text: &str) -> Result<Attributes, BrokerError> {
     Ok(changes)
 }
 
-/// The attributes after these changes, whose keys begin with `+` or `-`. `known` are those of the topic, if there is one.
+/// Applies changes, whose keys start with `+` or `-`. `current` is `None` for a new topic.
 pub(crate) fn alter(current: Option<&Attributes>, changes: &Attributes) -> Result<Attributes, BrokerError> {
     let mut altered = current.cloned().unwrap_or_default();
     for (change, value) in changes {
@@ -43,8 +43,8 @@ pub(crate) fn alter(current: Option<&Attributes>, changes: &Attributes) -> Resul
             return Err(invalid(key, "only RocketMQ's mqadmin updateStaticTopic sets it"));
         }
         let attribute = Attribute::find(key).ok_or_else(|| unsupported(key))?;
-        // Batches are stored as ordinary messages. The topic says so, because a RocketMQ broker that opens the store would look for
-        // them in other files.
+        // Batches are stored as ordinary messages. Record that, or a RocketMQ broker that opens the store would look
+        // for them in other files.
         let value =
             if (key, value.as_str()) == ("queue.type", "BatchCQ") { "SimpleCQ" } else { value.as_str() };
         let is_new_value =

@@ -1,4 +1,4 @@
-//! The configuration of a topic that its first message creates: pure rules.
+//! Pure rules for the configuration of an auto-created topic.
 
 use protocol::body::TopicConfig;
 use protocol::perm;

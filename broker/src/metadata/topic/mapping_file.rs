@@ -16,11 +16,11 @@ use crate::config::queue_mapping::{QueueMapping, members};
 use crate::error::BrokerError;
 use crate::state::pretty;
 
-/// The member with the mappings, by topic.
+/// The JSON field with the mappings, by topic.
 const MAPPINGS_KEY: &str = "topicQueueMappingInfoMap";
-/// The member of `topics.json` with the topics.
+/// The field of `topics.json` with the topics.
 const TOPICS_KEY: &str = "topicConfigTable";
-/// A member that only this broker writes. Its value says nothing.
+/// A field that only Trireme writes. Only its presence matters.
 const TRIREME_MARKER_KEY: &str = "writtenByTrireme";
 
 /// The file of one broker.
@@ -77,7 +77,8 @@ impl MappingFile {
         let Some(topics) = topics.filter(|file| file.get(TOPICS_KEY).is_some()) else {
             return mappings.iter().map(read).collect();
         };
-        // Topics that were written after our own file have their mappings in them. A slave does not keep the file up to date.
+        // A `topics.json` newer than our own file already contains the mappings. A slave does not keep this file up to
+        // date.
         let is_own = file.as_ref().is_some_and(|file| file.get(TRIREME_MARKER_KEY).is_some());
         if is_own && file.as_ref().map(version_of) < Some(version_of(&topics)) {
             return Ok(BTreeMap::new());

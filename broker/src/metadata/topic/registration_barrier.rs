@@ -1,7 +1,7 @@
-//! Assigns changes to registrations: many changes share one, and the author of a change can wait for it.
+//! Batches changes into name server registrations, and lets the author of a change wait for its registration.
 //!
-//! Always true: a ticket is done when every name server that answers at all has answered a registration that began after the
-//! ticket was drawn. Name servers that do not answer are not waited for.
+//! Invariant: a ticket is complete when every responsive name server has responded to a registration that started after
+//! the ticket was issued.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use runtime::watch;
 
-/// How long an answer waits until the name servers know a new topic; they know it 30 s later at the latest.
+/// How long a response waits for a new topic's registration. The periodic one follows within 30 s.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A request for a registration.
@@ -61,7 +61,7 @@ impl RegistrationBarrier {
         });
     }
 
-    /// The name servers that have answered their last registration; `None` if there are some, and none has.
+    /// The name servers that responded to their last registration; `None` if some are configured and none did.
     pub(crate) fn responsive_servers(&self) -> Option<Vec<String>> {
         let servers = self.servers.borrow();
         let responsive: Vec<String> =
@@ -69,7 +69,7 @@ impl RegistrationBarrier {
         (servers.is_empty() || !responsive.is_empty()).then_some(responsive)
     }
 
-    /// Registers without the group's address from now on. Name servers show that only while every replica registers it.
+    /// Omits the group address from later registrations. Name servers publish it only while every replica registers it.
     pub(crate) fn withdraw_group_address(&self) {
         self.is_withdrawn.store(true, SeqCst);
         self.request();
@@ -80,12 +80,12 @@ impl RegistrationBarrier {
         self.is_withdrawn.load(SeqCst)
     }
 
-    /// Records whether the name servers keep this master's name for another broker.
+    /// Records whether the name servers reserve this master's name for another broker.
     pub(crate) fn set_name_taken(&self, is_taken: bool) {
         self.is_name_taken.store(is_taken, SeqCst);
     }
 
-    /// Whether they do. The master then refuses sends.
+    /// Whether another broker owns this master's name. The master then refuses sends.
     pub(crate) fn is_name_taken(&self) -> bool {
         self.is_name_taken.load(SeqCst)
     }
@@ -95,12 +95,12 @@ impl RegistrationBarrier {
         self.awaits_first_message.store(true, SeqCst);
     }
 
-    /// Whether that message has yet to come.
+    /// Whether the first message since startup is still awaited.
     pub(crate) fn awaits_first_message(&self) -> bool {
         self.awaits_first_message.load(SeqCst)
     }
 
-    /// The position in the commit log after that message; 0 until it has come.
+    /// The commit log position after the first message since startup; 0 until then.
     pub(crate) fn first_message_end(&self) -> u64 {
         self.first_message_end.load(SeqCst)
     }
@@ -120,14 +120,14 @@ impl RegistrationBarrier {
         self.issue_ticket();
     }
 
-    /// Registers, and returns when all answering name servers have answered.
+    /// Requests a registration, and waits for all responsive name servers.
     pub(crate) async fn register(&self) {
         if !self.register_with_timeout(REGISTRATION_TIMEOUT).await {
             tracing::debug!("registration at a name server is slow; continuing without it");
         }
     }
 
-    /// The same with another timeout; false when that takes too long.
+    /// Like [`Self::register`] with the given timeout; false if it expires.
     pub(crate) async fn register_with_timeout(&self, timeout: Duration) -> bool {
         let ticket = self.issue_ticket();
         let mut servers = self.servers.subscribe();
@@ -152,12 +152,12 @@ impl RegistrationBarrier {
         self.last_ticket.subscribe()
     }
 
-    /// Begins a registration, which serves all tickets drawn so far.
+    /// Starts a registration, which covers all tickets issued so far.
     pub(crate) fn start_registration(&self) -> RegistrationTicket {
         RegistrationTicket(*self.last_ticket.borrow())
     }
 
-    /// Ends the registration at one server that began with this ticket.
+    /// Completes the registration with this ticket at one server.
     pub(crate) fn finish_registration(&self, server: &str, ticket: RegistrationTicket, is_responsive: bool) {
         self.servers.send_if_modified(|servers| {
             let Some(state) = servers.get_mut(server) else { return false };

@@ -1,10 +1,10 @@
 //! The topics, by name.
 //!
-//! Always true: each change gives the table another version. A replaced topic is a new `Arc`, so that a holder of the old one sees
-//! one consistent configuration. An automatically created topic never replaces an existing one.
+//! Invariant: each change gives the table a new version. A replaced topic is a new `Arc`, so that code using the old
+//! one sees a consistent configuration. An auto-created topic never replaces an existing one.
 //!
-//! Light queues need no creation, and have neither a row in the table nor a route. An ordinary topic named `%LMQ%…`, which could be
-//! created while light queues were disabled, stays an ordinary one.
+//! Light queues need no creation, and have neither a table entry nor a route. An ordinary topic named `%LMQ%…`, created
+//! while light queues were disabled, stays ordinary.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -33,16 +33,15 @@ use crate::state::{
 };
 use crate::stats::PutCounters;
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::Topics;
 
-/// How many of the topics that were added or replaced last are remembered.
+/// How many recent topic changes are tracked for incremental registrations.
 const RECENT_MAX: usize = 1_024;
 
-/// One change of the topics.
+/// A change of the topics.
 ///
-/// `limit` is the leader's `topicsMax`, so that all replicas add the same topics. Changes of earlier releases lack it, and are applied as
-/// those did: with this broker's own limit.
+/// `limit` is the leader's `topicsMax`, so that all replicas add the same topics. Changes from earlier releases have
+/// none, and use the local limit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum TopicChange {
     /// Adds or replaces topics.
@@ -74,14 +73,14 @@ impl From<TopicChange> for Change {
 /// One topic, with the data that hot paths need.
 #[derive(Debug)]
 pub struct Topic {
-    /// Its configuration.
+    /// The topic's configuration.
     pub config: TopicConfig,
-    /// The counters of its messages; set by the first send.
+    /// The topic's send counters; set by the first send.
     pub counters: OnceLock<PutCounters>,
     dedup_window_ms: Option<i64>,
     mapping: Option<Arc<QueueMapping>>,
     is_lite: bool,
-    /// Whether it stands for a light queue, which the table does not have.
+    /// Whether this represents a light queue, which is not in the table.
     is_light: bool,
 }
 
@@ -103,12 +102,12 @@ impl Topic {
         Self { is_light: true, ..Self::new(TopicConfig::new(name, 1, 1, perm)) }
     }
 
-    /// Whether it stands for a light queue.
+    /// Whether this represents a light queue.
     pub(crate) fn is_light(&self) -> bool {
         self.is_light
     }
 
-    /// Its name in statistics. Lite topics count for their parent, and all other light queues share one name.
+    /// The name in statistics. Lite topics count under their parent; all other light queues share one name.
     pub(crate) fn stats_name(&self) -> &str {
         match self.is_light {
             true => light_queue::lite_topic_of(self.name()).map_or(topic::LMQ_PREFIX, |(parent, _)| parent),
@@ -127,12 +126,12 @@ impl Topic {
         value.and_then(|value| expiration_minutes(value)).unwrap_or(-1)
     }
 
-    /// For how many hours tiered storage keeps its messages, if the attribute `reserve.time` says so.
+    /// The retention in tiered storage, from the attribute `reserve.time`.
     pub(crate) fn reserved_hours(&self) -> Option<u64> {
         self.config.attributes.get("reserve.time")?.parse().ok().filter(|hours| *hours > 0)
     }
 
-    /// Its name.
+    /// The topic's name.
     pub fn name(&self) -> &str {
         &self.config.topic_name
     }
@@ -152,8 +151,8 @@ impl Topic {
         self.read_queues().max(self.write_queues())
     }
 
-    /// This queue, or the one that replaces it after the topic has shrunk. A queue that only readers still have is about to be
-    /// removed. Consumers of a static topic read its queues whatever these numbers are.
+    /// Maps a queue to one that survives the topic's shrinking; a read-only queue is about to be removed. Static topics
+    /// are exempt: their consumers ignore the queue counts.
     pub(crate) fn surviving_queue(&self, queue: u32) -> u32 {
         let counts = [self.read_queues(), self.write_queues()].into_iter();
         match counts.filter(|count| *count > 0 && self.mapping.is_none()).min() {
@@ -163,22 +162,22 @@ impl Topic {
         }
     }
 
-    /// The value of the attribute `message.type`: which kinds of messages it takes from clients that speak gRPC.
+    /// The attribute `message.type`: the kind of messages accepted from gRPC clients.
     pub(crate) fn message_type(&self) -> Option<&str> {
         self.config.attributes.get(MESSAGE_TYPE).map(String::as_str)
     }
 
-    /// For how long it stores equal unique keys once, if it does: the attribute `dedup.window`.
+    /// The attribute `dedup.window`: for how long messages with equal unique keys are deduplicated.
     pub(crate) fn dedup_window_ms(&self) -> Option<i64> {
         self.dedup_window_ms
     }
 
-    /// Its logical queues on this broker, if it is a static topic.
+    /// The logical queues on this broker, if this is a static topic.
     pub(crate) fn mapping(&self) -> Option<&Arc<QueueMapping>> {
         self.mapping.as_ref()
     }
 
-    /// The queue that a logical queue is here. Any other topic has no ids but those of its queues.
+    /// Maps a static topic's logical queue to its physical queue. The identity for other topics.
     pub(crate) fn physical_queue(&self, logical: i32) -> Result<i32, BrokerError> {
         let Some(mapping) = &self.mapping else { return Ok(logical) };
         let elsewhere =
@@ -186,7 +185,7 @@ impl Topic {
         mapping.queues.get(&logical).copied().ok_or_else(elsewhere)
     }
 
-    /// Whether its messages have priorities: the queue of a message says how urgent it is.
+    /// Whether this is a priority topic, where the queue id is the message's priority.
     pub(crate) fn has_priorities(&self) -> bool {
         self.message_type() == Some("PRIORITY")
     }
@@ -207,14 +206,14 @@ fn queues(configured: i32) -> u32 {
     u32::try_from(configured.min(topic::QUEUES_MAX)).unwrap_or(0)
 }
 
-/// The topics at one moment. A copy shares them.
+/// A snapshot of the topics. Clones share the topics.
 #[derive(Debug, Clone, Default)]
 pub struct TopicMap {
     topics: HashMap<Box<str>, Arc<Topic>>,
     version: DataVersion,
     /// Counts the topics that this process has added or replaced.
     revision: u64,
-    /// The names of the last of them.
+    /// The topics changed by the latest revisions.
     recent: VecDeque<Box<str>>,
 }
 
@@ -249,7 +248,7 @@ impl TopicMap {
         self.revision
     }
 
-    /// The topics that were added or replaced since that revision; `None` when they are not known any more.
+    /// The topics added or replaced since `revision`; `None` if that history is gone.
     pub(crate) fn changed_since(&self, revision: u64) -> Option<impl Iterator<Item = &Arc<Topic>>> {
         let count = usize::try_from(self.revision.checked_sub(revision)?).ok()?;
         Some(self.recent.range(self.recent.len().checked_sub(count)?..).filter_map(|name| self.get(name)))
@@ -330,12 +329,12 @@ impl TopicTable {
         Self::with_mappings(limit, BTreeMap::new())
     }
 
-    /// The same for a store with these static topics.
+    /// Like [`Self::new`], for a store with these static topics.
     pub(crate) fn with_mappings(limit: usize, mappings: BTreeMap<String, QueueMapping>) -> Self {
         Self { topics: RwLock::default(), limit, imported_mappings: Mutex::new(mappings) }
     }
 
-    /// The queue that a request to read, or about offsets, means by this id.
+    /// The physical queue for the queue id in a read or offset request.
     pub(crate) fn resolve_queue(
         &self,
         request: &RemotingCommand,
@@ -405,11 +404,11 @@ impl TopicTable {
     }
 }
 
-/// The light queue that a request means, if it has the field `liteTopic` beside its topic.
+/// The light queue that a request addresses with its `liteTopic` field, if any.
 pub(crate) fn lite_queue_of(request: &RemotingCommand, parent: &str) -> Result<Option<String>, BrokerError> {
     let name = request.ext_fields.get(light_queue::LITE_TOPIC_FIELD).filter(|name| !name.is_empty());
     let Some(name) = name else { return Ok(None) };
-    // The guard has checked the parent, so it must not be able to name another one.
+    // Authorization checked only the parent, so the request must not be able to name another topic.
     topic::validate(parent)?;
     light_queue::validate_lite_topic(name)?;
     Ok(Some(light_queue::queue_of(parent, name)))
@@ -444,7 +443,7 @@ impl Table for TopicTable {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        // A change that waits for the lock keeps every send waiting too.
+        // Serialize outside the lock: a change waiting for it would block every send.
         let body = self.topics.read().body();
         body.to_json().to_vec()
     }
@@ -497,7 +496,7 @@ impl TableFile for TopicTable {
         let body: TopicConfigAndMappingSerializeWrapper = read_file(TABLE, text)?;
         let (mut topic_config_table, data_version) = (body.topic_config_table, body.data_version);
         let mut mappings = std::mem::take(&mut *self.imported_mappings.lock());
-        // A master of RocketMQ sends its static topics beside the others.
+        // A RocketMQ master sends its static topics separately.
         for (topic, detail) in body.topic_queue_mapping_detail_map {
             match QueueMapping::from_detail(&detail) {
                 Ok(mapping) => drop(mappings.insert(topic, mapping)),

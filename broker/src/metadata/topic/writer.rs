@@ -23,9 +23,9 @@ use crate::state::{Change, ChangeStamp, TableId};
 
 /// Every permission bit.
 const PERM_MAX: i32 = 15;
-/// The most start offsets that are applied at a time. Sends wait meanwhile.
+/// The most initial offsets applied at a time. Sends wait meanwhile.
 const OFFSET_BATCH_MAX: usize = 16_384;
-/// More new queues are probably a typing error, which must not fill the table of offsets.
+/// More new queues are probably a typo, which must not fill the offset table.
 const NEW_QUEUES_MAX: usize = 1_024;
 
 /// Changes the topics of one broker.
@@ -52,7 +52,7 @@ impl TopicWriter {
         configs.iter().try_for_each(|config| self.check(config))?;
         let names: Vec<String> = configs.iter().map(|config| config.topic_name.clone()).collect();
         if names.iter().any(|name| self.table.get(name).is_some()) {
-            // The log may hold a deletion that is not in force yet, and old offsets behind it: `stale_offset_removals` has to see that.
+            // The log may hold an unapplied deletion, followed by stale offsets: `stale_offset_removals` must see it.
             fence(&*self.log).await?;
             if self.log.is_leader() && self.init_added_queues(&configs).await? {
                 // The offsets are durable before the queues exist.
@@ -74,8 +74,8 @@ impl TopicWriter {
             .map_or(Ok(()), |name| Err(self.missing_topic_error(name)))
     }
 
-    /// Lets the groups that consume these topics begin each added queue at its first message. A client would begin at its end, and
-    /// skip what was sent before it learned of the queue. Returns whether an offset was noted.
+    /// Starts the consuming groups at the first message of each added queue. A client would start at the end, and skip
+    /// what was sent before it learned of the queue. Returns whether an offset was buffered.
     async fn init_added_queues(&self, configs: &[TopicConfig]) -> Result<bool, BrokerError> {
         let mut buffered = 0;
         for TopicConfig { topic_name: name, read_queue_nums, .. } in configs {
@@ -102,7 +102,7 @@ impl TopicWriter {
         Ok(buffered > 0)
     }
 
-    /// Whether groups may get so many offsets without asking for them, in so many new queues of one topic.
+    /// Whether this many offsets may be seeded, in this many new queues of one topic.
     pub(crate) fn can_init_offsets(&self, offsets: usize, queues: usize) -> bool {
         offsets <= OFFSET_BATCH_MAX || (queues <= NEW_QUEUES_MAX && offsets <= self.offsets.spare_capacity())
     }
@@ -124,7 +124,7 @@ impl TopicWriter {
         self.persist_offsets().await
     }
 
-    /// Notes the first offset of a queue for a group that has none there. `noted` counts the offsets of one request.
+    /// Buffers a queue's first offset for a group that has none there. `buffered` counts the offsets of one request.
     async fn buffer_start_offset(
         &self,
         group: &str,
@@ -223,8 +223,8 @@ impl TopicWriter {
 
     /// Deletes a topic with its queues and offsets; returns after the registration at the name servers.
     ///
-    /// The topic is deleted twice, and `purge` runs in between. The second deletion removes the offsets that were on their way to the
-    /// log, and the waiting messages that became due before the purge.
+    /// The topic is deleted twice, with `purge` in between. The second deletion removes offsets that were in flight,
+    /// and pending messages that became due before the purge.
     pub(crate) async fn delete(
         &self,
         name: &str,
@@ -247,7 +247,7 @@ impl TopicWriter {
     /// Deletes the queues of topics without a configuration; returns the names of these topics.
     pub(crate) async fn delete_unused(&self) -> Result<Vec<String>, BrokerError> {
         let mut unused: Vec<String> = self.store.topics().iter().map(|name| name.to_string()).collect();
-        // The records of expiries decide where new light queues begin and what is purged, and the copies wait for their redelivery.
+        // Expiry records decide where new light queues start and what is purged, and POP copies await redelivery.
         let retained = [protocol::light_queue::EXPIRY_TOPIC, protocol::topic::POP_COPIES];
         unused.retain(|name| self.table.get(name).is_none() && !retained.contains(&name.as_str()));
         for name in &unused {
@@ -256,10 +256,10 @@ impl TopicWriter {
         Ok(unused)
     }
 
-    /// Deletes what consumers did in earlier topics of the same names. A leader that dies while it deletes a topic may leave offsets
-    /// that the log got after the first deletion, and new messages below them would reach no consumer. Messages that were in
-    /// flight then may have recreated the queues. Only a classic broker can have the queues and offsets of a live topic without its
-    /// configuration: a slave that has taken over.
+    /// Removes offsets left from deleted topics of the same names. A leader that crashes during a deletion may leave
+    /// offsets logged after its first step, and consumers would skip new messages below them. In-flight messages may
+    /// have recreated the queues too. Only a promoted classic slave can have the queues and offsets of a live topic
+    /// without its configuration.
     fn stale_offset_removals(&self, configs: &[TopicConfig]) -> Vec<Change> {
         let is_replica = self.log.has_peers() && !planted(Bug::OffsetOutlivesTopic);
         let is_new =
@@ -294,7 +294,7 @@ impl TopicWriter {
         self.check_dedup_window(config)
     }
 
-    /// Refuses a new dedup window that this broker would not keep.
+    /// Rejects a new dedup window that this broker could not enforce.
     fn check_dedup_window(&self, config: &TopicConfig) -> Result<(), BrokerError> {
         let (name, window_ms) = (&config.topic_name, dedup_window_ms(&config.attributes));
         let before_ms = self.table.get(name).and_then(|topic| topic.dedup_window_ms());

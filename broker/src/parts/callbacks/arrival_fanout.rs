@@ -1,6 +1,6 @@
-//! Passes each newly visible message to long polling, to the features that follow the log, and to the registration.
+//! Passes each newly visible message to long polling, the features' listeners, and the registration barrier.
 //!
-//! Plain messages pass here too, so the features that do not follow the log are left out once, when the broker starts.
+//! This is the hot path, so features without a listener are filtered out at startup.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use crate::consume::pull::LongPolling;
 use crate::feature::{Feature, OnArrival};
 use crate::metadata::topic::RegistrationBarrier;
 
-/// The parts that follow the log.
 pub(crate) struct ArrivalFanout {
-    /// Comes first: it gathers the answers to everything that arrives together, and its fence serves the others too.
+    /// Called first: it batches the responses to messages that arrive together, and its fence covers the other
+    /// listeners too.
     long_polling: Arc<LongPolling>,
     listeners: Box<[OnArrival]>,
     features: Box<[Arc<dyn Feature>]>,

@@ -23,7 +23,6 @@ use crate::request::{signed, unsigned};
 use crate::state::{Change, ChangeStamp};
 use crate::stats::RefusalRecorder;
 
-/// The broker, as its log sees it.
 pub(crate) struct LogCallbacks {
     pub(crate) config: Arc<LiveConfig>,
     /// The configuration before the settings of the group were applied.
@@ -53,7 +52,7 @@ impl LogCallbacks {
         })
     }
 
-    /// The changes that take offsets and deliveries back to the ends of their queues.
+    /// The changes that roll offsets and deliveries back to their queues' ends.
     fn corrections(&self, store: &MessageStore) -> Vec<Change> {
         let end = |topic: &str, queue| signed(store.max_offset(topic, queue));
         let mut changes = self.offsets.truncation_changes(end);
@@ -130,7 +129,8 @@ impl LogOwner for LogCallbacks {
         (!zone.name.is_empty() && self.shared_config.group_zone().is_none()).then(|| zone.to_change())
     }
 
-    /// Decides whether an epoch begins (docs/design/consumers.md#when-the-log-loses-its-end). A master that follows another store begins one in `NameClaim`.
+    /// Decides whether a loss epoch starts (docs/design/consumers.md#when-the-log-loses-its-end). A master that
+    /// succeeds another store starts one in `NameClaim`.
     fn reconcile(&self, store: &MessageStore, recovery: RecoveryKind) -> Vec<Change> {
         let starts_epoch = match recovery {
             RecoveryKind::Slave => return self.corrections(store),
@@ -140,7 +140,7 @@ impl LogOwner for LogCallbacks {
             RecoveryKind::Import => self.has_offsets_beyond(store),
             RecoveryKind::Restart => false,
         };
-        // A slave of an earlier release has not marked its store.
+        // A slave of an earlier release wrote no marker in its store.
         let was_slave = self.offsets.clear_slave_commits();
         let mut changes = self.corrections(store);
         if !changes.is_empty() {
@@ -162,7 +162,7 @@ impl LogOwner for LogCallbacks {
     }
 
     fn take_buffered_changes(&self) -> Vec<Change> {
-        // The order matters: features note consumer offsets here.
+        // The order matters: features buffer consumer offsets here.
         let mut changes: Vec<Change> =
             self.features.iter().flat_map(|feature| feature.take_buffered_changes()).collect();
         changes.extend(self.offsets.take_buffered(|group| self.groups.accepts_offsets(group)));

@@ -1,6 +1,7 @@
-//! The topics and groups that an operator has copied into the store of a replica before the first start of its group.
+//! Seeds a new Raft group with the topics and consumer groups that an operator copied into a replica's store.
 //!
-//! Always true: they reach the tables through the log, so all replicas get those of the first leader, whatever files they have.
+//! Invariant: they reach the tables through the log, so all replicas get the first leader's, whatever their own files
+//! contain.
 
 use std::path::Path;
 
@@ -13,10 +14,10 @@ use crate::metadata::consumer_group::GroupChange;
 use crate::metadata::topic::TopicChange;
 use crate::state::{Change, ChangeStamp};
 
-/// The changes of a term's beginning are one entry of the log, which holds 5 MiB.
+/// A new leader's bootstrap changes must fit into one log entry of 5 MiB.
 const CHANGE_BYTES_MAX: usize = 2 << 20;
 
-/// The changes that create them. A file that cannot be used is reported, and does not keep the group from serving.
+/// The changes that create the seeded topics and groups. An unusable file is logged and ignored.
 pub(super) fn changes(disk: &dyn Disk, config: &Config, stamp: ChangeStamp) -> Vec<Change> {
     let (directory, settings) = (config.root_dir().join("config"), &config.broker);
     let mut changes =

@@ -16,7 +16,8 @@ fn persistence(table: &dyn Table) -> Persistence {
     table.file().expect("it has a file").persistence()
 }
 
-/// A crash takes back no topic, group or permission that a client has seen, and no file calls messages consumed that the log lost.
+/// A crash loses no topic, group or permission that a client has seen, and no file marks messages as consumed that the
+/// log has lost.
 #[test]
 fn a_table_is_written_before_clients_see_it_unless_it_refers_to_messages() {
     let offsets = Arc::new(OffsetTable::new(9));

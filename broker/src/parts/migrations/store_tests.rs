@@ -40,7 +40,7 @@ fn legacy_disk() -> MemDisk {
 
 /// A store after the command.
 struct BootstrappedStore {
-    /// The number of entries that the group begins with.
+    /// The number of entries in the new group's log.
     entries: u64,
     /// The file of the tables.
     tables: Vec<u8>,

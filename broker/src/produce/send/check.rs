@@ -1,4 +1,4 @@
-//! The checks before a message is accepted, and the creation of unknown topics.
+//! Validates a message before it is accepted, and decides whether to auto-create its topic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -116,7 +116,7 @@ impl SendService {
         let retry_group = retry_group.ok_or_else(|| BrokerError::GroupUnknown { group: group.to_owned() })?;
         let retries_max = retry_group.retry_limit(message.retries_max);
         let retried = message.header.reconsume_times.unwrap_or(0);
-        // An orderly consumer has already retried locally: what it sends back is dead.
+        // An orderly consumer has already retried locally, so what it sends back is a dead letter.
         let is_orderly = || self.locks.is_group_live(group, self.lock_runtime.unix_ms());
         if retried > retries_max || (message.header.reconsume_times.is_some() && is_orderly()) {
             self.stats.by_name.add(StatName::DlqPutNums, &format!("{}@{group}", topic.name()), 1);

@@ -17,8 +17,8 @@ use crate::produce::send_properties::SendProperties;
 use crate::produce::send_retries::KeyHash;
 use crate::produce::writer::{DelayedDestination, added_properties};
 
-/// The properties that a half message keeps at its commit. With TRAN_MSG, a consumer that passes the message on would begin a
-/// transaction that no producer ends.
+/// The properties that a half message keeps at its commit. TRAN_MSG is dropped, or a consumer that forwards the message
+/// would begin a transaction that no producer ends.
 pub(crate) fn committed_properties(half_properties: &str) -> String {
     let (sent, _) = ClientHash::split_marker(half_properties);
     let is_retained = |property: &&str| {
@@ -28,9 +28,9 @@ pub(crate) fn committed_properties(half_properties: &str) -> String {
     sent.split_inclusive(names::PROPERTY_SEPARATOR).filter(is_retained).collect()
 }
 
-/// Whether this message begins a transaction. A message that RocketMQ or 0.9.0 has committed keeps the properties of its half message,
-/// and a consumer may send it again: to another topic, or back to its retry topic. That one is recognised by its attempts and its
-/// delay. Source of this rule: RocketMQ `SendMessageProcessor`.
+/// Whether this message begins a transaction. A message committed by RocketMQ or 0.9.0 keeps its half message's
+/// properties, and a consumer may resend it: to another topic, or to its retry topic. The latter is recognised by its
+/// attempts and delay. Source: RocketMQ `SendMessageProcessor`.
 pub(in crate::produce) fn begins_transaction(message: &IncomingMessage<'_>) -> bool {
     let (header, properties) = (message.header, &message.properties);
     let is_flagged =
@@ -74,7 +74,7 @@ impl SendService {
         names::append(&mut more, names::TRANSACTION_ID, unique_key.as_deref().unwrap_or_default());
         if sent.producer_group.is_none() {
             let group = message.header.producer_group;
-            // It would add properties of the producer's choice at the end of the record.
+            // A separator would let the producer inject properties at the end of the record.
             if group.contains(names::PROPERTY_SEPARATOR) {
                 let (value, allowed) =
                     (group.chars().take(64).collect(), "a name without control characters");

@@ -15,7 +15,8 @@ use crate::produce::send_properties::SendProperties;
 use crate::request::Request;
 
 impl SendService {
-    /// The light queues of a message for this topic. Where it gets some, or must not keep any, `sent` loses the producer's list.
+    /// The light queues of a message for this topic. Drops the producer's list from `sent` if it is replaced or not
+    /// allowed.
     pub(in crate::produce) fn light_queues(
         &self,
         config: &Config,
@@ -32,7 +33,7 @@ impl SendService {
             return Ok(None);
         }
         if let Err(error) = require_light_queues(config) {
-            // Without the keys these are properties like any other, as in RocketMQ.
+            // With light queues disabled these are ordinary properties, as in RocketMQ.
             let is_off = matches!(error, BrokerError::LightQueuesDisabled);
             return if is_off && !(lite_topic.is_some() && topic.is_lite()) { Ok(None) } else { Err(error) };
         }
@@ -69,7 +70,7 @@ impl SendService {
         Ok(distinct.join(","))
     }
 
-    /// Refuses a send that would make more light queues than are allowed. Messages in flight, and those that wait, do not count.
+    /// Rejects a send that would exceed the light queue quota. In-flight and pending messages are not counted.
     pub(super) fn check_light_quota<'n>(
         &self,
         config: &Config,
@@ -87,7 +88,7 @@ impl SendService {
     }
 }
 
-/// The light queue of a lite message. One that was consumed and is sent again still lists its old one, which is replaced.
+/// The light queue of a lite message. A resent message still lists its old queue, which is replaced.
 fn lite_queue<'n>(
     parent: &Topic,
     name: &str,

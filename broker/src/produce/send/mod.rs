@@ -1,7 +1,7 @@
 //! Accepts messages from producers, of any protocol.
 //!
-//! Always true: everything is checked before anything is stored. A message is refused at once, or its outcome comes from the
-//! log. Nothing here waits: the caller creates a missing topic, and sends the message again.
+//! Invariant: everything is validated before anything is stored. A message is rejected at once, or its outcome comes
+//! from the log. Nothing here waits: the caller creates a missing topic and retries.
 
 mod check;
 pub(super) mod half_message;
@@ -77,7 +77,6 @@ pub(crate) struct IncomingMessage<'a> {
     pub(crate) client: Option<ClientHash>,
     /// The most attempts of a retried message; `None` for the limit of its consumer group.
     pub(crate) retries_max: Option<i32>,
-    /// The time of its arrival.
     pub(crate) received_at: Instant,
     /// The request that carried it, if one did.
     pub(crate) request: Option<&'a Request>,
@@ -115,7 +114,8 @@ pub(crate) struct PreparedSend {
     message_type: MessageType,
     received_at: Instant,
     is_oneway: bool,
-    /// Whether a repeated send gets the place of the first one. All network threads contend for each read of the configuration.
+    /// Whether retries are merged with the first attempt. Cached because all network threads contend for the
+    /// configuration.
     is_mergeable: bool,
 }
 
@@ -125,7 +125,7 @@ impl PreparedSend {
         self.encoded.key
     }
 
-    /// The records, without their places in the log.
+    /// The records, without their log positions.
     pub(super) fn records(&self) -> &[u8] {
         &self.encoded.records
     }
@@ -135,13 +135,13 @@ impl PreparedSend {
         &self.encoded.topic
     }
 
-    /// Whether its topic has a dedup window. That applies to a half message when it is committed.
+    /// Whether the topic's dedup window applies now. A half message is deduplicated at its commit.
     pub(super) fn is_deduplicated(&self) -> bool {
         self.topic().dedup_window_ms().is_some()
             && self.encoded.pending_topic != Some(topic::TRANSACTION_HALF)
     }
 
-    /// For each message the unique key by which a dedup window knows it, if it does.
+    /// Each message's unique key; `None` if it is exempt from the dedup window.
     pub(super) fn unique_keys(&self) -> SmallVec<Option<&str>, 1> {
         let has_key = |index: usize| self.encoded.keyless.binary_search(&index).is_err();
         let messages = MessageView::iter(self.records()).flatten().enumerate();
@@ -150,7 +150,7 @@ impl PreparedSend {
             .collect()
     }
 
-    /// Keeps the messages with these numbers.
+    /// Keeps the messages whose indexes match.
     pub(super) fn retain(&mut self, mut should_retain: impl FnMut(usize) -> bool) {
         let mut retained = BytesMut::with_capacity(self.records().len());
         for (index, message) in MessageView::iter(self.records()).flatten().enumerate() {
@@ -169,12 +169,12 @@ pub(crate) struct SentMessage {
     pub(crate) queue: u32,
     /// The outcome from the log.
     pub(crate) put: PutResult,
-    /// The topic and due time of a message that waits for its delivery time, and can be recalled.
+    /// The topic and due time of a timer message, which can be recalled.
     pub(crate) timer: Option<(Arc<Topic>, i64)>,
 }
 
 impl SentMessage {
-    /// Whether it was stored as its mode promises, and waits for no delivery time.
+    /// Whether the status is OK and this is not a timer message.
     pub(super) fn is_plain(&self) -> bool {
         self.put.status == PutStatus::Ok && self.timer.is_none()
     }
@@ -202,7 +202,7 @@ impl<'a> IncomingMessage<'a> {
         }
     }
 
-    /// The mapping by which its producer names the queues of this topic, if it is a static one.
+    /// The queue mapping, if the topic is static and the producer uses logical queue ids.
     pub(super) fn mapping<'t>(&self, topic: &'t Topic) -> Option<&'t Arc<QueueMapping>> {
         topic
             .mapping()
@@ -266,7 +266,7 @@ impl SendService {
             });
             done(&sender, outcome)
         });
-        // The property WAIT=false is no choice of the application: Spring's older starters set it on every message by mistake.
+        // Ignore WAIT=false: Spring's older starters set it on every message by mistake.
         self.writer.append(MessageAppend {
             queue: stored_in,
             records,
@@ -356,7 +356,7 @@ impl SendService {
         })
     }
 
-    /// Each message of a batch is stored as a message of its own, all at once.
+    /// Encodes each message of a batch as its own record, in one append.
     fn encode_batch(
         &self,
         config: &Config,
@@ -447,7 +447,7 @@ impl SendService {
         }
     }
 
-    /// The handle with which a producer recalls a message that waits for its delivery time; `None` for any other message.
+    /// The handle with which a producer recalls a timer message; `None` for any other message.
     pub(crate) fn recall_handle(&self, sent: &SentMessage, unique_key: &str) -> Option<String> {
         let (topic, due_ms) = sent.timer.as_ref()?;
         let handle = RecallHandle {
@@ -460,8 +460,8 @@ impl SendService {
     }
 }
 
-/// Whether the topic has a dedup window that passes this message over: the broker makes its key, or it deletes a delayed message,
-/// whose key it may bear.
+/// Whether the message is exempt from its topic's dedup window: the broker generates its key, or it deletes a timer,
+/// whose key it may carry.
 fn is_keyless(topic: &Topic, sent: &SendProperties<'_>) -> bool {
     topic.dedup_window_ms().is_some() && (sent.unique_key.is_none_or(str::is_empty) || sent.deletes_timer)
 }
@@ -481,8 +481,8 @@ struct EncodedSend {
     records: BytesMut,
     /// The retry topic of a message that goes to the dead letter queue instead.
     dead_letter_of: Option<Arc<Topic>>,
-    /// The hash of the unique key, of a batch that of its first message.
+    /// The hash of the unique key; for a batch, that of its first message.
     pub(super) key: Option<KeyHash>,
-    /// The numbers of the messages that the dedup window of the topic passes over.
+    /// The indexes of the messages exempt from the dedup window.
     keyless: Vec<usize>,
 }

@@ -1,7 +1,8 @@
-//! Recognises the retry of a send, and gives it the position of the first attempt.
+//! Recognises the retry of a send, and responds with the position of the first attempt.
 //!
-//! Always true: a send is a retry only if the first attempt is known to be unanswered, or if its client gives each send an id of its
-//! own. It equals the first attempt in everything but queue and born time, and the first copy can still be delivered.
+//! Invariant: a send is a retry only if the first attempt is known to be unacknowledged, or if its client gives each
+//! send a distinct id. It must equal the first attempt except for queue and born time, and the first copy must still be
+//! deliverable.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const PER_ATTEMPT_PROPERTIES: [&str; 5] =
 
 /// Knows the state of transactions.
 pub(crate) trait OpenTransactions: Debug + Send + Sync {
-    /// Whether the half message at this queue offset has no outcome, none is on its way to the log, and its checks have not ended.
+    /// Whether the half message at this queue offset is open: no commit or rollback is logged or in flight, and its
+    /// checks have not ended.
     fn awaits_outcome(&self, offset: u64) -> bool;
 }
 
@@ -57,11 +59,11 @@ impl<'a> SendContent<'a> {
     }
 }
 
-/// How to continue with a send that may repeat another one.
+/// How to continue with a send that may be a retry.
 pub(in crate::produce) enum SendAttempt {
-    /// It is a message of its own.
+    /// A new message.
     New(PreparedSend, InFlightSend),
-    /// It is a retry, with this response. It must be passed to [`SendService::end_retry`].
+    /// A retry, with the first attempt's result. Must be passed to [`SendService::end_retry`].
     Retry(SentMessage, MergedRetry),
 }
 
@@ -74,7 +76,7 @@ pub(in crate::produce) struct MergedRetry {
 }
 
 impl SendService {
-    /// Begins a send; `None` if it may repeat another one.
+    /// Starts a send; `None` if it may be a retry.
     pub(in crate::produce) fn start_send(
         &self,
         message: &PreparedSend,
@@ -87,7 +89,7 @@ impl SendService {
         }
     }
 
-    /// The same for a send that may repeat another one: waits for the outcome of that one first.
+    /// Starts a possible retry, after waiting for the first attempt's outcome.
     pub(in crate::produce) async fn start_after_first_attempt(
         self: &Arc<Self>,
         message: PreparedSend,
@@ -98,6 +100,7 @@ impl SendService {
             return Ok(SendAttempt::New(message, InFlightSend::untracked()));
         };
         let has_id_per_send = request.command.ext_fields.contains(trireme_fields::ID_PER_SEND);
+        // Another retry may register the key first, once the wait ends.
         let in_flight = loop {
             if !self.retries.wait_until_finished(key, origin).await {
                 return Err(LogError::Unknown(UnknownCause::CommitTimeout).into());
@@ -106,12 +109,14 @@ impl SendService {
                 break in_flight;
             }
         };
+        // No earlier attempt is known to be unacknowledged, so this is a new message.
         let Some(first) = self.retries.take_unacked(key) else {
             if !has_id_per_send {
                 self.retries.mark_deliberate(key);
             }
             return Ok(SendAttempt::New(message, in_flight));
         };
+        // The ack may have arrived, so this may be a deliberate resend. Prefer a duplicate to a lost message.
         if first.reason == UnackedReason::InDoubt && !has_id_per_send && !planted(Bug::RetryGuessed) {
             return Ok(SendAttempt::New(message, in_flight));
         }
@@ -133,7 +138,8 @@ impl SendService {
         }
     }
 
-    /// Ends a retry. A further one is recognised if this one was not answered either, or if its id shows it.
+    /// Ends a retry. Further retries are merged if this one was not acknowledged either, or if the client uses one id
+    /// per send.
     pub(in crate::produce) fn end_retry(&self, retry: MergedRetry, is_acked: bool) {
         let MergedRetry { key, first, has_id_per_send, in_flight } = retry;
         if !is_acked || has_id_per_send {
@@ -143,8 +149,8 @@ impl SendService {
         self.retries.finish(in_flight);
     }
 
-    /// Makes sure that the response of an earlier send promises what that of a new one would. Another leader may have deleted the
-    /// topic, and a slave may still lack the message.
+    /// Ensures that an earlier send's result gives the same guarantees as a new one. Another leader may have deleted
+    /// the topic, and a slave may not have the message yet.
     pub(in crate::produce) async fn confirm_first_attempt(
         &self,
         mut first: SentMessage,
@@ -162,7 +168,7 @@ impl SendService {
         Ok(first)
     }
 
-    /// The key and the connection of a send that its client may repeat: it waits for the answer, and set a key.
+    /// The key and connection of a send that its client may retry: one that has a key and is not one-way.
     fn retry_identity(
         message: &PreparedSend,
         caller: &Caller,
@@ -172,7 +178,7 @@ impl SendService {
         Some((key, ConnectionHash::new(caller.connection_id(), caller.address())))
     }
 
-    /// Notes messages whose client had gone when they were stored.
+    /// Records stored messages whose client did not get the ack.
     pub(in crate::produce) fn record_unacked(&self, key: Option<KeyHash>, put: &PutResult) {
         if let (Some(key), Some(position)) = (key, put.physical_offsets.first())
             && put.status == PutStatus::Ok
@@ -182,7 +188,7 @@ impl SendService {
         }
     }
 
-    /// The response to the known send, if this one equals it and its messages can still be delivered. May read from the disk.
+    /// The first attempt's result, if `retry` equals it and its messages are still deliverable. May read from the disk.
     fn match_first_attempt(
         &self,
         retry: &PreparedSend,
@@ -191,7 +197,7 @@ impl SendService {
         let store = &self.writer.store;
         let Some(topic) = self.topics.get(retry.topic().name()) else { return Ok(None) };
         let (mut first, mut at) = (None::<SentMessage>, unacked.position);
-        // The messages of a batch lie back to back.
+        // The messages of a batch are contiguous in the log.
         for message in MessageView::iter(retry.records()) {
             let Some(record) = store.message_at(at)? else { return Ok(None) };
             let stored = MessageView::parse(&record)?;
@@ -212,8 +218,8 @@ impl SendService {
         }))
     }
 
-    /// Whether a half message is certain to be open when its producer commits it; true for any other message. Once the broker checks
-    /// back, a rollback may be on its way.
+    /// Whether a half message is certain to be open when its producer commits it; true for other messages. Once
+    /// transaction checks start, a rollback may be in flight.
     fn can_commit(&self, stored: &MessageView<'_>, sent: &SentMessage) -> bool {
         if stored.topic != topic::TRANSACTION_HALF || planted(Bug::RetryOutlivesFirstCopy) {
             return true;

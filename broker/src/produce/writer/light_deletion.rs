@@ -1,7 +1,7 @@
-//! Deletes light queues: lite topics for their expiry, others for an operator or to make room.
+//! Deletes light queues: lite topics when they expire, others on an operator's request or to free capacity.
 //!
-//! Always true: a light queue is deleted by a record of the commit log that names its last message, so a message that comes in between
-//! keeps it, and every replica, slave and recovery decides the same.
+//! Invariant: a deletion is a commit log record that names the queue's last message. So a concurrent message keeps the
+//! queue alive, and every replica, slave and recovery agrees.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use super::MessageWriter;
 use crate::error::BrokerError;
 use crate::log::{self, LogError};
 
-/// The most bytes of names in one record: applying it takes the thread that elections need a few milliseconds.
+/// The most bytes of names in one record: applying it blocks the thread that also runs elections for a few
+/// milliseconds.
 const NAMES_BYTES_MAX: u64 = 64 << 10;
 
 /// Light queues, each with the position of its last message.
 pub(crate) type LightQueueDeletions = Vec<(Arc<str>, u64)>;
 
-/// One walk over all light queues.
+/// A scan of all light queues.
 pub(crate) struct LightQueueSweep<'a> {
     writer: &'a MessageWriter,
     shards: std::ops::Range<usize>,
@@ -31,7 +32,8 @@ impl<'a> LightQueueSweep<'a> {
         Self { writer, shards: ShardedMap::<()>::SHARD_RANGE, candidates: Vec::new() }
     }
 
-    /// The next doomed light queues, as many as one record takes. `is_doomed` gets the parent of a lite topic, and otherwise `None`.
+    /// The next light queues to delete, as many as fit in one record. `should_delete` gets a lite topic's parent, or
+    /// else `None`.
     pub(crate) async fn next_batch(
         &mut self,
         should_delete: impl Fn(Option<&str>, &LightQueue) -> bool,
@@ -67,7 +69,7 @@ impl MessageWriter {
         self.append_expiry(0, deletions).await
     }
 
-    /// Deletes a light queue that is no lite topic.
+    /// Deletes a light queue that is not a lite topic.
     pub(crate) async fn delete_light_queue(&self, name: &str, queue: LightQueue) -> Result<(), BrokerError> {
         self.delete_plain(&[(name.into(), queue.last_position)]).await?;
         let has_grown =
@@ -75,7 +77,7 @@ impl MessageWriter {
         if has_grown { Err(LogError::Busy.into()) } else { Ok(()) }
     }
 
-    /// Deletes the light queues that are no lite topics, and whose messages have all expired. Returns their number.
+    /// Deletes the light queues, other than lite topics, whose messages have all expired. Returns their number.
     pub(crate) async fn delete_empty_light_queues(&self) -> Result<usize, BrokerError> {
         let (store, mut sweep, mut count) = (&self.store, LightQueueSweep::new(self), 0);
         let log_min = store.commit_log_min();

@@ -50,7 +50,7 @@ pub(crate) struct DelayedDestination<'a> {
     pub(crate) due_ms: Option<i64>,
 }
 
-/// The original topic and queue of a message that waits in an internal topic.
+/// The real topic and queue of a pending message in an internal topic.
 pub(crate) fn destination_of<'a>(message: &MessageView<'a>) -> Result<(&'a str, u32), BrokerError> {
     let queue = message.property(properties::REAL_QUEUE_ID).and_then(|queue| queue.parse().ok());
     match (message.property(properties::REAL_TOPIC), queue) {
@@ -72,7 +72,7 @@ pub(crate) struct MessageWriter {
     pub(crate) runtime: Runtime,
     /// How far the wall clock of `runtime` is ahead of the clients' clocks.
     pub(crate) clock_advance: ClockAdvance,
-    /// Numbers the unique keys that this broker makes.
+    /// The counter for broker-generated unique keys.
     pub(crate) unique_keys: AtomicU16,
     pub(crate) space_reserve: SpaceReserve,
     pub(crate) purges: Arc<PurgeIndex>,
@@ -99,7 +99,7 @@ impl MessageWriter {
         self.append_as(AdmissionClass::Send, message, wait, done)
     }
 
-    /// The same for any kind of append.
+    /// Like [`Self::append_message`], with the given admission class.
     pub(crate) fn append_as(
         &self,
         admission: AdmissionClass,
@@ -107,7 +107,7 @@ impl MessageWriter {
         wait: bool,
         done: OnAppended,
     ) -> Result<(), BrokerError> {
-        // The original of a copy may be from a release that stored any properties.
+        // Strip light queue properties: a copy's original may be from a release that did not filter them.
         if light_queue::is_reserved(message.properties.as_bytes())
             && message.topic != light_queue::EXPIRY_TOPIC
         {
@@ -151,7 +151,7 @@ impl MessageWriter {
             && (ENTRY_HEADER_BYTES + bytes + FILLER_BYTES_MIN) as u64 <= self.store.segment_bytes()
     }
 
-    /// Passes records to the log, unless they would take the space that waiting messages need.
+    /// Appends records, unless they would use the space reserved for pending messages.
     pub(super) fn append(&self, append: MessageAppend) {
         match self.space_reserve.admit(&self.store, append.admission) {
             Some(admission) => self.log.append(MessageAppend { admission, ..append }),
@@ -165,10 +165,10 @@ impl MessageWriter {
         (self.store.segment_bytes() / 8) as usize
     }
 
-    /// The queue in which consumers get a message that has waited. Its topic may have shrunk meanwhile.
+    /// The queue to which a pending message is delivered. Its topic may have shrunk meanwhile.
     ///
-    /// Logs once that the message goes to a topic that this broker does not know. A slave that became the master may lack the newest
-    /// topics. Their messages are delivered once the topics are created.
+    /// Warns once about an unknown topic: a promoted slave may be missing the newest topics. Their messages are
+    /// delivered once the topics are created.
     pub(crate) fn delivery_queue(&self, topics: &TopicTable, topic: &str, queue: u32) -> u32 {
         if let Some(known) = topics.get(topic) {
             return known.surviving_queue(queue);
@@ -222,7 +222,7 @@ impl MessageWriter {
         key.text()
     }
 
-    /// Puts a message that has waited into its own topic, and into the light queues that it was accepted for.
+    /// Delivers a pending message to its real topic, and to the light queues that it was accepted for.
     pub(crate) fn append_delivered(
         &self,
         admission: AdmissionClass,
@@ -239,11 +239,11 @@ impl MessageWriter {
             return self.append_as(admission, message, wait, done);
         };
         if let Err(error) = self.store.light().check_indexed() {
-            // A failed append is tried again; an error of this function would end the message.
+            // Report through `done`, so that the append is retried; returning an error would drop the message.
             done.complete(Err(error.into()));
             return Ok(());
         }
-        // An earlier release stored any properties.
+        // Earlier releases did not validate these properties.
         let is_valid = queues.split(',').all(|name| light_queue::validate(name).is_ok());
         let mut text = properties::without(message.properties, &RESERVED_PROPERTIES);
         text.push_str(message.more_properties);

@@ -1,7 +1,8 @@
-//! Tells the messages of a purged topic from those of the next topic of its name (docs/design/retention.md#deleted-topics).
+//! Distinguishes the messages of a deleted topic from those of a recreated one
+//! (docs/design/retention.md#deleted-topics).
 //!
-//! Always true: a message counts as purged only while the log has a record that says so, after the message. No clock and no table
-//! decides, so every replica, slave and recovery agrees, and a log that loses its end discards no later message.
+//! Invariant: a message counts as purged only while the log has a purge record after it. No clock or table is involved,
+//! so every replica, slave and recovery agrees, and a log that loses its tail discards no later message.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,12 +22,12 @@ use crate::metadata::topic::TopicTable;
 use crate::produce::first_copy::is_in_pending_topic;
 use crate::state::encode;
 
-/// The queue of [`EXPIRY_TOPIC`] that has the records. Earlier releases keep producers out of that topic too.
+/// The queue of [`EXPIRY_TOPIC`] with the purge records. Earlier releases keep producers out of that topic too.
 const QUEUE: u32 = 2;
 /// The most records of one read.
 const READ_MAX: usize = 512;
 
-/// The body of a record: the messages that were sent to this topic and lie before this position belong to a deleted topic.
+/// The body of a purge record: messages sent to `topic` before position `before` belong to a deleted topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Purge {
     topic: String,
@@ -59,7 +60,7 @@ struct PurgeCache {
 #[derive(Debug, Clone, Copy)]
 struct LatestPurge {
     before: u64,
-    /// The position of its record.
+    /// The position of the purge record.
     position: u64,
 }
 
@@ -77,7 +78,7 @@ impl PurgeIndex {
         let Some(latest) = latest.filter(|latest| message.physical_offset < latest.before) else {
             return Ok(None);
         };
-        // A replica that rebuilds itself gets its group's log, which may lack what this process has read.
+        // Confirm against the log: a rebuilt replica gets its group's log, which may not contain the cached purge.
         let stored = self.store.message_at(latest.position)?;
         let purge = stored.and_then(|stored| Purge::from_record(&MessageView::parse(&stored).ok()?));
         let purge = purge.filter(|purge| purge.topic == topic && purge.before == latest.before);
@@ -123,12 +124,12 @@ impl PurgeIndex {
         !queues.is_empty() && queues.iter().all(ends_purged)
     }
 
-    /// The queue of the records, while it has any.
+    /// The queue of purge records, unless it is empty.
     fn queue(&self) -> Option<Arc<ConsumeQueue>> {
         self.store.find_queue(EXPIRY_TOPIC, QUEUE).filter(|queue| queue.min_offset() < queue.max_offset())
     }
 
-    /// Reads the records that are new, and returns the latest purge of a topic.
+    /// Reads new purge records, and returns the latest purge of a topic.
     fn latest(&self, queue: &ConsumeQueue, topic: &str) -> Result<Option<LatestPurge>, StoreError> {
         let mut cache = self.cache.lock();
         let (min, max) = (queue.min_offset(), queue.max_offset());
@@ -165,7 +166,8 @@ impl PurgeCache {
 }
 
 impl MessageWriter {
-    /// Discards the messages of a topic whose deletion is in force. The log ended at `began` before the deletion was proposed.
+    /// Discards the messages of a topic whose deletion is applied. `end_before_deletion` is the log's end before the
+    /// deletion was proposed.
     pub(crate) async fn purge(
         &self,
         topics: &TopicTable,

@@ -1,7 +1,7 @@
-//! Requests from the endpoints of other protocols than remoting.
+//! Requests from endpoints of protocols other than remoting.
 //!
-//! Always true: a call that is dropped before its answer was read is given up. What the answer gave its client is taken back, also
-//! when the answer has arrived.
+//! Invariant: a call dropped before its response is read is cancelled. The response's effects, such as deliveries, are
+//! undone, even if it has already arrived.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -52,15 +52,14 @@ fn with_user(mut command: RemotingCommand, caller: &Caller) -> RemotingCommand {
     command
 }
 
-/// A call whose endpoint waits for the answer. That is `None` if the handler panicked.
+/// The future of a call's response, which is `None` if the handler panicked.
 ///
-/// It is a type of its own and not an `async fn`, because thousands of consumers wait at the same time: such a function would keep the
-/// room for the request, which is served before the wait begins.
+/// It is not an `async fn`, because thousands of consumers wait at once, and each such future would retain the memory
+/// for its request.
 pub(crate) struct EndpointCall<'a> {
     dispatcher: &'a Dispatcher,
-    /// The caller's number.
     connection_id: u64,
-    /// `None` once the answer was read.
+    /// `None` once the response was read.
     cancel_guard: Option<CancelOnDrop>,
     undo_context: Option<Arc<UndoContext>>,
     response: oneshot::Receiver<RemotingCommand>,
@@ -89,19 +88,19 @@ impl Drop for EndpointCall<'_> {
     }
 }
 
-/// A request whose answer gives its client something, such as messages.
+/// A request whose response must be undone if no client reads it.
 struct UndoContext {
     dispatcher: Dispatcher,
     request: Request,
 }
 
 impl UndoContext {
-    /// Takes back what an answer gave that no client has read.
+    /// Undoes the effects of an unread response.
     fn undo(&self, response: &RemotingCommand) {
         let Self { dispatcher, request } = self;
         let undo_fn = dispatcher.parts.table.find(request.command.code).and_then(|spec| spec.undo);
         for command in undo_fn.map(|undo_fn| undo_fn(request, response)).unwrap_or_default() {
-            // The client was admitted to the whole request, so this replica checks nothing again.
+            // The original request was admitted, so this replica does not check again.
             dispatcher.serve_admitted(Request {
                 command: with_user(command, &request.caller),
                 caller: request.caller.clone(),

@@ -1,12 +1,12 @@
-//! The link from a gRPC endpoint in another process to this broker: one remoting connection that carries the requests of many
+//! The link from a gRPC endpoint in another process to this broker: one remoting connection that multiplexes many
 //! clients (docs/adr/0041).
 //!
-//! Always true:
-//! - Each client of a link is a [`ClientChannel`] of its own, with its own number and address. So registrations, limits and the
-//!   broker's requests to a client work as they do for an endpoint in this process.
-//! - This broker checks each client's signature against its own users. Where authentication is on, it accepts a link only from a
-//!   peer that has proved that it knows the brokers' secret: such a signature does not cover the request.
-//! - A link carries no administration on behalf of a client.
+//! Invariants:
+//! - Each client of a link is a separate [`ClientChannel`], with its own id and address. So registrations, limits and
+//!   requests to clients work as for an in-process endpoint.
+//! - This broker checks each client's signature against its own users. Such a signature does not cover the request, so
+//!   with authentication on, the endpoint must also prove that it knows the brokers' secret.
+//! - A link carries no admin requests for clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,18 +32,18 @@ use crate::request::reply::{Reply, success};
 
 /// In READY: an endpoint opens a link, or checks that it is alive. In the response: the broker's name.
 const HELLO: &str = "endpointLink";
-/// In that response: the endpoint has to prove that it knows the brokers' secret.
+/// In the handshake response: the endpoint must prove that it knows the brokers' secret.
 const UNTRUSTED: &str = "untrusted";
-/// In that response: the broker is no leader, and knows none to forward to.
+/// In the handshake response: the broker is not the leader, and knows none.
 const LEADERLESS: &str = "leaderless";
-/// In requests of both directions: the endpoint's number for the client.
+/// In requests of both directions: the endpoint's id for the client.
 const CLIENT: &str = "linkClient";
 /// The client's address.
 const PEER: &str = "linkPeer";
 /// The text that the client has signed, and the signature.
 const SIGNED_TEXT: &str = "linkSigned";
 const SIGNATURE: &str = "linkMac";
-/// In a request that the broker may hold: its number. In GIVE_UP_CALL: the request that is cancelled; without it, the client has
+/// In a request that the broker may hold: its call id. In GIVE_UP_CALL: the call to cancel; if absent, the client has
 /// disconnected.
 const CALL: &str = "linkCall";
 
@@ -61,7 +61,7 @@ pub(crate) enum HandshakeResult {
     Foreign,
 }
 
-/// Opens a link, or checks that it is alive. `credentials` prove the link if the broker asks for that.
+/// Opens a link, or checks that it is alive. `credentials` authenticate it if the broker requires that.
 pub(crate) async fn send_hello(
     connection: &Arc<Connection>,
     credentials: Option<&Credentials>,
@@ -86,12 +86,12 @@ pub(crate) async fn send_hello(
     })
 }
 
-/// A greeting that carries what a proxy has refused.
+/// A handshake request that reports a proxy's refusals.
 pub(crate) fn refusal_report(refusals: Vec<u8>) -> RemotingCommand {
     RemotingCommand::request(RequestCode::Ready).with_ext(HELLO, "1").with_body(refusals)
 }
 
-/// Whether a request is the greeting of an endpoint.
+/// Whether a request is an endpoint's handshake.
 pub(in crate::request) fn is_hello(command: &RemotingCommand) -> bool {
     command.code == RequestCode::Ready.number() && command.ext_fields.contains(HELLO)
 }
@@ -124,12 +124,12 @@ pub(crate) fn cancel_request(client: u64, call: Option<i64>) -> RemotingCommand 
     command
 }
 
-/// The endpoint's number for the client that a request is from, or for.
+/// The endpoint's id for the client that a request is from, or for.
 pub(crate) fn client_of(command: &RemotingCommand) -> Option<u64> {
     command.ext_fields.get(CLIENT)?.parse().ok()
 }
 
-/// The clients of one link, by the endpoint's numbers.
+/// The clients of one link, by the endpoint's ids.
 #[derive(Debug, Default)]
 pub(super) struct LinkedClients(Mutex<BTreeMap<u64, Arc<LinkedClient>>>);
 
@@ -137,7 +137,7 @@ pub(super) struct LinkedClients(Mutex<BTreeMap<u64, Arc<LinkedClient>>>);
 #[derive(Debug)]
 struct LinkedClient {
     connection: Arc<Connection>,
-    /// The endpoint's number for it, and this process's.
+    /// The endpoint's id for the client; `id` is the local one.
     remote_id: u64,
     id: u64,
     peer: SocketAddr,
@@ -147,7 +147,8 @@ struct LinkedClient {
 }
 
 impl Dispatcher {
-    /// Answers the greeting of an endpoint. From then on the connection is a link, if it is trusted or need not be.
+    /// Responds to an endpoint's handshake. The connection becomes a link if it is trusted, or if authentication is
+    /// off.
     pub(super) fn handle_hello(&self, connection: &Arc<Connection>, hello: &RemotingCommand) {
         let mut response = success().with_ext(HELLO, &self.parts.broker);
         if self.parts.guard.as_ref().and_then(|guard| guard.trusts(connection.id())) == Some(false) {
@@ -296,7 +297,7 @@ impl ClientChannel for LinkedClient {
         self.is_closed.load(Relaxed) || self.connection.is_closed()
     }
 
-    /// The link stays open for its other clients. This one's next request makes it known again.
+    /// The link stays open for other clients. This client's next request registers it again.
     fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }

@@ -1,6 +1,7 @@
-//! Serves requests, from whatever protocol: finds the row of each, lets it through the gate, and runs it here or forwards it.
+//! Dispatches requests of any protocol: looks up the handler, passes the gate, and runs the request locally or forwards
+//! it.
 //!
-//! Always true: a request that arrives while there is no leader waits for one, for a limited time.
+//! Invariant: a request that arrives while there is no leader waits for one, until a deadline.
 
 mod endpoint_call;
 pub(crate) mod endpoint_link;
@@ -31,7 +32,6 @@ use crate::error::BrokerError;
 use crate::log::{BrokerLog, FENCE_TIMEOUT, LogError};
 use crate::stats::RefusalRecorder;
 
-/// What a dispatch is made of.
 pub(crate) struct DispatcherParts {
     /// The broker's name.
     pub(crate) broker: Arc<str>,
@@ -57,10 +57,10 @@ pub(crate) struct DispatcherParts {
 pub(crate) struct Dispatcher {
     pub(super) parts: Arc<DispatcherParts>,
     gate: Arc<RequestGate>,
-    /// Runs the requests that wait.
+    /// Runs asynchronous handlers.
     runtime: Handle,
     task_limiter: Arc<TaskLimiter>,
-    /// The forwarded requests that their clients have given up.
+    /// The cancel flags of forwarded requests.
     pub(super) cancellations: Arc<Cancellations>,
 }
 
@@ -117,23 +117,20 @@ impl Dispatcher {
         self.parts.forwarder.release_parked(super::forwarder::refuse);
     }
 
-    /// What forwards requests to the leader.
     pub(crate) fn forwarder(&self) -> &Forwarder {
         &self.parts.forwarder
     }
 
-    /// What clients were refused.
     pub(crate) fn refusals(&self) -> &RefusalRecorder {
         &self.parts.refusals
     }
 
-    /// Forgets a client whose connection is closed.
+    /// Releases the state of a client whose connection has closed.
     pub(crate) fn client_closed(&self, connection_id: u64) {
         self.parts.forwarder.closed(connection_id);
         (self.parts.on_closed)(connection_id);
     }
 
-    /// Serves a request.
     pub(super) fn serve(&self, request: Request, mut reply: Reply) {
         reply.record_refusal_in(&self.parts.refusals);
         let Some(spec) = self.parts.table.find(request.command.code) else {
@@ -143,7 +140,7 @@ impl Dispatcher {
         self.admit(spec, request, reply, None);
     }
 
-    /// Takes a request through the gate. `until` is the deadline of one that has already waited for the guard.
+    /// Passes a request through the gate. `deadline` is set if it has already waited for the guard.
     fn admit(&self, spec: &HandlerSpec, mut request: Request, reply: Reply, deadline: Option<Instant>) {
         let has_waited = deadline.is_some_and(|deadline| self.parts.forwarder.is_half_expired(deadline));
         match self.gate.admit(spec, &request, has_waited) {
@@ -154,6 +151,7 @@ impl Dispatcher {
                 let reply = self.prepare_reply(spec, &request, reply);
                 self.serve_at(served_by, spec, request, reply, deadline);
             }
+            // The guard needs the leader's users first. The forwarder only parks a request that is not admitted.
             Ok(None) => {
                 let policy = ForwardPolicy { is_admitted: false, ..spec.forward_policy() };
                 self.parts.forwarder.forward(request, reply, policy, deadline);
@@ -162,7 +160,7 @@ impl Dispatcher {
         }
     }
 
-    /// Serves a request that is part of one which was admitted. No client waits for its answer.
+    /// Serves a sub-request of an admitted request, and discards the response.
     fn serve_admitted(&self, request: Request) {
         if let Some(spec) = self.parts.table.find(request.command.code) {
             let (served_by, reply) = (self.gate.served_by(spec, &request), Reply::discard(&request));
@@ -184,7 +182,7 @@ impl Dispatcher {
         }
     }
 
-    /// Measures the time of a reply. Its request is kept for another leader only where there may be one.
+    /// Adds latency measurement to a reply, and retains the request for a retry if another leader could take over.
     fn prepare_reply(&self, spec: &HandlerSpec, request: &Request, reply: Reply) -> Reply {
         let reply = if let Some(latency) = &self.parts.latency { reply.timed(latency) } else { reply };
         let can_retry_elsewhere = spec.access == Access::Change
@@ -223,6 +221,7 @@ impl Dispatcher {
                     Some(spec) => dispatcher.run(spec, request, reply),
                     None => reply.respond(Err(BrokerError::CodeUnsupported(request.command.code))),
                 },
+                // The fence failed before the handler ran, so another leader can safely serve the request.
                 Ok(_) => dispatcher.parts.forwarder.forward(request, reply, policy, deadline),
                 Err(_) => reply.respond(Err(LogError::FenceTimeout.into())),
             }
@@ -261,7 +260,7 @@ impl Dispatcher {
         }
     }
 
-    /// A handler that needs bytes from the object store runs again when they are here, `DOWNLOADS_MAX` times at most.
+    /// A handler that needs a download from the object store reruns after it, at most `DOWNLOADS_MAX` times.
     fn run_on_worker(&self, request: Request, reply: Reply, audit: Option<AuditLine>) {
         let (owner, bytes, dispatcher) = (request.caller.connection_id(), request.bytes(), self.clone());
         let refused =

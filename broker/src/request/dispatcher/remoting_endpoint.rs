@@ -1,4 +1,4 @@
-//! The endpoint of RocketMQ's remoting protocol: whose request it is, and the way back.
+//! The endpoint of RocketMQ's remoting protocol: identifies each request's client, and dispatches it.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

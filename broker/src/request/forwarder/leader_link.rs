@@ -1,6 +1,7 @@
-//! A follower keeps the connection open over which it forwards requests, and is not ready without it.
+//! Keeps a follower's forwarding connection to the leader open. Without it the follower is not ready.
 //!
-//! Always true: a leader that is only slow costs no follower its readiness. A connection counts from its first response until it closes.
+//! Invariant: a slow leader does not make a follower unready. A connection counts from its first response until it
+//! closes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +57,8 @@ impl Forwarder {
         }
     }
 
-    /// Connects if necessary. The proof of the password waits for the first forwarded request: a new leader may lack the user yet.
+    /// Connects if necessary. Authentication is deferred to the first forwarded request: a new leader may not have the
+    /// user yet.
     async fn ensure_linked(&self, address: &str, confirmed: &mut Option<ConfirmedLink>) -> bool {
         let Ok(leader) = self.client.connect(address).await else { return false };
         let now = self.runtime.now();
@@ -71,7 +73,7 @@ impl Forwarder {
         let responds = response.is_ok_and(|response| ResponseCode::Success == response.code);
         *confirmed = responds.then(|| ConfirmedLink { id: leader.id(), used_at: now });
         if !responds && leader.pending_calls() == 0 {
-            // A firewall may have forgotten this one connection.
+            // A firewall may have dropped this connection's state.
             leader.close();
         }
         responds

@@ -1,13 +1,14 @@
-//! A follower forwards a request to the leader, and returns the leader's answer.
+//! Forwards a follower's requests to the leader, and relays the responses.
 //!
-//! Always true:
-//! - A forwarded request is never forwarded again. When its receiver does not lead after all, the request goes back, and the
-//!   broker that forwarded it asks the next leader.
-//! - While there is no leader, requests wait, in limited number and for a limited time. So does a request that a leader accepted
-//!   and could no longer put into the log. A request whose client has gone meanwhile is dropped.
-//! - The leader learns when the client of a request that it may hold has gone.
-//! - "Not served" is answered only while no broker can have served the request. Afterwards the outcome is reported as unknown,
-//!   except for reads, pops and requests that fail silently, which are repeated (docs/design/replication.md#planned-leader-changes).
+//! Invariants:
+//! - A request is forwarded at most one hop. If its receiver is not the leader, it returns the request, and the
+//!   forwarding broker tries the next leader.
+//! - While there is no leader, requests are parked, bounded in number and time. So is a request that a leader accepted
+//!   but could not append. A parked request whose client has gone is dropped.
+//! - The leader is told when the client of a held request has gone.
+//! - A request is refused as not served only if no broker can have served it. Otherwise its outcome is reported as
+//!   unknown, except that reads, pops and silently failing requests are retried
+//!   (docs/design/replication.md#planned-leader-changes).
 
 mod leader_link;
 mod stalled_leader;
@@ -43,23 +44,21 @@ use crate::log::raft::{BODY_BYTES_MAX, RaftReplica};
 use crate::log::{BrokerLog, Leadership, LogError, UnknownCause};
 use unserved::UnservedConnections;
 
-/// How long a request waits for a leader: clients give up after 3 s.
+/// How long a request waits for a leader. Clients time out after 3 s.
 const PARK_TIMEOUT: Duration = Duration::from_millis(2_000);
-/// How long a read waits whose failure gets no response. Java gives up after 5 s, and then closes its connection.
+/// The park timeout of a read that fails silently. Java times out after 5 s, and then closes its connection.
 const SILENT_READ_PARK_TIMEOUT: Duration = Duration::from_millis(4_800);
 /// How long a forwarded request waits here for this broker to lead. The broker that forwarded it waits too.
 const FORWARDED_PARK_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most requests that wait for a leader.
 const PARKED_MAX: usize = 10_000;
-/// The most bytes of these requests.
 const PARKED_BYTES_MAX: usize = 64 << 20;
-/// How often waiting requests are tried again: a newly elected leader may have returned them.
+/// How often parked requests are retried: a newly elected leader may have returned them.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How long no new connection is opened to a leader that could not be reached, however many requests wait for it.
+/// The minimum time between attempts to connect to an unreachable leader.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a forwarded request may take, if the leader does not hold it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the log repeats that forwarding fails.
+/// The minimum time between warnings that forwarding fails.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -75,26 +74,25 @@ pub(crate) struct Forwarder {
     tasks: Handle,
     pub(super) runtime: Runtime,
     queue: Mutex<ParkedQueue>,
-    /// Notified when a request begins to wait.
+    /// Notified when a request is parked.
     parked_notify: Notify,
-    /// The leader that could not be reached last, and until when no new connection to it is opened.
+    /// The last unreachable leader, and the end of its reconnect backoff.
     unreachable: Mutex<Option<(String, Instant)>>,
-    /// Held while this broker proves itself to the leader, so that the requests that wait share one proof.
+    /// Held during the handshake with the leader, so that concurrent requests share one.
     handshake_lock: tokio::sync::Mutex<()>,
-    /// When the log last said that forwarding fails.
+    /// When a forwarding failure was last logged.
     warned_at: Mutex<Option<Instant>>,
     /// Signs this broker's requests to the leader.
     pub(super) credentials: Option<Credentials>,
     checks_users: bool,
-    /// The number of requests that another broker had to answer.
     forwarded: AtomicU64,
-    /// The number of the leaders' responses.
+    /// The number of responses received from leaders.
     responses: AtomicU64,
     /// The requests that the leader may hold.
     pub(super) held_calls: HeldCalls,
     pub(super) unserved: UnservedConnections,
     transit_times: TransitTimes,
-    /// Gets the round trips of sends, which share the network card with this follower's bulk reads.
+    /// Receives the round-trip times of sends, which share the network card with this follower's bulk reads.
     bulk_budget: Arc<BulkBudget>,
 }
 
@@ -144,12 +142,12 @@ impl Forwarder {
         self.log.replica().map(|replica| replica.address().to_string()).unwrap_or_default()
     }
 
-    /// Whether a request that another broker forwarded was held up on its way.
+    /// Classifies how long a forwarded request was delayed in transit.
     pub(super) fn arrival(&self, connection: u64, command: &RemotingCommand) -> Timeliness {
         self.transit_times.classify(connection, command, self.runtime.now())
     }
 
-    /// Forgets a connection that was closed.
+    /// Releases the state of a closed connection.
     pub(super) fn closed(&self, connection_id: u64) {
         self.transit_times.remove(connection_id);
         self.unserved.remove(connection_id);
@@ -161,12 +159,12 @@ impl Forwarder {
         self.log.has_peers()
     }
 
-    /// The number of requests that another broker had to answer.
+    /// The number of requests accepted for forwarding, excluding bookkeeping.
     pub(crate) fn forwarded(&self) -> u64 {
         self.forwarded.load(Ordering::Relaxed)
     }
 
-    /// Sends the leader a request of this broker itself; `None` when no leader is known, or it does not answer.
+    /// Sends this broker's own request to the leader; `None` if no leader is known, or it does not respond.
     pub(crate) async fn call_leader(&self, mut command: RemotingCommand) -> Option<RemotingCommand> {
         let leadership = self.log.leadership().borrow().clone();
         let Leadership::Follower { leader: Some(address), .. } = leadership else { return None };
@@ -178,8 +176,7 @@ impl Forwarder {
         self.client.call(&address, command, RESPONSE_TIMEOUT).await.ok()
     }
 
-    /// Accepts a request of a client or of another broker, which will be answered. `until` is the deadline of a request that has
-    /// already waited for a leader.
+    /// Forwards or parks a request. `deadline` is set if the request has already waited for a leader.
     pub(super) fn forward(
         self: &Arc<Self>,
         request: Request,
@@ -216,8 +213,8 @@ impl Forwarder {
         matches!(error, BrokerError::Log(error) if self.log.can_retry_elsewhere(error))
     }
 
-    /// Accepts a request that the log refused before it kept anything of it: the current leader gets it, which may be this
-    /// broker. A request that comes back again and again is refused in the end. This broker has `held` it for so long.
+    /// Retries, at the current leader, a request that the log refused before storing any of it. That leader may be this
+    /// broker. Retries end at a deadline carried in the request. `held_time` is how long this broker has held it.
     pub(super) fn retry_at_leader(
         self: &Arc<Self>,
         mut request: Request,
@@ -243,8 +240,7 @@ impl Forwarder {
         if remaining.is_zero() || parked.was_forwarded() { refuse(parked) } else { self.send_or_park(parked) }
     }
 
-    /// Passes waiting requests to `serve` as soon as there is a leader, and refuses those that have waited too long. Never
-    /// returns.
+    /// Passes parked requests to `serve` once there is a leader, and refuses expired ones. Never returns.
     pub(super) async fn serve_parked(self: Arc<Self>, serve: impl Fn(ParkedRequest)) {
         let mut leadership = self.log.leadership();
         loop {
@@ -260,7 +256,7 @@ impl Forwarder {
         }
     }
 
-    /// Passes the requests that wait now to `serve`.
+    /// Passes all currently parked requests to `serve`.
     pub(super) fn release_parked(&self, serve: impl Fn(ParkedRequest)) {
         let parked = std::mem::take(&mut *self.queue.lock()).requests;
         parked.into_iter().filter_map(ParkedRequest::unless_cancelled).for_each(serve);
@@ -307,6 +303,7 @@ impl Forwarder {
         let leadership = self.log.leadership().borrow().clone();
         match leadership {
             _ if !parked.policy.is_admitted => self.park(parked),
+            // One hop at most: the broker that forwarded the request retries it at the next leader.
             Leadership::Follower { .. } if parked.was_forwarded() => refuse(parked),
             Leadership::Follower { leader: Some(address), .. } if address != self.own_address() => {
                 self.send(address, parked);
@@ -319,6 +316,7 @@ impl Forwarder {
         if parked.deadline <= self.runtime.now() {
             return self.expire(parked);
         }
+        // Before admission, an added field would invalidate the client's signature.
         if parked.policy.is_admitted {
             parked.request.command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
         }
@@ -362,11 +360,11 @@ impl Forwarder {
         }));
     }
 
-    /// The connection to the leader, on which this broker has proved that it belongs to the group.
+    /// Returns a connection to the leader whose handshake is complete.
     async fn connect(&self, address: &str) -> Result<Arc<Connection>, RemotingError> {
         let leader = self.client.connect(address).await?;
         let _handshake_guard = self.handshake_lock.lock().await;
-        // The close makes the requests that wait behind this one fail at once.
+        // Closing makes the requests queued on the lock fail at once.
         let handshake_result =
             handshake::perform(&leader, self.credentials.as_ref(), !self.checks_users).await;
         handshake_result.inspect_err(|_| leader.close())?;
@@ -375,8 +373,8 @@ impl Forwarder {
 
     fn send_to(self: &Arc<Self>, leader: &Arc<Connection>, parked: ParkedRequest) {
         let Some(parked) = parked.unless_cancelled() else { return };
-        // Only the request that is sent gets the marks: after a refusal the original may still be served here, or forwarded to
-        // another broker.
+        // Only the copy gets the forwarding fields: after a refusal the original may still be served here, or forwarded
+        // elsewhere.
         let mut command = parked.request.command.clone();
         command.ext_fields.insert(trireme_fields::FORWARDED_BY, &self.own_address());
         command.ext_fields.insert(trireme_fields::BORN_HOST, &parked.request.caller.address().to_string());
@@ -390,6 +388,7 @@ impl Forwarder {
         if let Some(call) = held_call {
             command.ext_fields.insert_i64(trireme_fields::HELD_CALL, call);
         }
+        // Attach last: the leader must be able to revert every changed field to verify the signature.
         if !self.checks_users && handshake::leader_checks_signatures(leader) {
             ClientSignature::attach(&parked.request.caller, &mut command);
         }
@@ -402,7 +401,7 @@ impl Forwarder {
         leader.call_with(command, RESPONSE_TIMEOUT + hold, move |result| {
             match &result {
                 Ok(_) => _ = this.responses.fetch_add(1, Ordering::Relaxed),
-                // A firewall may have forgotten this one connection.
+                // No response at all since this call: a firewall may have dropped the connection's state.
                 Err(RemotingError::Timeout { .. }) if this.responses.load(Ordering::Relaxed) == responses => {
                     this.warn_of_failure();
                     connection.close();
@@ -427,7 +426,7 @@ impl Forwarder {
         }
     }
 
-    /// Returns what the leader gave to a client that has gone meanwhile, so that other clients can have it.
+    /// Undoes the leader's deliveries to a client that has gone, so that other clients can get the messages.
     fn undo_response(&self, parked: &ParkedRequest, response: &RemotingCommand, leader: &Connection) {
         let ParkedRequest { request, policy, .. } = parked;
         for mut command in policy.undo.map(|undo_fn| undo_fn(request, response)).unwrap_or_default() {
@@ -467,6 +466,7 @@ impl Forwarder {
                     return self
                         .park(ParkedRequest { deadline: self.runtime.now() + PARK_TIMEOUT, ..parked });
                 }
+                // The leader may have executed the request. Retry only if that is harmless, or the client would retry anyway.
                 let may_be_repeated = parked.policy.is_retryable() || parked.reply.fails_silently();
                 if may_be_repeated && matches!(error, RemotingError::Closed { .. }) {
                     if parked.policy.access == Access::Change {

@@ -1,8 +1,8 @@
-//! A leader whose disk hangs: how it finds the next leader itself, and how the others get away from it.
+//! Handles a leader whose disk hangs.
 //!
-//! A disk that hangs stalls the log. The other replicas elect another leader, and this one does not learn of it, although it still
-//! serves its clients. So it asks the others where they serve theirs, and forwards to the one that leads. A follower does not wait
-//! for the answers of a leader that another one has replaced.
+//! The hang stalls the log, so the old leader does not learn that the others have elected a new one, although it still
+//! serves clients. It therefore polls their client ports and forwards to the new leader. Followers stop waiting for the
+//! responses of a replaced leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,17 @@ use protocol::{RemotingCommand, RequestCode};
 use super::Forwarder;
 use crate::log::Leadership;
 
-/// How often this replica asks while its log is stalled.
+/// How often this replica polls while its log is stalled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a replica may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How long a leader that has handed over may take to answer what was forwarded to it. A healthy one needs a few milliseconds.
+/// How long a former leader may take to respond to forwarded requests after a transfer. A healthy one needs a few
+/// milliseconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Forwarder {
-    /// Closes the connection to each leader that another one has replaced, at once if it went silent. What it has not answered then
-    /// is repeated, or ends with an unknown outcome. Runs as long as the broker does.
+    /// Closes the connection to each replaced leader, at once if it was unresponsive. Its pending requests are retried,
+    /// or end with an unknown outcome. Runs as long as the broker does.
     pub(in crate::request) async fn disconnect_replaced_leaders(self: Arc<Self>) {
         let mut leadership = self.log.leadership();
         let mut last = None;
@@ -67,7 +67,7 @@ impl Forwarder {
         }
     }
 
-    /// While this replica's log is stalled, asks the others who leads. Runs as long as the broker does.
+    /// While this replica's log is stalled, polls the others for the leader. Runs as long as the broker does.
     pub(in crate::request) async fn find_leader_while_stalled(self: Arc<Self>) {
         let Some(replica) = self.log.replica() else { return std::future::pending().await };
         loop {

@@ -1,6 +1,7 @@
-//! The remoting connections that get nothing but "no leader" (docs/adr/0091). `lifecycle` says when they are to be reset.
+//! Tracks remoting connections that get only "no leader" responses (docs/adr/0091). `lifecycle::readiness` decides when
+//! to reset them.
 //!
-//! Always true: a heartbeat counts neither as served nor as refused.
+//! Invariant: a heartbeat counts neither as served nor as refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +23,9 @@ type RefusedSince = (Instant, Arc<dyn ClientChannel>);
 /// The connections whose requests have found no leader since one was last served.
 #[derive(Debug, Default)]
 pub(in crate::request) struct UnservedConnections {
-    /// Spares served requests the lock.
+    /// Lets served requests skip the lock.
     has_any: AtomicBool,
-    /// By their numbers, with the time of the first of these requests.
+    /// By connection id.
     connections: Mutex<BTreeMap<u64, RefusedSince>>,
 }
 
@@ -59,14 +60,15 @@ impl UnservedConnections {
 }
 
 impl Forwarder {
-    /// Called while this replica hears a leader.
+    /// Called while this replica has contact with a leader.
     pub(crate) fn clear_unserved(&self) {
         let mut connections = self.unserved.connections.lock();
         connections.clear();
         self.unserved.has_any.store(false, Relaxed);
     }
 
-    /// Resets the connections that were not served for too long. Called again and again while this replica is cut off.
+    /// Resets the connections that have been unserved for too long. Called repeatedly while this replica is
+    /// partitioned.
     pub(crate) fn reset_unserved(&self) {
         // The lost leader will not respond to what it holds, and those requests fail only after their polling time.
         self.held_calls.callers().iter().for_each(|caller| self.unserved.add(caller));

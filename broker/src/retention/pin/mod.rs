@@ -1,8 +1,9 @@
-//! Waiting messages set a floor for retention, and move forward in the log when retention wants their segments (docs/design/retention.md#what-pins-the-log).
+//! Pending messages (delayed, half, or awaiting redelivery) pin the log against retention, and are moved to its end
+//! when retention needs their segments (docs/design/retention.md#what-pins-the-log).
 //!
-//! Each feature says where its first waiting message lies, on every broker. On the leader, `mover` counts the waiting bytes of
-//! each segment, `plan` decides how many segments are worth clearing, and each feature moves its own messages. `unread` finds
-//! the messages that only outlive their expiry, and never move.
+//! On every broker, each feature reports the position of its first pending message. On the leader, `mover` counts the
+//! pending bytes per segment, `plan` decides how many segments are worth clearing, and each feature moves its own
+//! messages. `unread` finds unread messages, which outlive their expiry but never move.
 
 mod mover;
 mod plan;

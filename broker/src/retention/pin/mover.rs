@@ -1,7 +1,7 @@
-//! Moves waiting messages to the end of the log when they pin old segments, while this broker leads.
+//! On the leader, moves pending messages to the end of the log when they pin old segments.
 //!
-//! Always true: a message stops pinning the log only when the log has its copy. A restart or a change of leaders in between may
-//! deliver it twice, and loses none.
+//! Invariant: a message stops pinning the log only when its copy is stored. A restart or leader change in between may
+//! deliver it twice, but never loses it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,15 +23,15 @@ use crate::scheduled::delay::DelayFeature;
 use crate::scheduled::timer::{PendingTimers, TimerProgress};
 use crate::transaction::TransactionService;
 
-/// One move clears at least this fraction (1/8) of what retention can reach, because each one visits all timers.
+/// A move clears at least 1/8 of the range up to the retention horizon, because each move scans all timers.
 const HORIZON_DIVISOR: u64 = 8;
-/// How often the floor is checked during a move, and for how long. A move that takes longer continues by itself.
+/// How often the pin is checked during a move, and for how long. A longer move continues in the background.
 const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// After a survey that led to no move, the mover rests so many times as long as the survey took.
+/// After a scan that led to no move, the mover sleeps this many times the scan's duration.
 const SCAN_BACKOFF_FACTOR: u32 = 20;
 
-/// What the mover needs.
+/// The mover's dependencies.
 pub(crate) struct MoverParts {
     pub(crate) retention_pin: Arc<RetentionPin>,
     pub(crate) writer: Arc<MessageWriter>,
@@ -42,7 +42,7 @@ pub(crate) struct MoverParts {
     pub(crate) lite: Arc<LiteFeature>,
 }
 
-/// Lets retention see the features' waiting messages, and starts the mover.
+/// Exposes the features' pending messages to retention, and starts the mover.
 pub(crate) fn start(tasks: &Tasks, parts: MoverParts) {
     parts.retention_pin.mark_loaded();
     let mover = PendingMessageMover { parts: Arc::new(parts), stuck_at: None, is_reported: false };
@@ -51,21 +51,21 @@ pub(crate) fn start(tasks: &Tasks, parts: MoverParts) {
 
 struct PendingMessageMover {
     parts: Arc<MoverParts>,
-    /// The end of the log behind the last deliveries, while the disk is too full for them. Moves that free little stop there, so
-    /// that they end.
+    /// While the disk is too full for deliveries: the log's end after the last one. Low-gain moves stop there, so that
+    /// they terminate.
     stuck_at: Option<u64>,
-    /// Whether the broker's log says that segments are pinned.
+    /// Whether the warning about pinned segments has been logged.
     is_reported: bool,
 }
 
 /// The segments that one move clears.
 struct MoveRange {
     before: u64,
-    /// Whether that frees space only if their popped messages stop waiting.
+    /// Whether space is freed only by evicting the popped messages there.
     must_evict_popped: bool,
 }
 
-/// Why waiting messages stay where they are.
+/// Why pending messages cannot be moved.
 #[derive(Debug, thiserror::Error)]
 enum MoveBlocker {
     #[error("moving them would write more than it frees")]
@@ -94,7 +94,7 @@ impl PendingMessageMover {
                 self.is_reported = false;
                 continue;
             };
-            // At the first time, retention may be about to delete what the last move has cleared.
+            // Not on the first failure: retention may be about to delete what the last move cleared.
             if std::mem::replace(&mut self.is_reported, true) {
                 self.admit_more_deliveries();
             } else {
@@ -112,7 +112,8 @@ impl PendingMessageMover {
         }
     }
 
-    /// When the disk takes no delivery and no move helps, only deliveries can make one worthwhile. They get half a segment at a time.
+    /// If the disk is too full for deliveries and no move helps, only deliveries can make a move worthwhile. Admits
+    /// half a segment of them.
     fn admit_more_deliveries(&self) {
         let MessageWriter { store, space_reserve, .. } = &*self.parts.writer;
         let end = store.commit_log_max();
@@ -132,7 +133,7 @@ impl PendingMessageMover {
         let choose = move || parts.choose_range(pinned, snapshot, stuck_at);
         let Some(MoveRange { before, must_evict_popped }) = writer.runtime.run_blocking(choose).await? else {
             if writer.log.has_peers() {
-                // The floors of the followers pin the log. They rise with the timers' note.
+                // The followers' pins hold the log. They advance with the timers' progress record.
                 timers.move_before(pinned.before);
             }
             return Ok(());
@@ -177,7 +178,7 @@ impl MoverParts {
         self.pop.first_pending_position(queues).min(self.lite.first_pending_position(queues))
     }
 
-    /// Which waiting messages move; `None` if they pin nothing any more. Reads the disk.
+    /// Which pending messages to move; `None` if they no longer pin anything. Reads the disk.
     fn choose_range(
         &self,
         pinned: PinnedSegments,
@@ -192,8 +193,8 @@ impl MoverParts {
             return Ok(None);
         }
         let start = queues.segment_start(pin);
-        // Popped messages wait for a day at most, which a disk with free space can afford. With tiered storage only their copies
-        // wait in the log, and without that limit.
+        // Popped messages are pending for a day at most, which a disk with free space can afford. With tiered storage
+        // only their copies pin the log, without that limit.
         let moves_popped = (pinned.is_low_on_space || queues.is_tiered()) && !planted(Bug::PoppedNeverMoves);
         let popped = if moves_popped { u64::MAX } else { self.first_popped_position() };
         let horizon = queues.segment_start(pinned.horizon.min(store.applied()).min(popped));
@@ -202,7 +203,8 @@ impl MoverParts {
         }
         let segments_max =
             (before - start).max((horizon - start) / HORIZON_DIVISOR).min(horizon - start) / segment_bytes;
-        // The delivery of a moved level frees nothing at the start of the log. More than a segment must be left after it.
+        // Delivering a moved delay-level message frees nothing at the start of the log. More than a segment must stay
+        // free after it.
         let margin = if self.delays.first_pending_position(queues) < start + segment_bytes {
             segment_bytes / 8
         } else {
@@ -216,7 +218,7 @@ impl MoverParts {
                 let segment = position.saturating_sub(start) / segment_bytes;
                 pending_bytes[segment as usize] += u64::from(bytes);
             };
-            // A message with a level becomes a timer, which is written twice: to the log, and to the timers' files.
+            // A delay-level message becomes a timer, which is written twice: to the log and to the timer files.
             self.delays.for_each_before(store, until, &mut |position, bytes| {
                 count(position, bytes.saturating_mul(2))
             })?;

@@ -1,34 +1,32 @@
-//! How many segments are cleared of waiting messages: a pure decision.
+//! Decides how many segments to clear of pending messages. Pure.
 //!
-//! Always true: moves end. A move frees at least as much as it writes, so the part of the log that retention wants shrinks until
-//! it is mostly waiting messages. A disk that is stuck gets one pass over the log for any gain.
+//! Invariant: moving terminates. A move frees at least as much as it writes, so the range that retention could delete
+//! shrinks until it is mostly pending messages. A disk too full for deliveries gets one pass over the log for any gain.
 
-/// The basis of the decision.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MovePlanInput<'a> {
-    /// The bytes that a move would write for each segment that retention could delete, from the floor's segment on.
+    /// The bytes that a move would write for each deletable segment, starting at the pinned one.
     pub(super) pending_bytes: &'a [u64],
     pub(super) segment_bytes: u64,
     /// The most segments to clear now.
     pub(super) segments_max: usize,
     /// The bytes that the log can still take.
     pub(super) free_bytes: u64,
-    /// The disk is too full even for deliveries, so no wait can end unless a move frees space.
+    /// The disk is too full even for deliveries, so nothing progresses unless a move frees space.
     pub(super) is_stuck: bool,
 }
 
-/// The decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MovePlan {
-    /// Move the waiting messages of so many segments.
+    /// Move the pending messages of this many segments.
     Clear(usize),
-    /// The segments are mostly waiting messages.
+    /// The segments are mostly pending messages.
     TooCostly,
     /// The disk cannot take the copies.
     NoSpace,
 }
 
-/// Segments full of waiting messages are cleared if those behind them make up for it.
+/// Segments full of pending messages are cleared if later segments make up for the cost.
 pub(super) fn plan_move(input: MovePlanInput<'_>) -> MovePlan {
     let MovePlanInput { pending_bytes, segment_bytes, segments_max, free_bytes, is_stuck } = input;
     let totals = || {
@@ -41,7 +39,7 @@ pub(super) fn plan_move(input: MovePlanInput<'_>) -> MovePlan {
         let cost = if is_stuck { written } else { 2 * written };
         Some(((segments as u64 * segment_bytes).checked_sub(cost)?, segments))
     };
-    // Each cleared segment makes room for the copies of the next one.
+    // Each cleared segment frees space for the copies of the next one.
     let is_possible = |(segments, written): &(usize, u64)| {
         *written <= free_bytes.saturating_add((*segments as u64 - 1) * segment_bytes)
     };

@@ -1,4 +1,4 @@
-//! The waiting messages of all features, and the unread messages, as the store sees them.
+//! Tells the store's retention where the first pending and the first unread message are.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,14 +9,14 @@ use tokio::sync::Notify;
 use super::unread::UnreadTracker;
 use crate::feature::Features;
 
-/// The floor of one broker.
+/// The log positions that retention must keep on this broker.
 #[derive(Debug)]
 pub(crate) struct RetentionPin {
     features: Features,
     pub(crate) unread: UnreadTracker,
-    /// Whether the features have their tables. Until then any message may be waiting or unread.
+    /// Whether the features' tables are loaded. Until then any message may be pending or unread.
     is_loaded: AtomicBool,
-    /// The most urgent, and then the furthest, segments that retention has found pinned since the mover last looked.
+    /// The most urgent, then furthest, pinned range reported since the mover last took one.
     pinned: Mutex<Option<PinnedSegments>>,
     move_requested: Notify,
 }

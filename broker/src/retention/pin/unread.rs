@@ -1,8 +1,8 @@
-//! The messages that consumer groups have yet to read, and the open dead letters: they outlive their expiry while the disk has
-//! space (docs/design/retention.md#what-pins-the-log).
+//! Tracks unread messages and open dead letters, which outlive their expiry while the disk has space
+//! (docs/design/retention.md#what-pins-the-log).
 //!
-//! Always true: what is not known counts as unread. Each function that takes the queues visits all consumer offsets and reads the
-//! disk, so it must not run on a network thread.
+//! Invariant: when in doubt, a message counts as unread. Functions that take `LocalQueues` scan all consumer offsets
+//! and read the disk, so they must not run on a network thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::metadata::consumer_offset::OffsetTable;
 use crate::metadata::topic::TopicTable;
 use crate::request::unsigned;
 
-/// A search that finds the first segment pinned is repeated only after so many times as long as it took.
+/// A search that finds the first segment pinned is cached for this many times its duration.
 const SEARCH_BACKOFF_FACTOR: u32 = 100;
 /// For how long a loss is reported.
 const LOSS_TTL: Duration = Duration::from_secs(24 * 3_600);
@@ -46,7 +46,7 @@ pub(crate) struct UnreadTracker {
     runtime: Runtime,
     /// Until when the first segment counts as pinned without another search.
     pinned_until: Mutex<Option<Instant>>,
-    /// When a crowded disk last cost each reader messages.
+    /// When each reader last lost messages to disk pressure.
     losses: Mutex<BTreeMap<GroupTopic, Instant>>,
 }
 
@@ -88,12 +88,13 @@ impl UnreadTracker {
         first
     }
 
-    /// Forgets the last search. An operator may ask for a deletion just after the consumers have caught up.
+    /// Discards the cached search. An operator may request a deletion just after the consumers have caught up.
     pub(crate) fn invalidate_cache(&self) {
         *self.pinned_until.lock() = None;
     }
 
-    /// Records and logs the readers that lose messages with the log before this position. A slave's deletion costs them none.
+    /// Records and logs the readers that lose messages when the log before `before` is deleted. A slave's deletion
+    /// loses none.
     pub(super) fn record_deletion(&self, log: &dyn LocalQueues, before: u64) {
         if self.config.get().is_slave() {
             return;
@@ -101,8 +102,8 @@ impl UnreadTracker {
         self.record_losses(self.readers_before(log, before).into_keys());
     }
 
-    /// Records and logs the readers that lose messages in the bucket, which the disk had no space to keep for them. `log_start`
-    /// gives the new first offset of a queue in which messages expire.
+    /// Records and logs the readers that lose messages in the bucket, which the disk had no space to keep.
+    /// `first_retained` gives a queue's new first offset.
     pub(crate) fn record_bucket_expiry(
         &self,
         log: &dyn LocalQueues,
@@ -169,7 +170,7 @@ impl UnreadTracker {
             *position < before && !self.is_retained_longer_in_bucket(log, name)
         });
         if log.is_tiered() {
-            // The copies of popped messages wait there, and move.
+            // With tiered storage, copies of popped messages count as pending, and are moved.
             return first_positions;
         }
         for (name, position) in self.pop.table.first_copies(log) {
@@ -197,7 +198,7 @@ impl UnreadTracker {
         all
     }
 
-    /// Tells of a group and a topic whether retention keeps the messages that the group has not read there.
+    /// A predicate for whether retention keeps a group's unread messages in a topic.
     pub(crate) fn reader_predicate(&self) -> impl Fn(&str, &str) -> bool {
         let built_in = system_groups();
         let is_system = move |group: &str| {
@@ -217,8 +218,8 @@ impl UnreadTracker {
         light_queue::is_light(group) || self.groups.get(group).is_some()
     }
 
-    /// The first unread position of each lite group, under its parent topic. Its offsets are in a table of their own. A group
-    /// begins a lite topic at its first message, so that is unread before the group subscribes.
+    /// The first unread position of each lite group, keyed by its parent topic. Lite offsets are in a separate table. A
+    /// group starts a lite topic at its first message, which is thus unread even before it subscribes.
     fn lite_group_positions(&self, log: &dyn LocalQueues) -> BTreeMap<GroupTopic, u64> {
         let mut by_parent = BTreeMap::<String, Vec<(String, u64)>>::new();
         for group in self.groups.read().iter() {

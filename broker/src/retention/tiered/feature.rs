@@ -1,4 +1,4 @@
-//! The part of tiered storage that exists before the log is opened: its table, and the store's way to the objects.
+//! The part of tiered storage that exists before the log is opened: its table, and the store's reader for objects.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -25,9 +25,9 @@ use crate::state::{Change, Table};
 
 /// The directory in the store that has the local copies of indexes.
 const INDEX_DIRECTORY: &str = "tiered";
-/// The file that marks a store whose light queues may lack uploaded messages.
+/// The marker file of a store whose light queues may be missing uploaded messages.
 const LIGHT_MARKER_FILE: &str = "light-incomplete";
-/// Diagnostics have so many of the settings that ask for a shorter retention.
+/// The most entries of `shorter_settings` in diagnostics.
 const SHORTER_SETTINGS_MAX: usize = 10;
 
 #[derive(Debug)]
@@ -39,20 +39,20 @@ pub(crate) struct TieredFeature {
     pub(super) origin: StoreOriginMarker,
     /// Why this broker cannot read the object of a segment that it has.
     pub(super) read_error: Mutex<Option<String>>,
-    /// What the leader's settings would shorten.
+    /// The leader's settings that are shorter than the effective retention.
     pub(super) shorter_settings: Mutex<Vec<String>>,
-    /// By how much the leader's clock is ahead of the time that retention goes by.
+    /// How far the leader's wall clock is ahead of the retention clock.
     pub(super) clock_ahead_hours: AtomicI64,
     /// Why the leader's last step failed.
     pub(super) failure: Mutex<Option<String>>,
-    /// The segment that is uploaded next, if it is finished, and since when this broker knows that.
+    /// The next finished segment to upload, and when it was first seen.
     pub(super) next_upload: Mutex<Option<(u64, Instant)>>,
     /// The leader uploads the local segments before this position again.
     pub(super) refill_end: AtomicU64,
 }
 
 impl TieredFeature {
-    /// `handed` replaces the configured bucket.
+    /// `injected` replaces the configured bucket.
     pub(crate) fn open(
         live: &Arc<LiveConfig>,
         identity: &Identity,
@@ -99,7 +99,7 @@ impl TieredFeature {
         &self.table.reader
     }
 
-    /// Where the segment begins that is uploaded next. The log has a gap before it if tiered storage was off.
+    /// The start of the next segment to upload. There is a gap before it if tiered storage was off.
     pub(super) fn next_segment(&self, store: &MessageStore) -> u64 {
         self.reader().catalog().end.max(store.commit_log_min())
     }
@@ -149,10 +149,11 @@ impl TieredFeature {
         })
     }
 
-    /// Gives a promoted slave the light queues of the objects. Called at a start, before the store takes messages.
+    /// Restores a promoted slave's light queues from the objects. Called at startup, before the store accepts messages.
     ///
-    /// A slave knows a light queue only from the first message that it copied. As a master it would hide the earlier ones, or begin the
-    /// queue again. So it leaves a file, also before tiered storage is on, and its first start as a master reads the directories of all objects.
+    /// A slave knows a light queue only from the first message that it replicated. As a master it would hide earlier
+    /// messages, or restart the queue. So a slave leaves a marker file, even before tiered storage is on, and its first
+    /// start as a master reads the directories of all objects.
     pub(crate) async fn complete_light_queues(&self, store: &MessageStore) -> Result<(), BrokerError> {
         let (config, disk) = (self.config.get(), &self.disk);
         let (root, marker) = (config.root_dir(), config.root_dir().join(LIGHT_MARKER_FILE));
@@ -171,7 +172,8 @@ impl TieredFeature {
             restored.add_objects(&objects, &chosen).await.map(|()| restored.light)
         };
         let (mut uploaded, local) = (executor.run(read).await?, store.light().snapshot());
-        // A queue that has later messages in the log and no end has expired. It must not go on at offsets that these have.
+        // A queue with later messages in the log but no local entry has expired. Restoring it would reuse their
+        // offsets.
         let end = self.reader().catalog().end;
         store.messages_since(end, &mut |record| {
             let queue_offsets = StoredRecord::parse(record)
@@ -189,7 +191,7 @@ impl TieredFeature {
     }
 }
 
-/// A queue whose first offset is not 0 has begun earlier.
+/// Extends a local queue back to the start of its uploaded messages.
 fn extended(mut queue: LightQueue, uploaded: Option<&RestoredLightQueue>) -> LightQueue {
     if let Some(uploaded) = uploaded
         .filter(|uploaded| uploaded.first < queue.first && uploaded.start_position < queue.first_position)
@@ -209,8 +211,8 @@ impl Feature for TieredFeature {
         vec![Arc::clone(&self.table) as _]
     }
 
-    /// A replica has the ends of its queues from its snapshot. A classic store may lack those whose messages are all uploaded: a slave
-    /// that began later does, and a store whose queues were built again from the log.
+    /// A replica has its queue ends from its snapshot. A classic store may be missing those of fully uploaded queues:
+    /// on a slave that joined later, or after its queues were rebuilt from the log.
     fn store_opened(&self, store: &Arc<MessageStore>, origin: StoreKind) -> Result<(), OperationError> {
         if origin != StoreKind::Classic {
             return Ok(());
@@ -231,7 +233,7 @@ impl Feature for TieredFeature {
         Ok(())
     }
 
-    /// A copy that runs at another site gives up the prefix, for all replicas and slaves that join it.
+    /// A store copy at another site releases the prefix, also for all replicas and slaves that join it.
     fn bootstrap_changes(&self) -> Vec<Change> {
         let catalog = self.reader().catalog();
         if self.origin.provenance() != CopyProvenance::RemoteCopy || catalog.identity == 0 {

@@ -1,4 +1,4 @@
-//! Tiered storage: the leader has finished segments uploaded, and each broker reads old messages from the object store
+//! Tiered storage: the leader gets finished segments uploaded, and each broker reads old messages from the object store
 //! (docs/design/retention.md#tiered-storage). The crate `tiered` has the format and the reads.
 
 mod commands;

@@ -1,4 +1,5 @@
-//! Whether a store that is a copy has taken the place of the original. The mark `tiered-origin` says where that has last run.
+//! Decides whether a copied store has replaced its original. The marker file `tiered-origin` records the site where the
+//! original last ran.
 
 use std::io;
 use std::path::Path;
@@ -14,10 +15,10 @@ use crate::config::{Config, Identity};
 /// Two machines differ in at least one of these as a rule.
 const MACHINE_FILES: [&str; 2] = ["/etc/machine-id", "/etc/hostname"];
 
-/// What a store is to the one that has used the prefix.
+/// How a store relates to the one that has used the prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CopyProvenance {
-    /// The same, or a copy whose consequences are drawn.
+    /// The original, or a copy that has been reconciled.
     Original,
     /// A copy at the same site, so the original no longer runs.
     Replacement,
@@ -63,7 +64,7 @@ impl StoreOriginMarker {
         *self.provenance.lock() = CopyProvenance::Original;
     }
 
-    /// Writes the file of an original, unless that is done.
+    /// Writes the marker file of an original, once.
     pub(super) fn write(&self) -> io::Result<()> {
         if self.provenance() != CopyProvenance::Original || self.is_written.load(Relaxed) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The catalog of objects as a table of the log.
+//! The catalog of objects as a replicated table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use crate::state::{
 
 pub(super) const TABLE: TableId = TableId::Tiered;
 
-/// The reader has the catalog: the store reads through it.
+/// The catalog lives in `reader`, through which the store reads.
 #[derive(Debug)]
 pub(super) struct TieredTable {
     pub(super) reader: Arc<TieredReader>,
@@ -97,7 +97,7 @@ impl TableFile for TieredTable {
         self.revision() > 0
     }
 
-    /// It refers to messages. Retention and manifests wait until the file is written.
+    /// Periodic, because the catalog refers to messages. Retention and manifests wait until the file is written.
     fn persistence(&self) -> Persistence {
         Persistence::Periodic
     }

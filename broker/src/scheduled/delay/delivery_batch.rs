@@ -24,7 +24,7 @@ pub(super) struct DelayedMessage<'a> {
 #[derive(Debug)]
 pub(super) struct DeliveryBatch {
     appends: InFlightAppends,
-    /// Their queue offsets.
+    /// The messages' queue offsets.
     offsets: Vec<u64>,
     is_move: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct BatchOutcome {
     pub(super) next: u64,
     /// The error of a message that was not stored, if there is one.
     pub(super) error: Option<LogError>,
-    /// The end of the timers' queue behind the messages, if they were moved there.
+    /// The end of the timer queue after the messages, if they were moved there.
     pub(super) moved_until: Option<u64>,
 }
 
@@ -69,8 +69,8 @@ impl DeliveryBatch {
         Self { appends, offsets, is_move: messages.iter().any(|delayed| delayed.timer_due_ms.is_some()) }
     }
 
-    /// The outcome, once it is known for each message. Those behind the first one that was not stored are delivered again, so that
-    /// a level keeps its order.
+    /// The outcome, once known for every message. Those after the first failure are delivered again, to keep the
+    /// level's order.
     pub(super) fn outcome(&self) -> Option<BatchOutcome> {
         let results = self.appends.results()?;
         let first_failed = results.failed.iter().min().map(|index| self.offsets[*index]);
@@ -80,7 +80,8 @@ impl DeliveryBatch {
     }
 }
 
-/// Moves the message to the timers, which keep its due time wherever it lies in the log. An error means the same as for `append`.
+/// Converts the message to a timer, whose due time is independent of its log position. An error means that it can never
+/// be stored.
 fn move_to_timers(
     writer: &MessageWriter,
     message: &MessageView<'_>,
@@ -96,7 +97,7 @@ fn move_to_timers(
 /// The properties of a message that is due at this time, without those of an earlier delivery time.
 fn timer_properties(properties: &str, due_ms: i64) -> String {
     let stale_names = [names::TIMER_OUT_MS, names::TIMER_ROLL_TIMES, names::TIMER_DEL_UNIQKEY];
-    // The longest texts have no room for these, which the broker added when the message arrived.
+    // Dropped if the properties would otherwise exceed the size limit.
     let added_by_broker = [names::MSG_REGION, names::TRACE_ON, names::CLUSTER];
     let mut text = names::without(properties, &stale_names);
     let time = timer_out_ms(due_ms).to_string();

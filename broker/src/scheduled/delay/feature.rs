@@ -35,13 +35,13 @@ impl DelayFeature {
         Self { progress, activity, level_max, moves_before }
     }
 
-    /// Has the service move the waiting messages before this position of the log.
+    /// Has the service move the pending messages before this log position.
     pub(crate) fn move_before(&self, position: u64) {
         self.moves_before.store(position, Relaxed);
         self.activity.signal();
     }
 
-    /// Calls `found` with the position and the size of each waiting message before a position.
+    /// Calls `visit` with the position and size of each pending message before `before`.
     pub(crate) fn for_each_before(
         &self,
         store: &MessageStore,
@@ -88,7 +88,7 @@ impl Feature for DelayFeature {
         positions.min().unwrap_or(u64::MAX)
     }
 
-    /// The service does the same when it begins, but a message that arrives before would count as delivered.
+    /// The service also clamps the progress when it starts, but a message arriving earlier would count as delivered.
     fn corrections(&self, _store: &MessageStore, end: &dyn Fn(&str, u32) -> i64) -> Vec<Change> {
         let clamp_to_end = |(level, offset): (i32, i64)| {
             let level = u32::try_from(level).ok().filter(|level| *level > 0)?;

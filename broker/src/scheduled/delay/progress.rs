@@ -1,7 +1,7 @@
 //! The progress of each delay level: the next queue offset of SCHEDULE_TOPIC_XXXX to deliver.
 //!
-//! Always true: the last change counts, even if it goes back. When a log was replaced by a shorter one, the progress of the old
-//! one would skip messages of the new one.
+//! Invariant: the last change wins, even if it moves backwards. If the log was replaced by a shorter one, the old
+//! progress would skip new messages.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,7 +18,6 @@ use crate::state::{
     Change, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode, pretty, read_file,
 };
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::DelayProgress;
 
 /// Everything before these queue offsets has been delivered, by level.
@@ -41,7 +40,7 @@ pub struct DelayProgress {
 }
 
 impl DelayProgress {
-    /// The next offset of a level, if one was ever noted.
+    /// The next offset of a level, if one was ever recorded.
     pub fn get(&self, level: u32) -> Option<i64> {
         self.levels.read().get(&level).copied()
     }

@@ -1,8 +1,8 @@
-//! Delivers delayed messages when they are due, while this broker leads.
+//! On the leader, delivers delay-level messages when they are due.
 //!
-//! Always true: each level delivers in the order of its queue, a batch at a time, and notes its progress only when every message
-//! of the batch is stored. After a crash some may be delivered twice, none is lost. Messages that pin old segments move to the
-//! timers, and the rest of their level waits until the timers have delivered them.
+//! Invariant: each level delivers in queue order, a batch at a time, and records its progress only when the whole batch
+//! is stored. A crash may duplicate messages, but loses none. Messages that pin old segments become timers, and the
+//! rest of their level waits until those are delivered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,24 +32,24 @@ use crate::scheduled::timer::TimerProgress;
 
 /// How often the levels are checked while messages arrive. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
 const TICK: Duration = Duration::from_millis(100);
-/// How often a level with due messages checks whether the timers have delivered those before them.
+/// How often a level with due messages checks whether its moved messages have been delivered as timers.
 const TIMERS_TICK: Duration = Duration::from_millis(10);
 /// How often the service checks whether a leadership transfer waits for its progress.
 const TRANSFER_TICK: Duration = Duration::from_millis(20);
 /// The most messages of one batch. Each batch waits for a sync.
 const BATCH_MAX: usize = 256;
-/// Busy levels share that number, because producers wait behind all their batches. Each level may have so many.
+/// The minimum batch limit per level. Busy levels share [`BATCH_MAX`], because sends queue up after all their batches.
 const BATCH_MIN: usize = 32;
 /// The most bytes of one batch.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The pause of a level after a failed delivery.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
-/// How far the clocks of two brokers may differ, or a clock may have been set back, without any message being delivered early.
+/// The clock skew between brokers, or clock rollback, that is tolerated without delivering early.
 const CLOCK_SKEW_MAX_MS: i64 = 60_000;
-/// How often the log gets the progress: a new leader may repeat what was delivered since.
+/// How often progress is proposed: a new leader may redeliver what was delivered since.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What the service needs.
+/// The service's dependencies.
 #[derive(Debug)]
 pub(crate) struct DelayServiceParts {
     pub(crate) writer: Arc<MessageWriter>,
@@ -59,7 +59,6 @@ pub(crate) struct DelayServiceParts {
     pub(crate) config: Arc<LiveConfig>,
 }
 
-/// Starts the service.
 pub(crate) fn start(parts: DelayServiceParts) -> Result<DeliveryService, BrokerError> {
     let (runtime, wake, stop_signal) =
         (parts.writer.runtime.clone(), parts.feature.activity.wake().clone(), StopSignal::default());
@@ -97,22 +96,23 @@ struct LevelState {
     batch: Option<DeliveryBatch>,
     /// Makes a leadership transfer wait for the batch and its progress, so that the next leader does not repeat it.
     guard: Option<TransferGuard>,
-    /// The level is not checked before this time, unless a batch ends. This is no wall clock, which may be set back.
+    /// The level is not checked before this time, unless a batch ends. Monotonic, because the wall clock may be set
+    /// back.
     check_at: Instant,
-    /// Set when the last check found nothing due: without a new message, the next one is needed at this time.
+    /// Set when the last check found nothing due: the time of the next check, unless a message arrives.
     idle_until: Option<Instant>,
     /// The timers' queue may hold earlier messages of this level before this offset; 0 once they are delivered.
     moved_until: u64,
-    /// Whether the last check found a due message that has to wait for those.
+    /// Whether the last check found a due message that must wait for the level's moved messages.
     waits_for_timers: bool,
 }
 
 struct DelayWorker {
     parts: DelayServiceParts,
     levels: Vec<LevelState>,
-    /// Progress that the log does not have yet.
+    /// Progress that has not been proposed yet.
     unproposed: BTreeMap<u32, i64>,
-    /// The guards of the batches in `advanced`.
+    /// The transfer guards of the batches in `unproposed`.
     guards: Vec<TransferGuard>,
     progress_due: Instant,
     /// Whether the log has refused some progress.
@@ -154,10 +154,10 @@ impl Work for DelayWorker {
             return self.stop_signal.acknowledge();
         }
         self.propose_progress(now);
-        // A level with a current batch is woken when that ends. During a stop no level begins another one.
+        // A level with a batch in flight is woken when it completes. While stopping, no level starts another.
         let without_batch = self.levels.iter().filter(|level| level.batch.is_none() && !is_stopping);
         let next = without_batch.map(|level| level.check_at).min().unwrap_or(now + TICK).min(now + TICK);
-        // `None` is less than any time, so one level that does not rest keeps all awake.
+        // `None` sorts first, so one busy level keeps the worker awake.
         let idle_until = self.levels.iter().map(|level| level.idle_until).min().flatten();
         let next = idle_until.filter(|_| !is_active && !is_stopping).unwrap_or(next);
         let next = if self.guards.is_empty() { next } else { next.min(now + TRANSFER_TICK) };
@@ -166,7 +166,7 @@ impl Work for DelayWorker {
 }
 
 impl DueWork for DelayWorker {
-    /// A level that pauses after a failure keeps its pause.
+    /// A level that is backing off after a failure is left alone.
     fn refresh(&mut self, now: Instant) {
         self.parts.feature.activity.signal();
         self.levels
@@ -236,7 +236,7 @@ impl DelayWorker {
         self.guards.clear();
     }
 
-    /// Begins to deliver up to `batch` due messages of one level; returns the time until the next check.
+    /// Starts to deliver up to `batch_max` due messages of one level; returns the time until the next check.
     fn poll_level(
         &mut self,
         level: &mut LevelState,
@@ -286,7 +286,7 @@ impl DelayWorker {
         let is_move = position < moves_before;
         let admission = if is_move { AdmissionClass::Move } else { AdmissionClass::Delivery };
         let due_until_ms = now_ms.min(self.timers_done_ms(level));
-        // A message that is due moves by its delivery. As a timer it would need its space twice more.
+        // Deliver a due message instead of moving it. As a timer it would be written twice more.
         let to_timers =
             is_move && self.read(level.level, from, 1, now_ms, due_until_ms)?.0.status != GetStatus::Found;
         let until_ms = if to_timers { i64::MAX } else { due_until_ms };
@@ -314,7 +314,7 @@ impl DelayWorker {
                         messages.truncate(count.max(1));
                     }
                     let (writer, topics) = (&self.parts.writer, &self.parts.topics);
-                    // The order matters: the answer of `is_leader` stays valid while `guard` is held.
+                    // Take the guard first: the result of `is_leader` stays valid while it is held.
                     let guard = writer.log.defer_transfer();
                     if !writer.log.is_leader() {
                         return Ok(TICK);
@@ -324,7 +324,7 @@ impl DelayWorker {
                         Some(DeliveryBatch::start(writer, topics, &messages, admission, &self.wake));
                     return Ok(Duration::ZERO);
                 }
-                // One of them is damaged. They are read one by one, so that it delays no other.
+                // A message is corrupt. Read one at a time, so that it delays no other.
                 Err(BrokerError::Message(_)) if count_max > 1 => {}
                 Err(BrokerError::Message(error)) => {
                     store.report_corruption(position)?;
@@ -337,8 +337,8 @@ impl DelayWorker {
         Ok(Duration::ZERO)
     }
 
-    /// The timers have delivered this level's moved messages that are due up to this time. While an operator has stopped the
-    /// timers, the levels continue without them.
+    /// The due time up to which this level's moved messages have been delivered as timers. If an operator has stopped
+    /// the timers, the levels do not wait for them.
     fn timers_done_ms(&self, level: &LevelState) -> i64 {
         if level.moved_until == 0 || self.parts.config.get().store.timer_delivery_stopped {
             return i64::MAX;
@@ -378,7 +378,7 @@ impl DelayWorker {
         Ok((read, next_due.into_inner()))
     }
 
-    /// The messages that were read, with their due times if they move to the timers. The error is that of a damaged message.
+    /// Parses the messages, with their due times if they move to the timers. Fails on a corrupt message.
     fn parse_messages<'a>(
         &self,
         level: u32,
@@ -423,10 +423,10 @@ impl DelayWorker {
     }
 }
 
-/// The due time of a message with `due` in its consume queue entry. No message waits much longer than its level's delay. One that
-/// seems to was stored before the clock was set back, or before the levels were changed, and is due now.
-/// Source: RocketMQ `ScheduleMessageService.correctDeliverTimestamp`, which has no tolerance: it delivers a message from a broker
-/// with a slightly faster clock, or one that was stored after `now` was read, at once, by its whole delay too early.
+/// Corrects the `due` time of a consume queue entry. A message due much later than its level's delay was stored before
+/// a clock rollback or a change of the levels, and is due now. Source: RocketMQ
+/// `ScheduleMessageService.correctDeliverTimestamp`, which has no tolerance: it skips the whole delay of a message from
+/// a broker with a slightly faster clock, or one stored after `now` was read.
 fn corrected_due_ms(due: i64, now: i64, delay: i64) -> i64 {
     if due > now.saturating_add(delay).saturating_add(CLOCK_SKEW_MAX_MS) { now } else { due }
 }

@@ -22,7 +22,7 @@ struct Inner {
 /// The outcome of all messages.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AppendResults {
-    /// The numbers of the messages that were not stored, as far as it is known.
+    /// The indexes of the messages not known to be stored.
     pub(crate) failed: Vec<usize>,
     /// The last error.
     pub(crate) error: Option<LogError>,
@@ -30,17 +30,17 @@ pub(crate) struct AppendResults {
     pub(crate) end: u64,
 }
 
-/// Whether the messages behind one that was refused are still appended.
+/// Whether to append the messages after a rejected one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailurePolicy {
     Continue,
-    /// They count as failed too, so that none overtakes the refused one.
+    /// Fail the remaining messages too, so that none overtakes the rejected one.
     Stop,
 }
 
 impl InFlightAppends {
-    /// Calls `append` for each of these messages, and `wake` when the outcome is known. A message that can never be
-    /// stored is left out: everything after it would wait for it forever. `physical_offset` says in the broker's log which one it is.
+    /// Calls `append` for each index, and `wake` when all outcomes are known. A message that can never be stored is
+    /// skipped, or it would block the rest forever; `physical_offset` identifies it in the error log.
     pub(crate) fn start(
         indexes: impl ExactSizeIterator<Item = usize>,
         after_failure: FailurePolicy,
@@ -68,7 +68,7 @@ impl InFlightAppends {
                 };
                 complete_one(&shared.0, outcome, &shared.1);
             });
-            // An entry that is slow to commit is still in the log, so each retry would deliver its message once more.
+            // Wait for a late outcome: a slow entry is still in the log, so each retry would deliver a duplicate.
             let done = on_appended_or_late(move |outcome| {
                 if matches!(outcome, Err(LogError::Unknown(_))) {
                     return Some(done);

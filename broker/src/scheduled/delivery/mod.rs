@@ -1,4 +1,4 @@
-//! What delay levels and timers share: they append messages that are due, and end when these are stored.
+//! The code that delay levels and timers share: appending due messages, and stopping cleanly.
 
 mod in_flight;
 mod service;
@@ -15,8 +15,8 @@ use crate::produce::{MessageWriter, destination_of};
 pub(crate) use in_flight::{FailurePolicy, InFlightAppends};
 pub(crate) use service::{DeliveryService, IDLE_POLL_INTERVAL, PENDING_POLL_INTERVAL, StopSignal, is_paused};
 
-/// Appends a message that waited to the topic that it was sent to. Consumers get its properties as sent, with those that
-/// the wait added: applications read them. `more_properties` are left out of a message that has no room for them.
+/// Appends a due message to its real topic. Consumers get its properties as sent plus those of the delay, which
+/// applications read. `more_properties` are omitted if they do not fit.
 ///
 /// An error means that the message can never be stored, and that `done` is not called.
 pub(crate) fn deliver(

@@ -1,4 +1,4 @@
-//! A worker that delivers messages, and ends when those that it appended are stored.
+//! A worker that delivers messages, and stops only when its in-flight appends are stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::log::{BrokerLog, Leadership};
 /// How long a stop waits for the messages that are being appended.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The longest rest of a service for which messages wait: the wall clock or the configuration may change.
+/// The longest sleep of a service with pending messages: the wall clock or the configuration may change.
 pub(crate) const PENDING_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The rest of a service for which no message waits. A new message in its queue wakes it, and so does a change of the leadership.
+/// The sleep of a service without pending messages. A new message or a leadership change wakes it.
 pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether a broker that does not serve as the leader is only paused. The end of a pause wakes no service.
+/// Whether a broker that is not serving as leader is only paused. No service is woken when a pause ends.
 pub(crate) fn is_paused(log: &dyn BrokerLog) -> bool {
     matches!(*log.leadership().borrow(), Leadership::Leader { .. })
 }
 
-/// Passes the request to end to the work, and its end to the caller that waits.
+/// Carries a stop request to the worker, and the acknowledgement back.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StopSignal(Arc<Mutex<Option<oneshot::Sender<()>>>>);
 
 impl StopSignal {
-    /// Whether the work shall begin nothing new.
+    /// Whether the worker must start nothing new.
     pub(crate) fn is_requested(&self) -> bool {
         self.0.lock().is_some()
     }
 
-    /// The last step of the work.
+    /// Acknowledges the stop, as the worker's last step.
     pub(crate) fn acknowledge(&self) -> NextStep {
         if let Some(sender) = self.0.lock().take() {
             let _ = sender.send(());
@@ -55,7 +55,7 @@ pub(crate) struct DeliveryService {
 }
 
 impl DeliveryService {
-    /// Starts the work, which looks at `ending` in each step.
+    /// Starts `work`, which must check `stop_signal` in each step.
     pub(crate) fn start(
         runtime: &Runtime,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! The messages that the leader appends: due messages, copies of those that still wait, and notes.
+//! The leader's appends for timers: due messages, copies of pending ones, and progress records.
 
 use protocol::message::{MessageFields, MessageView, physical_offset};
 use protocol::properties as names;
@@ -19,10 +19,10 @@ use crate::scheduled::delivery::{FailurePolicy, InFlightAppends, deliver as deli
 pub(super) struct TimerDelivery {
     pub(super) timers: Vec<Timer>,
     pub(super) delivered: DeliveredRange,
-    /// The messages; once all of them are stored, the note about them.
+    /// The messages; once all are stored, their progress record.
     pub(super) appends: InFlightAppends,
     pub(super) is_recording: bool,
-    /// Makes a leadership transfer wait until the note is written too, so that nothing is delivered twice.
+    /// Defers a leadership transfer until the progress record is written, so that nothing is delivered twice.
     pub(super) _guard: Option<TransferGuard>,
 }
 
@@ -61,7 +61,7 @@ fn deliver_one(
     deliver_message(writer, topics, &message, &more, AdmissionClass::Delivery, done)
 }
 
-/// Appends copies of messages that still wait.
+/// Appends copies of pending messages.
 pub(super) fn append_copies(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> InFlightAppends {
     InFlightAppends::start(
         0..timers.len(),
@@ -92,7 +92,6 @@ pub(super) fn reappend_purges(writer: &MessageWriter, purges: &[&Purge], wake: &
     )
 }
 
-/// Appends a note.
 pub(super) fn append_progress(
     writer: &MessageWriter,
     progress_record: ProgressRecord,

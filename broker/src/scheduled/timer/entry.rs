@@ -1,9 +1,8 @@
-//! The messages in `rmq_sys_wheel_timer`.
+//! The kinds of records in `rmq_sys_wheel_timer`.
 //!
-//! Waiting messages and recalls are written as RocketMQ writes them. Copies, and notes about what was delivered or copied, are our
-//! own.
-//! They are marked in a field that no producer can set. To RocketMQ a copy is a waiting message, and a
-//! note deletes a message that does not exist.
+//! Pending messages and recalls have RocketMQ's format. Copies, and progress records of what was delivered or copied,
+//! are Trireme's own, marked in a field that no producer can set. RocketMQ reads a copy as a pending message, and a
+//! progress record as the deletion of a nonexistent one.
 
 use md5::{Digest, Md5};
 use protocol::message::MessageView;
@@ -14,8 +13,8 @@ use timer::DeliveredRange;
 use crate::produce::timer_out_to_due_ms;
 use crate::state::encode;
 
-/// The value of `preparedTransactionOffset` in a note. Ordinary messages have 0, and committed ones the position of their half
-/// message.
+/// The `preparedTransactionOffset` of a progress record. Ordinary messages have 0, and committed ones the position of
+/// their half message.
 const PROGRESS_MARKER: i64 = -1;
 
 /// Separates the topic and the unique key of a message to recall.
@@ -28,11 +27,12 @@ pub(super) fn timer_key(topic: &str, unique_key: &str) -> String {
     format!("{topic}{KEY_SEPARATOR}{unique_key}")
 }
 
-/// The properties that RocketMQ may change when it copies a waiting message. Source: RocketMQ 5.3.3 `TimerMessageStore.convert`.
+/// The properties that RocketMQ may change when it copies a pending message. Source: RocketMQ 5.3.3
+/// `TimerMessageStore.convert`.
 const CHANGED_BY_COPY: [&str; 5] =
     [names::TIMER_ROLL_TIMES, names::TIMER_ENQUEUE_MS, names::TIMER_DEQUEUE_MS, names::WAIT, names::CRC32];
 
-/// A digest of a waiting message and of how often it was rolled. Producers may give different messages the same unique key.
+/// A digest of a pending message and its roll count. Producers may give different messages the same unique key.
 pub(super) fn fingerprint(record: &[u8]) -> Vec<u8> {
     fingerprint_before(record, 0)
 }
@@ -47,7 +47,7 @@ pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
     let mut digest = Md5::new();
     digest.update(encode(&(message.born_timestamp, message.born_host.to_string(), message.flag, stable)));
     let rolled = message.property(names::TIMER_ROLL_TIMES).and_then(|times| times.parse().ok());
-    // Our own copies are made of messages that no roll has replaced, so none may replace them.
+    // Trireme copies only messages that no roll has replaced, so no roll may match such a copy.
     let is_copy = message.prepared_transaction_offset > 0;
     digest.update(encode(&(rolled.unwrap_or(0_i64).saturating_sub(rolls), is_copy)));
     digest.update(message.body);
@@ -57,15 +57,15 @@ pub(super) fn fingerprint_before(record: &[u8], rolls: i64) -> Vec<u8> {
 /// One message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TimerEntry {
-    /// A message that waits.
+    /// A message that is not delivered yet.
     Pending { due_ms: i64, key: String },
-    /// A newer copy of a waiting message, written by RocketMQ: it replaces one equal message that was rolled once less.
+    /// RocketMQ's copy of a pending message. It replaces one equal message whose roll count is one lower.
     Rolled { due_ms: i64, key: String },
-    /// A newer copy of a waiting message, written by us. `origin` is the position of the first one.
+    /// Trireme's copy of a pending message. `origin` is the original's position in the timer store.
     Copy { origin: u64, due_ms: i64, key: String },
-    /// Deletes the messages with this key that wait for this time.
+    /// Deletes the pending messages with this key and due time.
     Recall { due_ms: i64, key: String },
-    /// A note about other messages.
+    /// A record of deliveries or copies.
     Progress(ProgressRecord),
 }
 
@@ -74,7 +74,7 @@ pub(super) enum TimerEntry {
 pub(super) enum ProgressRecord {
     /// These messages were delivered.
     Delivered { due_ms: i64, position: u64, seen: u64 },
-    /// From this queue offset on, the queue holds every message that waits.
+    /// From this queue offset on, the queue holds every pending message.
     Copied { from: u64 },
 }
 
@@ -91,7 +91,7 @@ impl ProgressRecord {
         encode(self)
     }
 
-    /// The properties that make RocketMQ take the note for the deletion of a message that does not exist.
+    /// The properties that make RocketMQ read this record as the deletion of a nonexistent message.
     pub(super) fn properties(&self) -> String {
         let due_ms = match self {
             Self::Delivered { due_ms, .. } => *due_ms,
@@ -106,7 +106,7 @@ impl ProgressRecord {
         text
     }
 
-    /// The field that distinguishes a note from producers' messages.
+    /// The `preparedTransactionOffset` that distinguishes a progress record from producers' messages.
     pub(super) const MARKER: i64 = PROGRESS_MARKER;
 }
 
@@ -172,7 +172,7 @@ mod tests {
                 read(ProgressRecord::MARKER, &progress_record.properties(), &progress_record.body()),
                 text
             );
-            // A producer's message is never taken for a note, and RocketMQ takes a note for a deletion.
+            // A producer's message never parses as a progress record, and RocketMQ reads such a record as a deletion.
             assert!(
                 read(0, &progress_record.properties(), &progress_record.body()).starts_with("Some(Recall")
             );

@@ -23,12 +23,12 @@ pub(crate) struct TimerFeature {
 }
 
 impl TimerFeature {
-    /// The place from which on no message counts as delivered by the RocketMQ broker that wrote the store.
+    /// The queue offset from which no message counts as delivered by the RocketMQ broker that wrote the store.
     pub(crate) fn rocketmq_read_offset(&self) -> u64 {
         self.rocketmq.delivered(i64::MAX).map_or(0, |delivered| delivered.added_through / position_after(0))
     }
 
-    /// Calls `found` with each message that this RocketMQ broker had not delivered. It reads the whole queue.
+    /// Calls `visit` with each message that RocketMQ had not delivered. Reads the whole queue.
     pub(crate) fn for_each_pending(
         &self,
         store: &MessageStore,

@@ -1,9 +1,9 @@
-//! Delays of any length: messages with a delivery time, and their recall.
+//! Timers: messages with an arbitrary delivery time, and their recall.
 //!
-//! Such a message is stored in `rmq_sys_wheel_timer`, as in RocketMQ. Only the queue of this topic is authoritative. Every broker
-//! with a copy of the log reads it into a [`TimerStore`](timer::TimerStore) of its own, sorted by due time, so that a new leader
-//! can continue at once. The leader delivers due messages, and then records the delivery in the same queue (`entry`). When a
-//! waiting message pins an old segment, the leader copies it to the queue's end (`refresh`).
+//! Such a message is stored in `rmq_sys_wheel_timer`, as in RocketMQ. Only that topic's queue is authoritative. Every
+//! broker with a copy of the log reads it into a local [`TimerStore`](timer::TimerStore), sorted by due time, so that a
+//! new leader can continue at once. The leader delivers due messages, and then appends a progress record to the same
+//! queue (`entry`). When a pending message pins an old segment, the leader copies it to the queue's end (`timer_move`).
 
 mod delivery;
 mod entry;

@@ -1,4 +1,5 @@
-//! Where the waiting messages lie in the log. The timer store knows which ones wait, and only the queue knows their positions.
+//! Finds the log positions of pending timers. The timer store knows which are pending, but only the queue knows their
+//! positions.
 
 use protocol::message::MessageView;
 use protocol::topic::TIMER;
@@ -10,7 +11,7 @@ use super::entry::TimerEntry;
 use super::progress::TimerProgress;
 use super::queue_reader::{READ_MAX, position_after, read_queue};
 
-/// The timers that wait, each by its position in the timer store.
+/// The pending timers, by position in the timer store.
 #[derive(Debug)]
 pub(crate) struct PendingTimers(RoaringTreemap);
 
@@ -20,7 +21,7 @@ impl PendingTimers {
         Self(snapshot.into_iter().flatten().map(|timer| timer.position).collect())
     }
 
-    /// Calls `found` with the position and the size of each one that lies before a position of the log, itself or as a copy.
+    /// Calls `visit` with the position and size of each pending timer, or copy of one, before log position `before`.
     pub(crate) fn for_each_before(
         &self,
         store: &MessageStore,
@@ -41,7 +42,7 @@ impl PendingTimers {
     }
 }
 
-/// A walk over the queue, up to an offset or a position of the log, whichever comes first.
+/// A scan of the queue, up to an offset or a log position, whichever comes first.
 #[derive(Debug)]
 pub(super) struct QueueScan {
     /// The first queue offset that was not visited.
@@ -55,7 +56,7 @@ impl QueueScan {
         self.next >= self.end
     }
 
-    /// Reads some messages, and calls `found` for those that began to wait, with their positions in the timer store.
+    /// Reads a batch, and calls `visit` for each timer message or copy, with its position in the timer store.
     pub(super) fn advance(
         &mut self,
         store: &MessageStore,

@@ -11,17 +11,17 @@ use tokio::sync::oneshot;
 
 use crate::log::LogError;
 
-/// A recall is late if its message is already being delivered. The broker remembers at most so many until it responds to them.
+/// The most late recalls that await their response. A recall is late if its message is already being delivered.
 const LATE_RECALLS_MAX: usize = 10_000;
 /// How often the rates are computed.
 const RATES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The most requests that wait for a snapshot.
 const SNAPSHOT_WAITERS_MAX: usize = 8;
-/// How long the timers' thread may take to make one.
+/// How long a request waits for a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The number of waiting timers, and the timers; `None` if there has never been one.
+/// The number of pending timers, and the timers; `None` if there has never been one.
 type PendingSnapshot = Option<(u64, TimerSnapshot)>;
 
 /// The state that the timers' thread shares with others.
@@ -39,11 +39,11 @@ pub struct TimerProgress {
     rates: Mutex<RateWindow>,
     /// Requests that wait for a snapshot.
     snapshot_waiters: Mutex<Vec<oneshot::Sender<PendingSnapshot>>>,
-    /// The queue offset from which on the log has to keep the queue.
+    /// The first queue offset that retention must keep.
     needed_from: AtomicU64,
-    /// The position of the log before which waiting messages shall move; 0 when the timers' thread has taken the request.
+    /// The log position before which pending messages must move; 0 once the timer thread has taken the request.
     moves_before: AtomicU64,
-    /// The queue offset up to which the queue was read, and the first due time among those of its messages that wait.
+    /// The queue offset read so far, and the earliest due time of the pending messages before it.
     first_due: Mutex<(u64, Option<i64>)>,
     /// Wakes the timers' thread.
     pub(crate) activity: Activity,
@@ -55,14 +55,14 @@ struct RateWindow {
     rates: (f64, f64),
 }
 
-/// The figures for administration.
+/// Timer statistics for admin requests.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TimerStats {
     /// The queue offset up to which the queue was read.
     pub read_offset: u64,
-    /// The number of waiting messages.
+    /// The number of pending messages.
     pub pending: u64,
-    /// How late the first of them is, in ms.
+    /// How overdue the earliest pending message is, in ms.
     pub lag_ms: u64,
     /// Every message that was due before this time is delivered.
     pub delivered_before_ms: i64,
@@ -93,7 +93,7 @@ impl Default for TimerProgress {
 }
 
 impl TimerProgress {
-    /// The current figures.
+    /// The current statistics.
     pub fn stats(&self) -> TimerStats {
         let (enqueue_rate, delivered_rate) = self.rates.lock().rates;
         TimerStats {
@@ -121,13 +121,13 @@ impl TimerProgress {
         tokio::time::timeout(SNAPSHOT_TIMEOUT, receiver).await.ok().and_then(Result::ok).ok_or(LogError::Busy)
     }
 
-    /// Has the timers' thread move the waiting messages before this position of the log.
+    /// Has the timer thread move the pending messages before this log position.
     pub(crate) fn move_before(&self, position: u64) {
         self.moves_before.store(position, Relaxed);
         self.activity.signal();
     }
 
-    /// The messages before this queue offset are delivered if they are due up to the returned time.
+    /// The due time up to which all messages before this queue offset are delivered.
     pub(crate) fn delivered_until_ms(&self, queue_offset: u64) -> i64 {
         match *self.first_due.lock() {
             (read_offset, _) if read_offset < queue_offset => i64::MIN,
@@ -135,7 +135,7 @@ impl TimerProgress {
         }
     }
 
-    /// The queue offset before which every later snapshot has the messages that wait.
+    /// The queue offset up to which any later snapshot covers all pending messages.
     pub(crate) fn scanned_until(&self) -> u64 {
         self.first_due.lock().0
     }

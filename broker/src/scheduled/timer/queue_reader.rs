@@ -1,7 +1,7 @@
 //! Reads the queue of `rmq_sys_wheel_timer` into the timer store, on every broker that has the log.
 //!
-//! Always true: the timer store has the state of the queue up to the offset that was read. Its files can always be
-//! rebuilt from the queue, which holds every waiting message. They hold nothing that a power cut can take from the log.
+//! Invariant: the timer store reflects the queue up to the read offset. Its files can always be rebuilt from the queue,
+//! which holds every pending message. They never get ahead of the flushed log.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -31,7 +31,8 @@ pub(super) struct TimerQueueReader {
     progress: Arc<TimerProgress>,
     /// Messages that are due up to this time may be in delivery: a recall of them comes too late.
     pub(super) in_delivery_until_ms: i64,
-    /// What a RocketMQ broker has delivered. That can be days of POP's records, so it is not stored first and forgotten later.
+    /// What a RocketMQ broker has delivered. That can be days of POP records, so they are skipped instead of stored and
+    /// removed.
     pub(super) delivered_by_rocketmq: Option<DeliveredRange>,
 }
 
@@ -94,13 +95,13 @@ impl TimerQueueReader {
         self.timers.position() / 2
     }
 
-    /// Whether the queue holds every waiting message, itself or as a copy. The timer store holds more after the retention of
-    /// a slave, or of an earlier release.
+    /// Whether the queue holds every pending message, or a copy of it. Retention on a slave, or in an earlier release,
+    /// may have deleted some.
     pub(super) fn is_log_complete(&self) -> bool {
         self.messages.min_offset(TIMER, 0) <= self.timers.range().complete_from
     }
 
-    /// Notes that the part of the queue that was read is no longer needed, if none of its messages waits.
+    /// Releases the part of the queue read so far to retention, if no timer is pending.
     pub(super) fn release_if_empty(&mut self) -> Result<(), TimerError> {
         let (range, complete_from) = (self.timers.range(), self.next_offset());
         let is_rebuilt = self.timers.corrupt_bytes() > 0 && self.is_log_complete();
@@ -110,7 +111,7 @@ impl TimerQueueReader {
         self.timers.advance(self.timers.position(), LogRange { complete_from, ..range })
     }
 
-    /// Reads the queue again when some waiting messages were damaged on the disk; returns whether it does.
+    /// Rereads the queue if the timer files are corrupt; returns whether it does.
     pub(super) fn rebuild_if_corrupt(&mut self, corrupt_bytes: u64) -> Result<bool, TimerError> {
         if corrupt_bytes == 0 || !self.is_log_complete() {
             return Ok(false);
@@ -127,7 +128,8 @@ impl TimerQueueReader {
         self.timers.clear(2 * from, LogRange { filled_from: 2 * from, complete_from: from })
     }
 
-    /// Reads some new messages; returns whether there are more. `has_floor` says that the log has deleted no message while it waited.
+    /// Reads some new messages; returns whether there are more. `has_retention_pin` guarantees that the log has deleted
+    /// no pending message.
     pub(super) fn read(&mut self, is_leader: bool, has_retention_pin: bool) -> Result<bool, BrokerError> {
         let (min, max) = (self.messages.min_offset(TIMER, 0), self.messages.max_offset(TIMER, 0));
         if self.next_offset() < min {
@@ -145,7 +147,7 @@ impl TimerQueueReader {
         }
         let mut read = read_queue(&self.messages, next, READ_MAX)?;
         if self.apply_all(&read.slices, is_leader)?.is_some() {
-            // A damaged message is skipped alone.
+            // Reread one message, so that only the corrupt one is skipped.
             read = read_queue(&self.messages, self.next_offset(), 1)?;
             if let Some(error) = self.apply_all(&read.slices, is_leader)? {
                 let offset = self.next_offset();
@@ -159,8 +161,9 @@ impl TimerQueueReader {
         Ok(read.next_begin_offset > next && read.next_begin_offset < max)
     }
 
-    /// Handles messages that the log deleted before they were read here. Usually the log has copies of all waiting messages, and
-    /// is read from its beginning: the deleted part may have recalled or delivered any timer. Otherwise the timers keep what they have.
+    /// Handles messages that retention deleted before they were read here. If the log has copies of all pending
+    /// messages, the timers are rebuilt from it, because the deleted part may have recalled or delivered any of them.
+    /// Otherwise they are kept.
     fn skip_deleted(&mut self, min: u64, has_retention_pin: bool) -> Result<(), BrokerError> {
         if has_retention_pin || self.has_copies_from(min)? {
             return Ok(self.rebuild()?);
@@ -170,7 +173,7 @@ impl TimerQueueReader {
         Ok(self.timers.advance(2 * min, LogRange { filled_from: 2 * min, complete_from: 0 })?)
     }
 
-    /// Whether the queue from this offset on holds every waiting message.
+    /// Whether the queue from this offset on holds every pending message.
     fn has_copies_from(&self, min: u64) -> Result<bool, BrokerError> {
         let (mut next, max) = (min, self.messages.max_offset(TIMER, 0));
         while next < max {
@@ -187,7 +190,7 @@ impl TimerQueueReader {
         Ok(false)
     }
 
-    /// Takes messages of the queue up to the first damaged one, and returns the error of that one.
+    /// Applies messages up to the first corrupt one, and returns its error.
     fn apply_all(&mut self, slices: &[Bytes], is_leader: bool) -> Result<Option<MessageError>, TimerError> {
         let mut next = self.next_offset();
         for message in slices.iter().flat_map(|slice| MessageView::iter(slice)) {
@@ -204,7 +207,7 @@ impl TimerQueueReader {
         Ok(None)
     }
 
-    /// Moves on to this offset, whatever the queue held before it.
+    /// Skips ahead to this offset.
     fn advance_to(&mut self, next: u64) -> Result<(), TimerError> {
         if self.next_offset() < next { self.timers.advance(2 * next, self.timers.range()) } else { Ok(()) }
     }
@@ -230,7 +233,7 @@ impl TimerQueueReader {
                 )?;
                 timers.add(position, due_ms, key.as_bytes(), message.bytes)
             }
-            // A broker that has read the queue since the first one already has it.
+            // A broker that has read the original already has this timer.
             Some(TimerEntry::Copy { origin, due_ms, key }) if origin <= timers.range().filled_from => {
                 timers.add_copy(origin, due_ms, key.as_bytes(), message.bytes)
             }

@@ -1,7 +1,7 @@
 //! RECALL_MESSAGE: a producer recalls a message that is not due yet.
 //!
-//! The recall is a message in the timers' queue, so the leader at the due time knows it. Always true: "recalled" means
-//! that no consumer gets the message, "too late" that it is already being delivered.
+//! The recall is a message in the timer queue, so whichever replica leads at the due time knows it. Invariant:
+//! "recalled" means that no consumer gets the message, "too late" that it is already being delivered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +27,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// The tag of a recall. Source: RocketMQ 5.3.3 `RecallMessageProcessor.RECALL_MESSAGE_TAG`.
 const TAG: &str = "_RECALL_TAG_";
 
-/// What a recall needs.
 #[derive(Debug)]
 pub(crate) struct RecallService {
     pub(crate) writer: Arc<MessageWriter>,
@@ -48,13 +47,13 @@ pub(crate) fn handlers(recalls: &Arc<RecallService>) -> Vec<HandlerSpec> {
     ]
 }
 
-/// GET_TIMER_CHECK_POINT: a slave asks from where it would have to deliver.
+/// GET_TIMER_CHECK_POINT: a slave fetches the point from which it would have to deliver.
 fn get_checkpoint(recalls: &Arc<RecallService>, _request: &Request) -> HandlerResult {
     let stats = recalls.progress.stats();
     Ok(success().with_body(TimerCheckpoint::response_body(stats.delivered_before_ms, stats.read_offset)))
 }
 
-/// RECALL_MESSAGE. The answer, even an error, tells the client whether to trace it.
+/// RECALL_MESSAGE. The response, even an error, tells the client whether to trace it.
 async fn recall(recalls: Arc<RecallService>, request: Request) -> HandlerResult {
     let mut response = match try_recall(&recalls, &request).await {
         // Another leader may be able to do it.
@@ -74,7 +73,7 @@ async fn try_recall(recalls: &RecallService, request: &Request) -> HandlerResult
 }
 
 impl RecallService {
-    /// Recalls a message that waits for its delivery time, and returns its unique key. No consumer gets the message then.
+    /// Recalls a pending timer message, so that no consumer gets it, and returns its unique key.
     pub(crate) async fn recall(
         &self,
         header: &RecallMessageRequestHeader,

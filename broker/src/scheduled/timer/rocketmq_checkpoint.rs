@@ -1,11 +1,12 @@
 //! The progress of a RocketMQ broker's timers, from its file `config/timercheck`.
 //!
-//! RocketMQ writes nothing into the log when it delivers. Without this file, a broker that takes over its store, or has copied it
-//! as a slave, would deliver everything in the queue again.
+//! RocketMQ does not log its deliveries. Without this file, a broker that takes over its store, or has replicated it as
+//! a slave, would redeliver the whole queue.
 //!
-//! Always true:
+//! Invariants:
 //! - The checkpoint covers only messages that were in the queue at the takeover.
-//! - A file that we write makes RocketMQ read the queue from its beginning, because its other files lack the newer messages.
+//! - A file that Trireme writes makes RocketMQ read the queue from its start, because its other files are missing the
+//!   newer messages.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,7 +20,6 @@ use crate::config::Config;
 use crate::produce::timer_out_to_due_ms;
 use crate::state::{Change, Effect, Persistence, StateError, Table, TableFile, TableId, decode, encode};
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::TimerCheckpoint;
 /// lastReadTimeMs, lastTimerLogFlushPos, lastTimerQueueOffset, masterTimerQueueOffset, and a version of three words. Source:
 /// RocketMQ 5.3.3 `TimerCheckpoint`.
@@ -27,7 +27,7 @@ const WORDS: usize = 7;
 /// RocketMQ files a message under the second before it is due.
 const SECOND_MS: i64 = 1_000;
 
-/// Messages that RocketMQ filed under a time before this one, and that lie before this queue offset, were delivered.
+/// RocketMQ has delivered the messages filed before `read_ms` that precede `queue_offset`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TimerCheckpoint {
     read_ms: i64,
@@ -41,14 +41,14 @@ impl From<TimerCheckpoint> for Change {
 }
 
 impl TimerCheckpoint {
-    /// The file's content, or the answer to GET_TIMER_CHECK_POINT. RocketMQ continues at `queue_offset`.
+    /// The file's content, or the response to GET_TIMER_CHECK_POINT. RocketMQ continues at `queue_offset`.
     fn encode_words(read_ms: i64, queue_offset: u64) -> Vec<u8> {
         let offset = i64::try_from(queue_offset).unwrap_or(0);
         let encode_words: [i64; WORDS] = [read_ms, 0, offset, offset, 0, 0, 0];
         encode_words.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
-    /// A master's answer to a slave, after it has delivered everything that was due before this time.
+    /// A master's response to a slave, after it has delivered everything due before this time.
     pub(crate) fn response_body(delivered_before_ms: i64, queue_offset: u64) -> Vec<u8> {
         let second = delivered_before_ms.div_euclid(SECOND_MS) * SECOND_MS;
         Self::encode_words((second - SECOND_MS).max(0), queue_offset)
@@ -63,7 +63,7 @@ pub(crate) struct RocketMqCheckpoint {
 }
 
 impl RocketMqCheckpoint {
-    /// The messages that it had delivered; `None` without such a file. A time after `now_ms` is not trusted.
+    /// The messages that RocketMQ had delivered; `None` without a checkpoint. A time after `now_ms` is not trusted.
     pub(super) fn delivered(&self, now_ms: i64) -> Option<DeliveredRange> {
         let TimerCheckpoint { read_ms, queue_offset } = *self.current.lock();
         let added_through = super::queue_reader::position_after(queue_offset.checked_sub(1)?);
@@ -131,7 +131,7 @@ impl TableFile for RocketMqCheckpoint {
         config.store.flush_delay_offset.duration()
     }
 
-    /// RocketMQ's words without offsets, followed by our own data, which RocketMQ ignores.
+    /// RocketMQ's fields with zero offsets, followed by our own data, which RocketMQ ignores.
     fn text(&self) -> Vec<u8> {
         let TimerCheckpoint { read_ms, queue_offset } = *self.current.lock();
         let mut text = TimerCheckpoint::encode_words(read_ms, 0);
@@ -149,7 +149,7 @@ impl TableFile for RocketMqCheckpoint {
         let word = |at: usize| words.get(at).map_or(0, |word| i64::from_be_bytes(*word));
         let rocketmq_state = (word(0), word(2));
         let trireme_state = (word(WORDS), word(WORDS + 1));
-        // RocketMQ had the store after us when its time is the later one.
+        // If RocketMQ's time is later, it used the store after us.
         let (read_ms, offset) =
             if trireme_state.0 >= rocketmq_state.0 { trireme_state } else { rocketmq_state };
         Ok(self.put(TimerCheckpoint { read_ms, queue_offset: u64::try_from(offset).unwrap_or(0) }))
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(loaded(&file).delivered(i64::MAX), delivered);
         let trireme_file = loaded(&file).text();
         assert_eq!(loaded(&trireme_file).delivered(i64::MAX), delivered);
-        // RocketMQ then reads the queue from its beginning, and later writes its own words again.
+        // RocketMQ then reads the queue from its start, and later overwrites its own fields.
         assert_eq!(trireme_file[8..32], [0; 24]);
         let later = [&TimerCheckpoint::encode_words(9_000, 20), &trireme_file[WORDS * 8..]].concat();
         assert_eq!(loaded(&later).delivered(i64::MAX).map(|delivered| delivered.due_ms), Some(9_000));
@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn a_slave_of_rocketmq_gets_the_last_whole_second() {
-        // A message due at 12,345 may still wait. RocketMQ files it under 12,000, and one that is due at 12,000 under 11,000.
+        // A message due at 12,345 may still be pending. RocketMQ files it under 12,000, and one due at 12,000 under
+        // 11,000.
         let response = TimerCheckpoint::response_body(12_345, 3);
         assert_eq!(response.len(), WORDS * 8);
         assert_eq!(response[..8], 11_000_i64.to_be_bytes());

@@ -1,8 +1,9 @@
-//! The timers' thread: reads the queue on every broker, and delivers due messages on the leader.
+//! The timer thread: reads the queue on every broker, and delivers due messages on the leader.
 //!
-//! Always true: the timer store has the state of the queue up to the offset that was read, and nothing else changes it. So a batch
-//! is removed when its note has been read, like on every other broker, and the next one begins after that: after a crash, at most
-//! one batch is delivered twice. For the same reason a new leader reads everything that the previous one wrote before it delivers.
+//! Invariant: the timer store reflects the queue up to the read offset, and nothing else changes it. So the leader,
+//! like any broker, removes a delivered batch when it reads the batch's progress record, and only then starts the next:
+//! a crash duplicates at most one batch. For the same reason a new leader reads all of its predecessor's records before
+//! it delivers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,7 +32,7 @@ const TICK: Duration = Duration::from_millis(20);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the files are synced. A restart reads the queue again from there.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check for a note that is stored and cannot be read yet.
+/// How often to poll for a progress record that is stored but not yet readable.
 const PROGRESS_TICK: Duration = Duration::from_millis(1);
 /// The most reads of the queue between two checks for due messages.
 const READS_MAX: usize = 64;
@@ -40,7 +41,7 @@ const BATCH_LIMIT: BatchLimit = BatchLimit { count: 2_048, bytes: 4 << 20 };
 /// The directory under the store's root.
 const DIRECTORY: &str = "timers";
 
-/// What the timers need.
+/// The timer thread's dependencies.
 pub(crate) struct TimerParts {
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
@@ -84,7 +85,7 @@ struct TimerWorker {
     /// On a leader: it delivers once the queue was read up to this offset.
     deliver_from: Option<u64>,
     delivery: Option<TimerDelivery>,
-    /// Whether the log has a note of what a RocketMQ broker delivered before us.
+    /// Whether the log has a progress record of RocketMQ's earlier deliveries.
     is_rocketmq_recorded: bool,
     /// Whether the last step has read the whole queue, and found no message that is due.
     found_none_due: bool,
@@ -94,7 +95,7 @@ struct TimerWorker {
     /// Nothing is delivered before this time, because the log refused a message.
     paused_until: Instant,
     sync_at: Instant,
-    /// Nothing is copied before this time, because the last step of that failed.
+    /// The backoff after a failed step of a move.
     move_retry_at: Instant,
     wake: Wake,
     stop_signal: StopSignal,
@@ -112,8 +113,8 @@ impl Work for TimerWorker {
             }
             Err(error) => {
                 tracing::warn!(%error, "the timers failed; delayed messages will be late");
-                // After a failed sync the content of the files is unknown. A full disk has lost nothing, and neither has a read
-                // that waits for a repair.
+                // After a failed sync the files' content is unknown, so reopen them. A full disk or a pending repair
+                // loses nothing.
                 let is_under_repair = matches!(&error, BrokerError::Store(StoreError::RepairPending { .. }));
                 if !is_under_repair && !matches!(&error, BrokerError::Disk(error) if error.is_full()) {
                     (self.reader, self.deliver_from) = (None, None);
@@ -160,7 +161,7 @@ impl TimerWorker {
         let is_leader = writer.log.is_leader();
         self.poll_delivery(is_leader, now)?;
         self.repair_corruption()?;
-        // A slave's checkpoint is its present master's, and counts only when it takes over.
+        // A slave's checkpoint is its current master's, and applies only when it takes over.
         if let Some(reader) = self.reader.as_mut().filter(|_| is_leader || writer.log.has_peers()) {
             reader.delivered_by_rocketmq = self.parts.rocketmq.delivered(writer.runtime.unix_ms());
         }
@@ -184,7 +185,7 @@ impl TimerWorker {
         let directory = config.get().root_dir().join(DIRECTORY);
         let mut reader =
             TimerQueueReader::open(disk, directory, Arc::clone(&writer.store), Arc::clone(progress))?;
-        // The files of an earlier release may be ahead of a log whose end a power cut took.
+        // The files of an earlier release may be ahead of a log that lost its tail in a power cut.
         if self.queue_end_at_start.is_some_and(|stop| reader.next_offset() > stop) {
             reader.rebuild()?;
         }
@@ -192,7 +193,7 @@ impl TimerWorker {
         Ok(reader)
     }
 
-    /// Reads timers that the disk has damaged from the log again.
+    /// Rebuilds corrupt timers from the log.
     fn repair_corruption(&mut self) -> Result<(), TimerError> {
         let Some(reader) = &mut self.reader else { return Ok(()) };
         let in_copies = self.timer_move.as_ref().map_or(0, TimerMove::corrupt_bytes);
@@ -222,7 +223,7 @@ impl TimerWorker {
         Ok(true)
     }
 
-    /// Whether this leader has read everything that it must know.
+    /// Whether this leader has read the queue up to `deliver_from`.
     fn is_up_to_date(&self) -> bool {
         let (Some(reader), Some(from)) = (&self.reader, self.deliver_from) else { return false };
         reader.next_offset() >= from
@@ -234,7 +235,7 @@ impl TimerWorker {
 
     fn deliver(&mut self, now_ms: i64) -> Result<(), BrokerError> {
         let Some(reader) = &mut self.reader else { return Ok(()) };
-        // The order matters: the answer of `is_leader` stays valid while `guard` is held.
+        // Take the guard first: the result of `is_leader` stays valid while it is held.
         let guard = self.parts.writer.log.defer_transfer();
         if !self.parts.writer.log.is_leader() {
             return Ok(());
@@ -261,7 +262,7 @@ impl TimerWorker {
         }
         reader.in_delivery_until_ms = batch.delivered.due_ms;
         if batch.timers.is_empty() {
-            // All of them were recalled. The next leader finds that out itself.
+            // All were recalled. No progress record is needed: the next leader reads the recalls too.
             return Ok(reader.timers.remove_delivered(batch.delivered)?);
         }
         let TimerParts { writer, topics, .. } = &self.parts;
@@ -297,7 +298,7 @@ impl TimerWorker {
                 };
             }
         } else if delivery.is_recording {
-            // The next batch is due once this note has been read.
+            // The next batch starts once this progress record has been read.
             self.deliver_from = self.deliver_from.map(|from| from.max(results.end));
             self.delivery = None;
         } else {
@@ -316,8 +317,8 @@ impl TimerWorker {
         Ok(())
     }
 
-    /// Copies waiting messages that pin old segments, or that the log no longer has. A copy must precede the note of its
-    /// message's delivery, so nothing is copied while such a note is on its way.
+    /// Copies pending messages that pin old segments, or that the log no longer has. A copy must precede the progress
+    /// record of its message's delivery, so nothing is copied while such a record is in flight.
     fn move_pending(&mut self, now: Instant) {
         let is_recording = self.delivery.as_ref().is_some_and(|delivery| delivery.is_recording);
         let may_copy = now >= self.move_retry_at && self.is_up_to_date() && !is_recording;
@@ -331,7 +332,7 @@ impl TimerWorker {
             Ok(MoveStep::More) => self.wake.wake(),
             Ok(MoveStep::Appending) => {}
             Ok(MoveStep::Done { end: stop }) => {
-                // The next one begins when this one's note has been read.
+                // The next move starts once this one's progress record has been read.
                 (self.timer_move, self.deliver_from) = (None, self.deliver_from.map(|from| from.max(stop)));
             }
             Err(error) => {
@@ -373,7 +374,7 @@ impl TimerWorker {
         }
         let is_active = self.parts.progress.activity.is_recent(now);
         let is_idle = !is_active && self.delivery.is_none() && self.timer_move.is_none();
-        // The next sync also notices a wall clock that was set.
+        // The next sync also notices a wall clock jump.
         let pause = if is_idle { self.sync_at - now } else { TICK };
         // Due messages that are still here are being delivered, or wait for a leader.
         let wait = u64::try_from(wait_ms).ok().filter(|wait| *wait > 0).map(Duration::from_millis);

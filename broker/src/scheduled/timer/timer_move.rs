@@ -1,8 +1,8 @@
-//! Copies the waiting messages of the queue's beginning to its end, so that retention can delete that beginning.
+//! Copies pending timers from the start of the queue to its end, so that retention can delete the start.
 //!
-//! Always true: every waiting message is in the log, itself or as a copy, so that a broker without timers of its own finds all
-//! of them there: a new slave, a replica that restored a snapshot, or RocketMQ. A purged timer is not copied. It stays in the
-//! timer stores until it is due, so the record of its purge is copied instead.
+//! Invariant: every pending message, or a copy, is in the log, so that a broker without timer files finds them all: a
+//! new slave, a replica that restored a snapshot, or RocketMQ. A purged timer is not copied. It stays in the timer
+//! stores until it is due, so its purge record is copied instead.
 
 use std::collections::BTreeSet;
 
@@ -26,16 +26,16 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The most timers that are visited in one step.
 const VISITS_MAX: usize = 10_000;
 
-/// The copying of waiting messages.
+/// A move of pending timers, in progress.
 #[derive(Debug)]
 pub(super) struct TimerMove {
     snapshot: TimerSnapshot,
-    /// Finds the messages in the part of the queue that is given up. Where it ends, the queue will be complete from.
+    /// Scans the part of the queue being released. After the move, the queue is complete from the scan's end.
     scan: QueueScan,
-    /// The timers that it has found, by their positions in the timer store.
+    /// The timers that the scan found, by position in the timer store.
     found: RoaringTreemap,
-    /// Messages that were sent at this queue offset or later have no entry before the walk. Earlier ones that it does not find have
-    /// a copy behind it.
+    /// Messages sent at or after this queue offset have no entry before the scanned range. Earlier ones that the scan
+    /// misses have a copy after it.
     sent_from: u64,
     batch: Vec<Timer>,
     /// The purges of the timers that were visited.
@@ -43,7 +43,7 @@ pub(super) struct TimerMove {
     appends: Option<(InFlightAppends, AppendKind)>,
 }
 
-/// What a flight appends, in this order.
+/// What is being appended; the kinds follow in this order.
 #[derive(Debug, Clone, Copy)]
 enum AppendKind {
     Copies,
@@ -58,14 +58,14 @@ pub(super) enum MoveStep {
     More,
     /// Copies are being appended.
     Appending,
-    /// Everything is copied, and the queue has a note about it before this offset.
+    /// Everything is copied, and the progress record precedes offset `end`.
     Done { end: u64 },
 }
 
 impl TimerMove {
-    /// Begins to copy the waiting messages that lie before the log position `before`, and those that only the timer store has.
-    /// Unless `before` is 0, the copying appends its closing note even if it finds no message, because other replicas may not know
-    /// yet that nothing waits there.
+    /// Starts to copy the pending messages before log position `before`, and those that only the timer store has.
+    /// Unless `before` is 0, the move appends its progress record even if it finds no message, because other replicas
+    /// may not know yet that nothing is pending there.
     pub(super) fn start(reader: &TimerQueueReader, store: &MessageStore, before: u64) -> Option<Self> {
         let (complete_from, is_complete) = (reader.timers.range().complete_from, reader.is_log_complete());
         if before == 0 && (is_complete || reader.timers.pending_count() == 0) {
@@ -83,13 +83,13 @@ impl TimerMove {
         })
     }
 
-    /// The damaged bytes among the messages to copy, which were not copied.
+    /// The corrupt bytes skipped among the messages to copy.
     pub(super) fn corrupt_bytes(&self) -> u64 {
         self.snapshot.corrupt_bytes()
     }
 
-    /// Continues as far as it can without waiting; after an error it can be called again. While the log is complete, damaged timers
-    /// can still be read from it, and no note may claim that all are copied.
+    /// Continues as far as possible without waiting; may be called again after an error. While the log is complete,
+    /// corrupt timers can be rebuilt from it, so no progress record may claim that all are copied.
     pub(super) fn step(
         &mut self,
         writer: &MessageWriter,
@@ -115,7 +115,7 @@ impl TimerMove {
             }
         }
         let has_more = !self.batch.is_empty() || self.fill_batch(&writer.purges);
-        // The others were delivered since the snapshot.
+        // Drop the timers delivered since the snapshot.
         let first_due_ms = reader.timers.next_due_ms().unwrap_or(i64::MAX);
         self.batch.retain(|timer| timer.due_ms >= first_due_ms);
         if (has_more && self.batch.is_empty()) || (reader.is_log_complete() && self.corrupt_bytes() > 0) {
@@ -146,7 +146,7 @@ impl TimerMove {
                 self.purges.insert(purge);
                 continue;
             }
-            // The walk does not find a message that is damaged in the log, or deleted.
+            // The scan misses a message that is corrupt in the log, or deleted.
             let sent_at = (timer.position / 2).saturating_sub(1);
             if self.found.contains(timer.position) || (self.sent_from..self.scan.next).contains(&sent_at) {
                 bytes += timer.message.len();

@@ -1,6 +1,6 @@
-//! A replica announces the address for its clients to the group as soon as there is a leader. A replica that follows it later then
-//! knows the address at once, and operators see it before this replica has ever led. The home of the group's zone also announces
-//! a change of its zone.
+//! Announces a replica's client address to the group as soon as there is a leader, so that future followers and
+//! operators know it before this replica ever leads. The group's home replica (see `group_zone`) also announces changes
+//! of its zone.
 
 use std::sync::Arc;
 use std::time::Duration;

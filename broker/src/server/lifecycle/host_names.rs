@@ -1,7 +1,7 @@
-//! A replica keeps looking up the host names of its group: its own for the address that it announces, and those of the other
-//! members, which a follower first needs at an election (docs/adr/0081).
+//! Periodically resolves a replica's own host name, for the address that it announces, and those of the other members,
+//! which a follower first needs at an election (docs/adr/0081).
 //!
-//! Always true: an IP address in `brokerIP1` is announced as it is.
+//! Invariant: an IP address in `brokerIP1` is announced unchanged.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -92,8 +92,8 @@ async fn external_ip(parts: &BrokerParts, replica: &RaftReplica, bound: Option<I
     members.iter().find_map(|member| parts.env.network.ip_towards(member.ip()))
 }
 
-/// Chooses among the current address and those of the name. An address of this machine comes first, so that a stale answer cannot
-/// displace it; behind NAT there is none. The family stays, because the size of a message id depends on it.
+/// Chooses among the current and the resolved addresses. A local address wins, so that a stale DNS response cannot
+/// displace it; behind NAT there is none. The IP family stays, because the size of a message id depends on it.
 fn choose_ip(current: IpAddr, resolved: &[IpAddr], is_own: impl Fn(IpAddr) -> bool) -> IpAddr {
     let same_family = resolved.iter().copied().filter(|ip| ip.is_ipv4() == current.is_ipv4());
     let rank = |ip: &IpAddr| (is_own(*ip), resolved.contains(ip), *ip == current);

@@ -11,9 +11,9 @@ use crate::parts::BrokerParts;
 use crate::produce::light_queues_max;
 use crate::stats::{MessageTotals, StatSpan, ThroughputCounts, disk_watch};
 
-/// How often noted consumer offsets are proposed. While there are none, the log asks for them once a second.
+/// How often buffered consumer offsets are proposed. While idle, the buffer is flushed once a second.
 const OFFSET_PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often to look for silent clients. Source: RocketMQ `ClientHousekeepingService`.
+/// How often to look for unresponsive clients. Source: RocketMQ `ClientHousekeepingService`.
 const CLIENT_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,9 +1,9 @@
-//! The planned stop of a replica: it transfers the leadership, and forwards requests until clients have noticed.
+//! The planned stop of a replica: it transfers leadership, and forwards requests until clients have moved.
 //!
-//! A producer sends to the address that it knows as id 0 until it fetches its routes again, and no answer of a
-//! broker makes it do that earlier. Without this wait all of its sends would fail until then. Through a group's address a
-//! producer may be connected to any replica, so each one that stops has the routes name the leader, and waits in the same way.
-//! gRPC clients have no other address to go to. So the replica then serves until its virtual IP or its balancer has left it.
+//! A producer sends to the address that it knows as id 0 until its next route refresh, which no response can trigger.
+//! Without this wait its sends would fail until then. Through a group address a producer may be connected to any
+//! replica, so every stopping replica points the routes at the leader and waits likewise. gRPC clients have no other
+//! address, so the replica then serves until its virtual IP or load balancer has moved away.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,6 +1,7 @@
-//! Keeps a broker's readiness up to date, and disconnects the remoting clients that a cut-off replica cannot serve.
+//! Keeps a broker's readiness up to date, and disconnects the remoting clients that a partitioned replica cannot serve.
 //!
-//! Always true: a replica becomes ready only when READY would succeed. It then stays ready for as long as an election may take.
+//! Invariant: a replica becomes ready only when READY would succeed. It then tolerates failed checks for as long as an
+//! election may take.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::request::health::Readiness;
 const FAILING_INTERVAL: Duration = Duration::from_millis(50);
 const WATCHED_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a sample waits for the entries that a follower lacks.
+/// The most time that one slow check, such as a follower's wait for missing entries, adds to the failing time.
 const COUNTED_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How much longer than its timeout an election may take.
 const ELECTION_MARGIN: Duration = Duration::from_secs(1);
@@ -26,7 +27,7 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
     let Some(replica) = parts.log.replica() else { return parts.health.set(Readiness::Ready) };
     let grace = parts.config.get().raft.election_max.duration() + ELECTION_MARGIN;
     let mut leadership = parts.log.leadership();
-    // These add up periods, and not the clock's time: a process that was paused has learned nothing of its group meanwhile.
+    // These sum intervals instead of reading the clock: a paused process has learned nothing about its group meanwhile.
     let mut failing_time = grace;
     let mut leaderless_time = Duration::ZERO;
     loop {

@@ -1,7 +1,7 @@
 //! Ends a transaction: its message is delivered to its topic, or a record marks it as rolled back.
 //!
-//! Always true: a request needs no state of an earlier one. It may be the first or the fifth, arrive late, after a change of
-//! leaders or through another broker: consumers get a committed message once, and none after a final rollback.
+//! Invariant: requests are idempotent and self-contained. One may be repeated, late, or arrive after a leader change or
+//! through another broker: consumers get a committed message once, and none after a final rollback.
 
 pub(super) mod moves;
 pub(super) mod parking;
@@ -46,16 +46,16 @@ pub(crate) enum TransactionDecision {
 
 /// A request to end a transaction, from any protocol.
 pub(crate) struct EndTransactionRequest {
-    /// As it has arrived. Its user needs the permission for the half message's topic.
+    /// The request as received. Its user needs permission for the half message's topic.
     pub(crate) received: Request,
     pub(crate) header: EndTransactionRequestHeader,
     pub(crate) decision: TransactionDecision,
-    /// The producer that answers a check with it; `None` for the sender's own decision.
+    /// The producer that is responding to a check; `None` for the sender's own decision.
     pub(crate) checker: Option<ProducerOrigin>,
     pub(crate) is_oneway: bool,
 }
 
-/// Receives the decision that counts: that of the first request. Called on a thread of the log, so it must not block.
+/// Receives the effective decision, which is the first request's. Called on a thread of the log, so it must not block.
 type OnDecided = Box<dyn FnOnce(Result<TransactionDecision, BrokerError>) + Send>;
 
 /// The counters for the metrics page.
@@ -63,7 +63,7 @@ type OnDecided = Box<dyn FnOnce(Result<TransactionDecision, BrokerError>) + Send
 pub(crate) struct TransactionCounters {
     pub(crate) committed: AtomicU64,
     pub(crate) rolled_back: AtomicU64,
-    /// Half messages without an outcome that were given up after the most checks, or deleted with the log.
+    /// Undecided half messages that were parked at the check limit, or deleted by retention.
     pub(crate) expired: AtomicU64,
 }
 
@@ -111,7 +111,8 @@ impl TransactionService {
         }
     }
 
-    /// Looks again when the half message has ended or is deleted. It may have moved, or only a checker has rolled it back.
+    /// Retries the lookup for a half message that has ended or is deleted. It may have moved, or its rollback may be
+    /// revocable.
     fn end_after_lookup(self: &Arc<Self>, request: Arc<EndTransactionRequest>, done: OnDecided) {
         match self
             .find_moved_half(&request)
@@ -182,7 +183,7 @@ impl TransactionService {
         self.write_outcome(record, offset, decision, is_check_response, commit);
     }
 
-    /// Records a rollback if it may come from the stand-in that was asked beside the sender, and returns whether it does.
+    /// Records a rollback if it may come from a substitute producer, and returns whether it did.
     fn record_substitute_rollback(
         &self,
         request: &EndTransactionRequest,
@@ -229,7 +230,7 @@ impl TransactionService {
         is_check_response: bool,
         commit: Result<CommitAction, BrokerError>,
     ) {
-        // A duplicate is committed for its producer. The log ends it as it ends a rolled back message.
+        // A duplicate is reported as committed, but logged as a rollback.
         let (written, claim) = match commit {
             Ok(CommitAction::Store(claim)) => (decision, claim),
             Ok(CommitAction::Duplicate) => (TransactionDecision::Rollback, None),
@@ -281,9 +282,9 @@ impl TransactionService {
         Ok(self.dedup_window.prepare_commit(topic, &half, self.writer.runtime.unix_ms()))
     }
 
-    /// How a transaction has ended that this request did not end. The log has the committed message, with the half message's
-    /// unique key, or the transaction was rolled back. Without an index of keys the answer is what the request wants, as in
-    /// RocketMQ. A commit that finds a rollback is recorded.
+    /// How an earlier request ended this transaction: committed if the log has a commit with the half message's unique
+    /// key, or else rolled back. Without a key index the result is the requested decision, as in RocketMQ. A commit
+    /// that finds a rollback is recorded as late.
     fn find_earlier_decision(
         &self,
         record: &[u8],
@@ -390,7 +391,7 @@ impl TransactionService {
             return invalid("the half message at this position has another message id or topic");
         }
         let offset = half.queue_offset;
-        // A Java broker may have given its producer an offset that is not the message's own.
+        // A Java broker may have given its producer the stored offset instead of the logical one.
         if signed(offset) != header.tran_state_table_offset
             && signed(MessageView::parse(&found)?.queue_offset) != header.tran_state_table_offset
         {
@@ -400,8 +401,8 @@ impl TransactionService {
         Ok(copy.unwrap_or((record, offset)))
     }
 
-    /// A Java broker writes an open half message again at the end of the queue each time that it checks back. The last copy
-    /// counts, but a producer that answers late names an older one.
+    /// A Java broker rewrites an open half message at the end of the queue for each check. The last copy counts, but a
+    /// late response names an older one.
     fn newest_copy(&self, half: &MessageView<'_>) -> Result<Option<(Bytes, u64)>, BrokerError> {
         let Some(key) = half.property(names::UNIQ_KEY) else { return Ok(None) };
         let query = KeyQuery { topic: topic::TRANSACTION_HALF, key, count_max: 64, begin: 0, end: i64::MAX };
@@ -422,10 +423,10 @@ impl TransactionService {
     }
 }
 
-/// What the log knows of an outcome after this answer, and the answer for the requests that wait for it.
+/// Maps an append's result to its outcome, and to the result for the waiting requests.
 fn classify_put(put: Result<PutResult, LogError>) -> (AppendOutcome, Result<(), BrokerError>) {
     match put {
-        // It is in the log, and not on the disk yet: until then a power cut may take it back.
+        // Appended but not flushed: a power cut may still lose it.
         Ok(put) if put.status == PutStatus::FlushDiskTimeout => (AppendOutcome::Unknown, Ok(())),
         Ok(_) => (AppendOutcome::Stored, Ok(())),
         Err(error @ LogError::Unknown(_)) => (AppendOutcome::Unknown, Err(error.into())),

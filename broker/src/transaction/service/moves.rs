@@ -1,12 +1,13 @@
 //! Moves undecided half messages to the end of the log, and finds them again by the position that their producers know.
 //!
-//! A move appends a copy to the half queue, and then ends the original as a rollback does, so every release follows it. The copy
-//! bears the identity of its transaction in `preparedTransactionOffset`, which no producer can set.
+//! A move appends a copy to the half queue, and then ends the original like a rollback, which every release
+//! understands. The copy carries its transaction's identity in `preparedTransactionOffset`, which no producer can set.
 //!
-//! A parked transaction is resumed, moved, and parked again. An interrupted move therefore leaves it open, and its checks start again.
+//! A parked transaction is resumed, moved, and parked again. An interrupted move therefore leaves it open, and its
+//! checks restart.
 //!
-//! Invariant: the original ends only after its copy, and no request ends it in between. If the leader dies in between, the next
-//! one ends the original.
+//! Invariant: the original ends only after its copy is stored, and no request ends it in between. If the leader crashes
+//! in between, the next one ends the original.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,9 +46,9 @@ pub(in crate::transaction) struct HalfCopyIndex {
 #[derive(Debug, Default)]
 struct MoveBatch {
     records: Vec<Bytes>,
-    /// Those that are missing, or damaged on the only disk that has them.
+    /// The offsets of half messages that are missing, or corrupt on their only disk.
     lost: Vec<u64>,
-    /// The offset behind the last one; `None` for an empty batch.
+    /// The offset after the last one; `None` for an empty batch.
     next: Option<u64>,
 }
 
@@ -63,14 +64,15 @@ fn identity_of(half: &MessageView<'_>) -> i64 {
     }
 }
 
-/// When a transaction began. Otherwise each move would put off its checks.
+/// When a transaction began. A copy uses its born time, or each move would postpone its checks.
 pub(crate) fn start_time_ms(half: &MessageView<'_>) -> i64 {
     let is_copy = half.prepared_transaction_offset != 0;
     if is_copy { half.born_timestamp.min(half.store_timestamp) } else { half.store_timestamp }
 }
 
 impl TransactionService {
-    /// Calls `found` with the position of each undecided half message before a position, and the bytes that its move writes.
+    /// Calls `visit` with the position of each undecided half message before `before`, and the bytes that its move
+    /// writes.
     pub(crate) fn for_each_before(
         &self,
         before: u64,
@@ -200,7 +202,7 @@ impl TransactionService {
         if is_copied { self.discard(offset) } else { Ok(()) }
     }
 
-    /// Ends a half message without delivering it, unless its outcome is on its way.
+    /// Ends a half message without delivering it, unless its outcome is in flight.
     pub(in crate::transaction) fn discard(&self, offset: u64) -> Result<(), BrokerError> {
         if self.table.start_move(offset) { self.end_original(offset) } else { Ok(()) }
     }
@@ -222,7 +224,7 @@ impl TransactionService {
         if !self.may_have_moved(position) || planted(Bug::MovedHalfUnknown) {
             return Ok(None);
         }
-        // The answer to a check names the half message that was asked about, which may be a copy itself.
+        // A check response names the half message that was checked, which may itself be a copy.
         let named = self.read_half(offset)?;
         let named = named.as_deref().and_then(|record| MessageView::parse(record).ok());
         let named = named.filter(|half| half.physical_offset == position);
@@ -273,7 +275,7 @@ impl TransactionService {
         Ok(copies.newest.get(&identity).copied())
     }
 
-    /// The half message at an offset; `None` if it is deleted, or damaged beyond repair.
+    /// The half message at an offset; `None` if it is deleted, or corrupt beyond repair.
     fn read_half(&self, offset: u64) -> Result<Option<Bytes>, StoreError> {
         self.writer.store.message_in_queue(TRANSACTION_HALF, 0, offset)
     }

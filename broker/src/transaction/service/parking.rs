@@ -1,8 +1,9 @@
-//! Parks the transactions that have had all their checks. A parked transaction is undecided: its sender or an operator can still end
-//! it, and its half message moves forward in the log like that of an open one (docs/design/consumers.md#transactions).
+//! Parks the transactions that have reached the check limit. A parked transaction is undecided: its sender or an
+//! operator can still end it, and its half message moves forward in the log like an open one's
+//! (docs/design/consumers.md#transactions).
 //!
-//! Always true: the checks end only after the log has a copy in TRANS_CHECK_MAX_TIME_TOPIC. That copy has the position of its half
-//! message in `preparedTransactionOffset`, unless RocketMQ wrote it.
+//! Invariant: the checks end only after the log has a copy in TRANS_CHECK_MAX_TIME_TOPIC. That copy has the position of
+//! its half message in `preparedTransactionOffset`, unless RocketMQ wrote it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,7 +35,7 @@ pub(in crate::transaction) struct TransactionParker {
     compared_until: u64,
 }
 
-/// Half messages by the log's response to their copies.
+/// Half messages, by the outcome of appending their copies.
 #[derive(Debug, Default)]
 struct CopyResults {
     stored: Vec<u64>,

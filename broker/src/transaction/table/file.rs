@@ -1,7 +1,7 @@
-//! The transactions in a file of the classic modes, so that a start need not read the whole log.
+//! Persists the transaction table in the classic modes, so that startup need not replay the whole log.
 //!
-//! Always true: the file claims nothing that a power cut can take from the log. A transaction whose commit is lost would count as
-//! committed, and its message would never be delivered.
+//! Invariant: the file never gets ahead of the flushed log. Otherwise a transaction whose commit a power cut loses
+//! would count as committed, and its message would never be delivered.
 
 use protocol::RequestCode;
 
@@ -17,7 +17,7 @@ const POSITION_STEP: u64 = 64 << 20;
 #[derive(Debug, Default)]
 pub(super) struct PersistedVersions {
     current: EncodedTable,
-    /// A newer one, whose part of the log may not be on the disk yet.
+    /// A newer version, whose part of the log may not be flushed yet.
     next: Option<EncodedTable>,
 }
 
@@ -27,12 +27,12 @@ pub(super) struct EncodedTable {
     pub(super) text: Vec<u8>,
     /// The first open half message in that text.
     pub(super) first_open: u64,
-    /// The log must be on the disk up to here.
+    /// The log must be flushed up to here before `text` is written.
     pub(super) until: u64,
 }
 
 impl TransactionTable {
-    /// The first half message that was open as far as the disk has the log. A Java broker may rely on this offset.
+    /// The first open half message according to the flushed log. A Java broker may rely on this offset.
     pub(in crate::transaction) fn first_open_on_disk(&self) -> u64 {
         self.persisted.lock().current.first_open
     }
@@ -54,7 +54,7 @@ impl TableFile for TransactionTable {
     fn text(&self) -> Vec<u8> {
         let mut persisted = self.persisted.lock();
         let newest = self.encode();
-        // While messages keep arriving, the newest state is never on the disk, but the state of the last call is by now.
+        // Under steady load the newest state is never flushed, but that of the previous call usually is.
         if self.is_flushed(newest.until) {
             *persisted = PersistedVersions { current: newest, next: None };
         } else {

@@ -1,5 +1,6 @@
-//! The transactions that a checker has just rolled back. A checker that finds no order cannot tell a failed local transaction from a
-//! slow one, so the sender's own commit still delivers the message for a while (docs/design/consumers.md#transactions).
+//! The grace period after a rollback in response to a check. The producer's checker cannot tell a failed local
+//! transaction from a slow one, so the sender's own commit still delivers the message for a while
+//! (docs/design/consumers.md#transactions).
 
 use std::time::{Duration, Instant};
 

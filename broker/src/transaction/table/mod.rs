@@ -1,9 +1,11 @@
-//! The state of all transactions, as the log defines it.
+//! The state of all transactions, derived from the log.
 //!
-//! A message with the commit flag that names its half message commits it, and a record in RMQ_SYS_TRANS_OP_HALF_TOPIC ends those
-//! that it lists. The table follows the log on every broker, so a new leader, which applies everything before it serves, knows what
-//! is decided. The leader also remembers the outcomes that are on their way to the log. Always true: at most one outcome of a half
-//! message gets into the log, except that the sender's own may follow a checker's rollback within the grace period.
+//! A message with the commit flag commits the half message that it names, and a record in RMQ_SYS_TRANS_OP_HALF_TOPIC
+//! ends those that it lists. Every broker applies the log to its table, so a new leader knows what is decided before it
+//! serves. The leader also tracks in-flight outcomes.
+//!
+//! Invariant: at most one outcome per half message is logged, except that the sender's own may follow a checker's
+//! rollback within the grace period.
 
 mod file;
 mod grace_period;
@@ -31,18 +33,18 @@ use crate::request::unsigned;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableFile, TableId, decode};
 use file::{EncodedTable, PersistedVersions};
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::Transactions;
 /// The most requests that wait for the same outcome.
 const WAITERS_MAX: usize = 64;
-/// The position in the snapshot of a table that has followed every entry. `followed` itself depends on when a replica started, and
-/// snapshots must be equal on all replicas. Earlier releases take this for a position, and read the log from the first open half message.
+/// The position in the snapshot of a fully caught-up table. `applied_position` itself depends on when a replica
+/// started, and snapshots must be equal on all replicas. Earlier releases read this as a position, and replay from the
+/// first open half message.
 const UP_TO_DATE: u64 = 1;
 
 /// The changes that the log carries besides messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum TransactionChange {
-    /// Parks these half messages: their producers were asked often enough.
+    /// Parks these half messages, which have reached the check limit.
     GiveUp { halves: Vec<u64> },
     /// The log has deleted the half messages before this offset.
     Forget { before: u64 },
@@ -66,7 +68,7 @@ pub struct TransactionTable {
     store: RwLock<Weak<MessageStore>>,
     /// Everything before this position of the log is in the table.
     applied_position: AtomicU64,
-    /// Whether the table knows everything that the log held when the store was opened. Until then `followed` does not change.
+    /// Whether the startup replay has finished. Until then `applied_position` does not change.
     is_caught_up: AtomicBool,
     revision: AtomicU64,
     /// The content of the file in the classic modes.
@@ -87,14 +89,15 @@ impl TransactionTable {
         self.runtime.now() + self.clock_advance.duration()
     }
 
-    /// The transactions, after the rollbacks whose grace periods are over have become final. Only such a period reads the clock.
+    /// Locks the states, after finalizing the rollbacks whose grace periods are over. Reads the clock only if there is
+    /// such a period.
     pub(super) fn lock_states(&self) -> MutexGuard<'_, TransactionStates> {
         let mut states = self.states.lock();
         states.finalize_rollbacks(|until| until <= self.now());
         states
     }
 
-    /// Follows a message that became visible. Most do not concern transactions.
+    /// Applies a message that became visible. Most do not concern transactions.
     pub(crate) fn on_arrival(&self, arrival: &Arrival<'_>) {
         let end = arrival.physical_offset + u64::from(arrival.bytes);
         let name = &**arrival.queue.topic();
@@ -103,7 +106,7 @@ impl TransactionTable {
             self.states.lock().relevant_until = end;
             self.apply_arrival(arrival, name);
         }
-        // Last, so that a reader of `followed` finds everything before it in the table.
+        // Store last, so that a reader of `applied_position` finds everything before it in the table.
         if self.is_caught_up.load(Ordering::Relaxed) {
             self.applied_position.store(end, Ordering::Release);
         }
@@ -131,7 +134,7 @@ impl TransactionTable {
     fn on_half_arrival(&self, queue: &ConsumeQueue, offset: u64) {
         let mut states = self.states.lock();
         if offset > states.half_messages.next_offset() {
-            // A copy of a log may begin anywhere.
+            // A replicated log may start at any offset.
             states.remove_before(queue.min_offset().min(offset));
         }
         states.half_messages.record_arrival(offset);
@@ -139,7 +142,7 @@ impl TransactionTable {
         self.revision.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The log has a message that commits the half message at this position. Returns the half message's queue offset.
+    /// Applies a commit of the half message at this position. Returns the half message's queue offset.
     pub(super) fn record_commit(&self, position: u64) -> Option<u64> {
         if planted(Bug::TransactionsUnfollowed) {
             return None;
@@ -165,7 +168,7 @@ impl TransactionTable {
         }
     }
 
-    /// The log has an outcome of this half message.
+    /// Applies a logged outcome of this half message.
     pub(super) fn record_end(&self, offset: u64) {
         self.record_revocable_end(offset, None);
     }
@@ -189,7 +192,7 @@ impl TransactionTable {
     /// The offset of the half message at a position of the log.
     fn half_at(&self, position: u64) -> Option<u64> {
         let store = self.store()?;
-        // While the queue's files are damaged, the offset that the message bears stands for its place.
+        // While the queue's files are corrupt, use the stored offset as the logical one.
         let own = || Some(MessageView::parse(&store.message_at(position).ok()??).ok()?.queue_offset);
         store
             .logical_offset_of(&*store.find_queue(topic::TRANSACTION_HALF, 0)?, position)
@@ -204,8 +207,8 @@ impl TransactionTable {
         self.store()?.message_at(position).ok().flatten()
     }
 
-    /// Begins to end a transaction, and returns whether this request is the first. That one puts the outcome into the log and
-    /// calls `end`, which answers all requests.
+    /// Starts to end a transaction, and returns whether this request is the first. If so, the caller appends the
+    /// outcome and calls [`Self::finish_end`], which responds to all requests.
     pub(super) fn start_end(&self, offset: u64, is_check_response: bool, done: OnEnded) -> bool {
         let mut states = self.lock_states();
         let may_end = states.may_end(offset, is_check_response);
@@ -229,7 +232,7 @@ impl TransactionTable {
         false
     }
 
-    /// Takes the log's answer for an outcome.
+    /// Records the result of appending an outcome, and responds to the waiting requests.
     pub(super) fn finish_end(&self, offset: u64, outcome: AppendOutcome, result: &Result<(), BrokerError>) {
         let mut states = self.states.lock();
         let EndWaiters { first, others: waiters, is_check_response } = states.stop_ending(offset);
@@ -247,19 +250,19 @@ impl TransactionTable {
         notify_all(waiters, &result.clone().map(|()| EndedBy::Another));
     }
 
-    /// The outcomes of which the log could not say whether it has them.
+    /// The half messages whose append has an unknown outcome.
     pub(super) fn unknown_outcomes(&self) -> Vec<u64> {
         self.states.lock().unknown().iter().copied().collect()
     }
 
-    /// Drops these unknown outcomes. A fence has passed since, so everything before it is in force: outcomes that are still
-    /// missing will never be in the log.
+    /// Drops these unknown outcomes after a fence: everything before it is applied, so outcomes still missing will
+    /// never be in the log.
     pub(super) fn resolve_unknown(&self, unknown: &[u64]) {
         let waiters = self.remove_unknown(|offset| unknown.contains(&offset));
         notify_all(waiters, &Err(LogError::Busy.into()));
     }
 
-    /// Another broker leads, and knows from the log which outcomes it has. Nothing was done for the requests that still wait.
+    /// Fails the requests that wait for unknown outcomes. The new leader knows from the log which took effect.
     pub(super) fn leadership_lost(&self) {
         let waiters = self.remove_unknown(|_| true);
         notify_all(waiters, &Err(LogError::NotLeader { leader: None }.into()));
@@ -277,8 +280,8 @@ impl TransactionTable {
         self.states.lock().half_messages.open_from(offset, count_max)
     }
 
-    /// The first half message that the log must keep. That is one from `offset` on that is open, in its grace period or not known
-    /// yet, or one from `parked_from` on that is parked.
+    /// The first half message that retention must keep: an open, revocable or unseen one from `offset` on, or a parked
+    /// one from `parked_from` on.
     pub(super) fn first_needed(&self, offset: u64, parked_from: u64) -> u64 {
         let states = self.lock_states();
         let first = states.first_revocable_or(offset, states.half_messages.open_from(offset, 1).pop());
@@ -286,7 +289,8 @@ impl TransactionTable {
         states.half_messages.parked_from(parked_from, 1).pop().map_or(first, |parked| parked.min(first))
     }
 
-    /// Like `begin`, for a half message that moves or is discarded; false if it has an outcome, or one is in flight.
+    /// Like [`Self::start_end`], for a half message that is moved or discarded; false if it has an outcome, or one is
+    /// in flight.
     pub(super) fn start_move(&self, offset: u64) -> bool {
         let mut states = self.states.lock();
         let is_free = matches!(
@@ -304,17 +308,17 @@ impl TransactionTable {
         matches!(self.states.lock().get(offset), TransactionState::Open(_))
     }
 
-    /// Whether it is neither ended nor parked.
+    /// Whether the transaction is neither ended nor parked.
     pub(crate) fn is_open(&self, offset: u64) -> bool {
         self.states.lock().half_messages.is_open(offset)
     }
 
-    /// Whether a checker, or else its sender, can still end it.
+    /// Whether a check response, or else the sender, can still end the transaction.
     pub(super) fn may_end(&self, offset: u64, is_check_response: bool) -> bool {
         self.lock_states().may_end(offset, is_check_response)
     }
 
-    /// Whether it has no outcome.
+    /// Whether the transaction has no outcome.
     pub(crate) fn is_undecided(&self, offset: u64) -> bool {
         self.states.lock().half_messages.is_undecided(offset)
     }
@@ -348,7 +352,7 @@ impl TransactionTable {
         *self.store.write() = Arc::downgrade(store);
     }
 
-    /// The table knows everything that the log held when the store was opened.
+    /// Records that the startup replay has finished at `position`.
     pub(super) fn mark_caught_up(&self, position: u64) {
         self.applied_position.store(position, Ordering::Release);
         self.is_caught_up.store(true, Ordering::Relaxed);
@@ -359,7 +363,7 @@ impl TransactionTable {
         self.applied_position.load(Ordering::Acquire)
     }
 
-    /// Whether the table was restored from a snapshot that lacks nothing of the log before it.
+    /// Whether the table was restored from a snapshot that covers all of the log before it.
     pub(super) fn is_snapshot_up_to_date(&self) -> bool {
         self.applied_position() == UP_TO_DATE
     }
@@ -373,7 +377,7 @@ impl TransactionTable {
     }
 
     fn encode(&self) -> EncodedTable {
-        // Read first: content beyond this position does no harm when the log is read again, missing content would.
+        // Read the position first: content beyond it is harmless in a replay, missing content is not.
         let applied_position = self.applied_position();
         let TransactionStates { half_messages, relevant_until, .. } = &*self.states.lock();
         EncodedTable {
@@ -426,7 +430,8 @@ impl TransactionTable {
         if is_copy(copy) { None } else { self.half_at(unsigned(copy.prepared_transaction_offset)) }
     }
 
-    /// Parks the half message whose copy is at this position. A slave gets no changes of this table, so it goes by the copies.
+    /// Parks the half message whose copy is at this position. A slave receives no changes of this table, so it relies
+    /// on the copies.
     pub(super) fn park_by_copy(&self, position: u64) {
         let record = self.message_at(position);
         let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
@@ -485,7 +490,7 @@ impl Table for TransactionTable {
         self.states.lock().half_messages.encode(position)
     }
 
-    /// Without the position up to which this broker has followed the log.
+    /// Excludes the applied position, which differs between replicas.
     fn digest(&self) -> Digest {
         self.states.lock().half_messages.digest()
     }

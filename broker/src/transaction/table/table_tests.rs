@@ -1,4 +1,4 @@
-//! At most one outcome of a half message gets into the log, and every request for it is answered.
+//! At most one outcome of a half message gets into the log, and every request for it gets a response.
 
 use std::sync::mpsc;
 

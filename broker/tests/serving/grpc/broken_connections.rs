@@ -1,4 +1,4 @@
-//! A connection breaks under a push consumer's receive, and the consumer lives on.
+//! A connection breaks during a push consumer's receive, while the consumer stays alive.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ use super::support::{
 };
 use crate::lite_groups;
 
-/// The frame of SETTINGS with which nginx begins.
+/// The first HTTP/2 SETTINGS frame that nginx sends.
 const NGINX_SETTINGS: &[u8] = b"\0\0\x12\x04\0\0\0\0\0\0\x01\0\0\0\0\0\x02\0\0\0\0\0\x04\x7f\xff\xff\xff";
-/// One that gives no call a window, so that the endpoint writes no message.
+/// A SETTINGS frame with an initial window of 0, so that the endpoint cannot write a message.
 const NO_WINDOW: &[u8] = b"\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum GroupKind {
 
 const KINDS: [GroupKind; 3] = [GroupKind::Unordered, GroupKind::Ordered, GroupKind::Lite];
 
-/// Two broker names or one, with a group of one kind, and the healthy connection of its consumer `c`.
+/// One or two broker names, a consumer group of one kind, and a healthy connection of its consumer `c`.
 struct Fixture {
     world: GrpcWorld,
     kind: GroupKind,
@@ -66,7 +66,7 @@ impl Fixture {
         Self { world, kind, client, _servers: (name_server, brokers) }
     }
 
-    /// With two broker names, key 2 has a queue of the first, and key 4 one of the second.
+    /// With two broker names, key 2 maps to a queue of the first, and key 4 to a queue of the second.
     async fn send(&self, key: u8, body: &str) {
         let key = Some(format!("group-{key}"));
         let change = |system: &mut SystemProperties| match self.kind {
@@ -85,7 +85,7 @@ impl Fixture {
         assert_eq!(self.client.heartbeat(kind).await, Code::Ok);
     }
 
-    /// The first messages that the consumer gets within this time, while it sends heartbeats. Its first receive has this attempt id.
+    /// Receives and sends heartbeats until messages arrive or `seconds` pass. The first receive uses this attempt id.
     async fn receive_within(&self, seconds: u64, attempt: &str) -> Vec<Received> {
         let (deadline, mut attempt) = (Instant::now() + Duration::from_secs(seconds), attempt.to_owned());
         while Instant::now() < deadline {
@@ -99,12 +99,13 @@ impl Fixture {
         Vec::new()
     }
 
-    /// Another connection of the consumer, and the task that keeps it open. With `loses`, the consumer gets nothing from it.
+    /// Opens another consumer connection and returns it with its relay task. With `drops_responses`, no response
+    /// reaches the consumer.
     async fn connect(&self, is_nginx: bool, drops_responses: bool) -> (GrpcTestClient, JoinHandle<()>) {
         self.connect_with(is_nginx.then_some(NGINX_SETTINGS), drops_responses).await
     }
 
-    /// The same with another frame of SETTINGS than the client's.
+    /// Like `connect`, but `settings` replaces the client's SETTINGS frame.
     async fn connect_with(
         &self,
         settings: Option<&'static [u8]>,
@@ -134,7 +135,8 @@ impl Fixture {
         (GrpcTestClient(Client::with_connection(near, &server, "c").await.unwrap()), relay)
     }
 
-    /// Begins a receive whose response is lost. The endpoint sees an open connection until the returned task is aborted.
+    /// Starts a receive whose response is lost. The endpoint sees an open connection until the returned task is
+    /// aborted.
     async fn start_lost_receive(&self, is_nginx: bool, attempt: &'static str) -> JoinHandle<()> {
         let (client, relay) = self.connect(is_nginx, true).await;
         tokio::spawn(async move {
@@ -149,7 +151,7 @@ impl Fixture {
     }
 }
 
-/// The calls that a proxy passes on from this connection of the consumer.
+/// A client whose calls a proxy has labelled with this consumer connection.
 fn via(proxy: &GrpcTestClient, connection: &str) -> GrpcTestClient {
     GrpcTestClient(proxy.0.clone().with_header("x-client-connection", connection))
 }
@@ -216,7 +218,7 @@ async fn a_repetition_that_waits_gets_what_its_first_copy_takes() {
     }
 }
 
-/// An endpoint asks with a pop for no messages whether another copy of a receive has got any.
+/// An endpoint probes with a pop of zero messages whether another copy of a receive got any.
 #[tokio::test(start_paused = true)]
 async fn an_unread_response_returns_its_messages_unless_they_are_those_of_another_copy() {
     for (is_lite, is_probe) in [(false, false), (false, true), (true, false), (true, true)] {

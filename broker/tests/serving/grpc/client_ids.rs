@@ -1,4 +1,5 @@
-//! A client is its client id: its calls and its telemetry stream may each use another replica and another connection.
+//! A client is identified by its client id: its calls and its telemetry stream may each use a different replica and
+//! connection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +28,7 @@ async fn producer_stream(world: &GrpcWorld, replica: u8) -> ResponseStream<Telem
         .await
 }
 
-/// The transaction id of the next check, which must come within 10 s.
+/// The transaction id of the next transaction check, which must arrive within 10 s.
 async fn next_check(stream: &mut ResponseStream<TelemetryCommand>) -> String {
     let check = async {
         loop {
@@ -110,7 +111,7 @@ async fn a_new_leader_checks_with_a_producer_that_sent_only_through_the_dead_one
     assert_eq!(next_check(&mut stream).await, open.transaction_id);
 }
 
-/// The client for Python reopens a broken stream so, and sends its settings five minutes later.
+/// The Python client reopens a broken stream without settings, and sends them five minutes later.
 #[tokio::test(start_paused = true)]
 async fn checks_find_a_stream_that_has_sent_no_settings() {
     let world = GrpcWorld::new();

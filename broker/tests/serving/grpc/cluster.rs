@@ -1,4 +1,4 @@
-//! Several broker names: every endpoint serves all of them, in its own process and in others.
+//! Every gRPC endpoint serves all broker names, whether they run in its own process or in another.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub fn start_proxy(world: &GrpcWorld, extra: &[(&str, &str)]) -> Proxy {
     Proxy::start(config, world.runtime.clone(), &world.host(PROXY)).unwrap()
 }
 
-/// A name server, and a master on each of the hosts 1 to `count`, with two queues of this topic.
+/// Starts a name server and masters on hosts 1 to `count`, each with two queues of this topic.
 pub async fn start_cluster(
     world: &GrpcWorld,
     count: u8,
@@ -140,7 +140,7 @@ async fn the_brokers_of_one_process_share_their_port_without_a_name_server() {
         .unwrap();
     assert!(brokers.iter().all(|broker| broker.grpc_addr().is_some_and(|address| address.port() == 8081)));
     let client = world.client(1, "c").await;
-    // Every broker has the topic of its cluster.
+    // Every broker has a topic named after its cluster.
     let names = async || {
         route(&client, "DefaultCluster").await.1.into_iter().map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
@@ -192,7 +192,7 @@ async fn a_topic_that_is_first_used_while_the_name_servers_are_down_has_all_know
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_ordered_delivery_returns_when_another_broker_name_serves_the_repeated_receive() {
-    // One attempt id begins at each broker name. The proxy does not know that the group is ordered.
+    // Each attempt id starts its receive at a different broker name. The proxy does not know that the group is ordered.
     for (endpoint, attempt) in [(1, "0"), (1, "1"), (PROXY, "0")] {
         let world = GrpcWorld::new();
         let (_name_server, _brokers) = start_cluster(&world, 2, "F", "FIFO").await;
@@ -209,10 +209,10 @@ async fn a_lost_ordered_delivery_returns_when_another_broker_name_serves_the_rep
             };
             client.receive_with("F", None, change).await.1
         };
-        // Group 4 has a queue of broker-b, and group 2 one of broker-a.
+        // Message group 4 maps to broker-b, and message group 2 to broker-a.
         client.send(grouped_message(4, "lost")).await;
         if endpoint == PROXY {
-            // Its receives begin at each broker name in turn. After this one, the repetition begins at broker-a.
+            // The proxy starts receives at each broker name in turn. After this receive, the retry starts at broker-a.
             client.send(grouped_message(2, "first")).await;
             let first = receive("first").await;
             assert_eq!(bodies(&first), ["first-2"]);
@@ -242,7 +242,7 @@ async fn a_message_group_stays_on_its_queue_while_its_broker_is_down_and_other_s
         assert_eq!(counts(), expected, "group {group}");
     }
     world.kill(2);
-    // The name server has dropped it by then.
+    // Wait until the name server has dropped the broker.
     sleep_secs(180).await;
     for (group, queue) in QUEUES.into_iter().enumerate() {
         let is_up = queue / 2 != 1;
@@ -275,7 +275,7 @@ async fn a_receive_wakes_for_any_broker_name_starves_none_and_takes_only_what_it
     let world = GrpcWorld::new();
     let (_name_server, _brokers) = start_cluster(&world, 3, "F", "FIFO").await;
     let (producer, consumer) = (world.client(2, "p").await, world.client(1, "c").await);
-    // These groups are on broker-a, broker-b and broker-c.
+    // These message groups map to broker-a, broker-b and broker-c.
     let groups = [0, 4, 3];
     for group in groups {
         let send = async {
@@ -322,7 +322,7 @@ async fn a_cancelled_receive_takes_nothing_from_another_process() {
 #[tokio::test(start_paused = true)]
 async fn a_handle_acknowledges_only_its_own_message_on_its_own_broker() {
     let world = GrpcWorld::new();
-    // Without a name server, each endpoint knows its own broker alone.
+    // Without a name server, each endpoint knows only its own broker.
     let mut parts = Vec::new();
     for (number, name) in (1..).zip(&NAMES[..2]) {
         let broker = world.start(number, &[("brokerName", name)]).await;
@@ -346,7 +346,7 @@ async fn a_handle_acknowledges_only_its_own_message_on_its_own_broker() {
     sleep_secs(11).await;
     let again = a.receive("T", 10_000).await;
     assert_eq!(bodies(&again), ["one", "two"]);
-    // Release c836270 began a handle with the queue offset.
+    // Handles of release c836270 start with the queue offset.
     let handle = format!("0 {}", again[0].handle.split_once(' ').unwrap().1);
     assert_eq!(a.ack("T", &Received { handle, ..again[0].clone() }).await, Code::Ok);
     sleep_secs(11).await;
@@ -427,7 +427,8 @@ async fn the_first_call_at_the_endpoint_of_a_slave_can_be_an_acknowledgement() {
     assert_eq!(world.client(2, "c").await.ack("T", &received[0]).await, Code::Ok);
 }
 
-/// Clients do not repeat an acknowledgement with an invalid handle, and the master would renew the message for hours.
+/// Clients do not retry an ack that fails with an invalid handle, and the master would renew the message's lease for
+/// hours.
 #[tokio::test(start_paused = true)]
 async fn a_slave_does_not_call_a_handle_invalid_because_it_is_missing_the_message() {
     let world = GrpcWorld::new();
@@ -484,7 +485,7 @@ async fn the_proxy_follows_the_leader_of_a_raft_group() {
     assert_eq!(bodies(&receive_all(&client, "T").await), ["after", "before"]);
 }
 
-/// Knows no request of ours, as RocketMQ's broker.
+/// Rejects every request as unsupported, as RocketMQ's broker does with Trireme's own requests.
 struct ForeignBroker;
 
 impl Handler for ForeignBroker {
@@ -496,7 +497,7 @@ impl Handler for ForeignBroker {
     }
 }
 
-/// Which message groups can be sent to, once the route has been refreshed several times.
+/// Whether a send succeeds for each of 12 message groups, after several route refreshes.
 async fn available_groups(client: &GrpcTestClient) -> Vec<bool> {
     for _ in 0..4 {
         sleep_secs(2).await;
@@ -665,7 +666,7 @@ async fn message_groups_stay_while_a_slave_acts_as_master() {
 async fn a_route_with_a_java_broker_is_refused_with_the_reason() {
     let world = GrpcWorld::new();
     let (_name_server, _brokers) = start_cluster(&world, 1, "T", "NORMAL").await;
-    // This broker registers the foreign one's address.
+    // This broker registers the foreign broker's address.
     let _registrar = world.start(2, &[NAMESRV, ("brokerName", "java"), ("brokerIP1", "10.0.0.3")]).await;
     let config = ServerConfig::new("0.0.0.0:10911".parse().unwrap());
     let _foreign = Server::bind(config, &world.host(3), Arc::new(ForeignBroker)).unwrap();

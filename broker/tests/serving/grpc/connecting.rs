@@ -1,4 +1,4 @@
-//! Ports, and who may connect.
+//! The gRPC ports, and what connected clients see when the broker stops.
 
 use std::time::Duration;
 

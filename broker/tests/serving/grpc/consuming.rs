@@ -1,4 +1,4 @@
-//! Consumers.
+//! gRPC consumers: receiving, acks, filters and dead letters.
 
 use grpc::messages::*;
 
@@ -97,7 +97,7 @@ async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_is_alive() {
     }
     let (_, held) = slow.receive_with(TOPIC, None, |_| {}).await;
     assert_eq!(held.len(), 2);
-    // Five minutes, with a heartbeat now and then.
+    // Five minutes with occasional heartbeats.
     for _ in 0..12 {
         assert_eq!(slow.heartbeat(ClientType::PushConsumer).await, Code::Ok);
         sleep_secs(25).await;
@@ -109,7 +109,7 @@ async fn a_push_consumer_keeps_its_messages_for_as_long_as_it_is_alive() {
     assert_eq!(code(&left.status), Code::Ok);
     let (_, released) = other.receive_with(TOPIC, None, |_| {}).await;
     assert_eq!(bodies(&released), [held[1].body.as_str()]);
-    // This one falls silent.
+    // This consumer disappears without notice.
     drop(other);
     sleep_secs(200).await;
     let next = world.client(1, "next").await;
@@ -178,7 +178,7 @@ async fn a_dead_letter_names_the_message_that_it_was() {
             client.call("ForwardMessageToDeadLetterQueue", &request).await;
         assert_eq!(code(&response.status), Code::Ok);
     }
-    // The other one is delivered twice, as its group allows, and not again.
+    // The other message is delivered twice in total, which is its group's limit.
     let mut deliveries = 0;
     for _ in 0..10 {
         deliveries += client.receive(TOPIC, 10_000).await.len();
@@ -347,7 +347,7 @@ async fn a_member_waits_for_a_filter_that_another_has_named_only_in_a_receive() 
             assert_eq!(receive_tags(&old, "A").await, "A");
             assert_eq!(receive_tags(&old, "A").await, "");
             assert_eq!(receive_tags(&new, "A||B").await, "B");
-            // Neither a heartbeat nor an announcement of the stream brings the filter of the settings back.
+            // Neither a heartbeat nor the stream's periodic announcement restores the filter from the settings.
             assert_eq!(new.heartbeat(ClientType::SimpleConsumer).await, Code::Ok);
             sleep_secs(35).await;
         }

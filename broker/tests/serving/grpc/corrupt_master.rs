@@ -1,4 +1,4 @@
-//! A master whose disk has damaged a message serves its slave's copy, over both protocols.
+//! A master that finds a corrupt message on its disk serves its slave's copy, over remoting and gRPC.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Fixture {
         Self { _name_server: name_server(&world), world, disks }
     }
 
-    /// A master and a slave that has copied the orders.
+    /// Starts a master and a slave, and replicates `ORDERS`.
     async fn with_orders(keys: &[(&str, &str)]) -> (Self, Broker, Broker) {
         let fixture = Self::new();
         let master = fixture.start(MASTER, keys).await;
@@ -90,7 +90,7 @@ impl Fixture {
         sleep_secs(40).await;
     }
 
-    /// Flips a bit of the last byte of a text, where the log has it first.
+    /// Flips a bit in the last byte of the first occurrence of `text` in the commit log.
     fn flip_bit(&self, number: u8, text: &str) {
         let log = read_file(self.disk(number), Path::new(LOG)).expect("readable").expect("a log");
         let at = log.windows(text.len()).position(|found| found == text.as_bytes()).expect("the text");

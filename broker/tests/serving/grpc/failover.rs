@@ -1,4 +1,4 @@
-//! Requests that wait when a leader or a broker name is lost. Time is simulated, so its limits hold on any machine.
+//! Requests in flight when a leader or a broker name fails. Time is simulated, so the time limits hold on any machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,8 @@ use crate::support::{send_header, stop};
 /// The host of the TCP proxy between the replicas.
 const MESH: u8 = 7;
 
-/// Passes each connection on, and closes it when either side does, or if `to` refuses. `notify_waiters` makes it forget the open ones.
+/// A TCP relay that closes a connection when either side does, or if `to` refuses. `notify_waiters` on the result
+/// blackholes the open connections.
 fn relay(network: Network, port: u16, to: String) -> Arc<Notify> {
     let listener = network.bind(([0, 0, 0, 0], port).into()).unwrap();
     let blackhole = Arc::new(Notify::new());
@@ -51,7 +52,7 @@ fn relay(network: Network, port: u16, to: String) -> Arc<Notify> {
     returned
 }
 
-/// A group whose replicas reach each other through a proxy.
+/// Starts a Raft group whose replicas reach each other through a TCP proxy.
 async fn group_in_mesh(world: &GrpcWorld) -> (u8, [broker::Broker; 3]) {
     let peers = [1, 2, 3].map(|number| {
         let port = 40910 + u16::from(number);
@@ -79,7 +80,7 @@ async fn long_poll(client: &GrpcTestClient) -> (Code, Vec<Received>) {
     client.receive_with("T", Some(600_000), change).await
 }
 
-/// The code of a pull that waits for the first message of `T`.
+/// The response code of a long-poll pull for the first message of `T`.
 async fn held_pull(world: &GrpcWorld, number: u8) -> i32 {
     let header = PullMessageRequestHeader {
         consumer_group: "pulling".into(),
@@ -121,7 +122,7 @@ async fn a_leader_stays_when_a_proxy_resets_its_connections_and_accepts_new_ones
 async fn a_follower_replaces_a_dead_connection_to_its_leader_and_no_message_is_skipped() {
     let world = GrpcWorld::new();
     let peers = [1, 2, 3].map(|number| format!("n{number}-{}:40911", address(number))).join(";");
-    // Each replica advertises a firewall of its own. Raft's connections do not pass it.
+    // Each replica advertises the address of its own firewall. Raft connections bypass it.
     let firewalls =
         [1, 2, 3].map(|number| relay(world.host(10 + number), 10911, format!("{}:10911", address(number))));
     let start = async |number: u8| {
@@ -136,7 +137,7 @@ async fn a_follower_replaces_a_dead_connection_to_its_leader_and_no_message_is_s
     let break_connection = async {
         sleep_secs(2).await;
         firewalls.iter().for_each(|firewall| firewall.notify_waiters());
-        // The leader gives this to the long poll.
+        // The leader delivers this message to the long poll.
         world.client(leader, "p").await.send(message("T", "lost", |_| {})).await;
         assert_eq!(
             code(&client.try_send(message("T", "unknown", |_| {})).await.status),
@@ -177,7 +178,8 @@ async fn a_send_that_an_unresponsive_leader_may_have_got_fails_with_the_election
     assert!(one.max(other) < elected + Duration::from_millis(100), "{:?}", one.max(other) - elected);
 }
 
-/// Has a receive and a pull wait at each follower for longer than requests wait for a leader, and then replaces the leader.
+/// At each follower, holds a receive and a pull for longer than the leader wait timeout, and then injects `fault` to
+/// replace the leader.
 async fn assert_long_polls_survive(fault: impl AsyncFn(&GrpcWorld, u8)) {
     for index in 0..2 {
         let world = GrpcWorld::new();
@@ -194,7 +196,7 @@ async fn assert_long_polls_survive(fault: impl AsyncFn(&GrpcWorld, u8)) {
         let ((status, received), pulled, ()) =
             tokio::join!(long_poll(&client), held_pull(&world, follower), send);
         assert_eq!((status, bodies(&received)), (Code::Ok, vec!["after"]));
-        // A leader that hands over answers its pulls.
+        // A leader that transfers leadership responds to its held pulls.
         assert!([0, 19].contains(&pulled), "{pulled}");
     }
 }
@@ -266,7 +268,8 @@ async fn a_new_group_starts_while_a_broker_name_is_down_and_uses_it_when_it_retu
     assert_eq!(bodies(&long_poll(&client).await.1).len(), 2);
 }
 
-/// The hosts 1 and 2, each with one queue of `T` and three old messages. A new group would begin at the last one.
+/// Starts masters on hosts 1 and 2, each with one queue of `T` and three old messages. A new consumer group would start
+/// at the last message.
 async fn two_names_with_old_messages(world: &GrpcWorld) -> ([StartParams; 2], Vec<broker::Broker>) {
     let keys = |name| [NAMESRV, ("brokerName", name), ("initPopOffsetByCheckMsgInMem", "false")];
     let starts = [world.start_params(1, &keys(NAMES[0])), world.start_params(2, &keys(NAMES[1]))];
@@ -289,7 +292,7 @@ async fn store_three(world: &GrpcWorld, number: u8, word: &str) {
     }
 }
 
-/// Everything that the group gets through the endpoint on this host.
+/// Receives and acknowledges all messages through the endpoint on this host.
 async fn consume(world: &GrpcWorld, number: u8) -> Vec<String> {
     let (client, mut all) = (world.client(number, "c").await, Vec::new());
     while let (Code::Ok, received) = long_poll(&client).await {

@@ -1,4 +1,4 @@
-//! Health checks over plain HTTP, and what a replica does for the balancer that makes them.
+//! Health checks over plain HTTP, and how a replica behaves behind the load balancer that sends them.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn is_connected(client: &GrpcTestClient) -> bool {
     client.0.call::<HeartbeatResponse>("Heartbeat", &HeartbeatRequest::default()).await.is_ok()
 }
 
-/// The keys of a replica in a group of three.
+/// The config keys of a replica in a group of three.
 fn replica_keys(id: &str) -> Vec<(&str, &str)> {
     vec![
         ("enableDLegerCommitLog", "true"),
@@ -298,7 +298,7 @@ async fn a_proxy_that_stops_waits_for_its_balancer_until_a_second_signal() {
 #[tokio::test(start_paused = true)]
 async fn a_replica_takes_no_message_for_a_consumer_while_its_virtual_ip_leaves() {
     let world = GrpcWorld::new();
-    // The first machine has the group's address, which is not its replica's own.
+    // Host 1 holds the group address as a virtual IP, and its replica advertises another IP.
     let start = async |number: u8, id: &'static str, ip: &'static str| {
         let mut keys = replica_keys(id);
         keys.extend([

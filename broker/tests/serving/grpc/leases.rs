@@ -1,4 +1,5 @@
-//! A message stays invisible for as long as a living consumer holds it, and only deliveries that may have arrived count.
+//! A message stays invisible while a live consumer holds it. A delivery counts as an attempt only if it may have
+//! arrived.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use super::support::{
 };
 
 const TOPIC: &str = "T";
-/// More than the test client's window, so that the endpoint cannot write it unless the client reads.
+/// A size above the test client's flow-control window: the endpoint cannot finish writing unless the client reads.
 const BEYOND_WINDOW: usize = 2 << 20;
 
-/// A message whose body is one letter, this often.
+/// A message whose body is `letter` repeated `bytes` times.
 fn large(letter: &str, bytes: usize) -> Message {
     Message { body: letter.repeat(bytes).into(), ..message(TOPIC, letter, |_| {}) }
 }
@@ -29,7 +30,7 @@ async fn push_receive(client: &GrpcTestClient) -> Vec<Received> {
     client.receive_with(TOPIC, None, |_| {}).await.1
 }
 
-/// Begins a receive, and reads nothing of its response.
+/// Starts a receive and never reads its response.
 async fn stalled_receive(
     client: &GrpcTestClient,
     invisible_ms: Option<i64>,
@@ -47,7 +48,7 @@ async fn stalled_receive(
     response
 }
 
-/// What `rival` receives within a minute, while `holder` sends heartbeats.
+/// What `contender` receives within a minute, while `owner` sends heartbeats.
 async fn receive_within_a_minute(
     contender: &GrpcTestClient,
     owner: Option<&GrpcTestClient>,
@@ -75,7 +76,7 @@ async fn heartbeats_at_any_replica_renew_a_message_until_its_consumer_dies() {
     contender.send(message(TOPIC, "slow", |_| {})).await;
     assert_eq!(bodies(&push_receive(&world.client(receiving, "c").await).await), ["slow"]);
     sleep_secs(5).await;
-    // The endpoint that delivered it is not needed any more.
+    // Renewal does not need the endpoint that delivered the message.
     world.kill(receiving);
     for replica in [other, leader].repeat(10) {
         assert_eq!(world.client(replica, "c").await.heartbeat(ClientType::PushConsumer).await, Code::Ok);

@@ -1,4 +1,4 @@
-//! Lite topics: sends, sets of names, deliveries and evictions, through any endpoint.
+//! Lite topics through any gRPC endpoint: sends, subscription sets, deliveries and evictions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub const PARENT: &str = "Chats";
 pub const KEYS: [(&str, &str); 2] = [("enableLmq", "true"), ("enableMultiDispatch", "true")];
 const EXCLUSIVE: (&str, &str) = ("+lite.sub.model", "Exclusive");
 
-/// Creates the parent, and its ordered group with these further attributes.
+/// Creates the parent topic and an ordered lite group with these extra attributes.
 pub async fn create(world: &GrpcWorld, host: u8, extra: &[(&str, &str)]) {
     world.create_topic(host, PARENT, "LITE", 2).await;
     let attributes = extra.iter().chain(&[("+lite.bind.topic", PARENT)]);
@@ -43,7 +43,7 @@ async fn start_master(attributes: &[(&str, &str)]) -> (GrpcWorld, Broker, GrpcTe
     (world, broker, client)
 }
 
-/// A name server, a master on each of the hosts 1 to 3, and `mqproxy`.
+/// Starts a name server, masters on hosts 1 to 3, and `mqproxy`.
 async fn start_three_brokers(world: &GrpcWorld, attributes: &[(&str, &str)]) -> impl Sized + use<> {
     let (names, mut brokers) = (name_server(world), Vec::new());
     for (host, name) in (1..).zip(NAMES) {
@@ -417,7 +417,7 @@ async fn a_set_and_a_delivery_outlive_the_leader_and_the_telemetry_stream() {
 async fn a_response_that_is_not_written_returns_at_once_and_counts_no_attempt() {
     let (_world, _broker, client) = start_master(&[]).await;
     subscribe(&client, "a").await;
-    // More than the test client's window.
+    // Larger than the test client's flow-control window.
     client.send(Message { body: "x".repeat(2 << 20).into(), ..lite_message("a", "x") }).await;
     let request = ReceiveMessageRequest {
         group: Some(Resource::named(GROUP)),
@@ -604,7 +604,7 @@ async fn an_oversized_message_has_a_response_of_its_own_and_keeps_its_order() {
     assert_eq!(consume(&client).await.iter().map(String::len).collect::<Vec<_>>(), [1, large, 2]);
 }
 
-/// A client adds a name to its own set only when it has the response.
+/// A client adds a lite topic to its local set only after the response arrives.
 #[tokio::test(start_paused = true)]
 async fn a_whole_set_does_not_undo_the_changes_that_overlap_with_it() {
     let (_world, _broker, client) = start_master(&[]).await;
@@ -621,7 +621,7 @@ async fn a_whole_set_does_not_undo_the_changes_that_overlap_with_it() {
     assert_eq!(consume(&client).await, ["gone"]);
 }
 
-/// Takes the broker's requests, as RocketMQ's proxy does.
+/// Collects the requests that the broker sends, in place of RocketMQ's proxy.
 struct RequestCollector(mpsc::UnboundedSender<RemotingCommand>);
 
 impl Handler for RequestCollector {

@@ -1,4 +1,4 @@
-//! The promises to clients that speak gRPC, on simulated time, network and disks: hours pass immediately.
+//! The guarantees to gRPC clients. Time, network and disks are simulated, so hours pass instantly.
 
 mod broken_connections;
 mod client_ids;

@@ -1,7 +1,7 @@
-//! Answers of RocketMQ's own proxy, recorded in `recorded.txt`, beside those of a broker to the same calls.
+//! Compares the broker's responses with those of RocketMQ's proxy, which are recorded in `recorded.txt`.
 //!
-//! Every field is compared by name and value, except for values that no two runs share, such as times and handles, and for the
-//! wording of errors. The differences that stay are in `differences.txt`, and explained in `docs/develop/grpc.md`.
+//! Every field is compared by name and value, except error texts and values that vary between runs, such as times and
+//! handles. Known differences are listed in `differences.txt` and explained in `docs/develop/grpc.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -19,13 +19,12 @@ use crate::support::stop;
 const VOLATILE_FIELDS: [&str; 7] =
     ["message", "seconds", "host", "port", "store_host", "receipt_handle", "recall_handle"];
 
-/// One recorded call.
 struct RecordedCall {
     method: String,
     title: String,
     request: Vec<u8>,
     responses: Vec<Vec<u8>>,
-    /// Set when the call ended without an answer.
+    /// The gRPC status, if the call ended without a response.
     status: Option<i32>,
 }
 
@@ -55,7 +54,7 @@ fn recorded_calls() -> Vec<RecordedCall> {
     calls
 }
 
-/// The fields of an answer, one a line: `entries.status.code: Ok`.
+/// The fields of a response, one per line: `entries.status.code: Ok`.
 fn fields(response: &impl Debug) -> BTreeSet<String> {
     let (mut fields, mut path) = (BTreeSet::new(), Vec::<(usize, String)>::new());
     for line in format!("{response:#?}").lines() {
@@ -68,7 +67,7 @@ fn fields(response: &impl Debug) -> BTreeSet<String> {
             continue;
         }
         let value = value.trim_end_matches(',');
-        // A time of whole seconds has none.
+        // `nanos` is absent from a time in whole seconds.
         if name == "nanos" {
             continue;
         }
@@ -82,7 +81,7 @@ fn fields(response: &impl Debug) -> BTreeSet<String> {
     fields
 }
 
-/// The fields of RocketMQ's answers and of ours.
+/// The response fields of RocketMQ and of Trireme.
 type FieldSets = (BTreeSet<String>, BTreeSet<String>);
 
 fn field_sets<A: prost::Message + Default + Debug>(
@@ -110,7 +109,7 @@ where
     field_sets(call, client.0.call::<A>(&call.method, &request).await.map(|response| vec![response]))
 }
 
-/// Puts in the handle that this run got.
+/// Replaces a placeholder `$N` with the Nth receipt handle of this run.
 fn substitute_handle(handle: &mut String, handles: &[String]) {
     if let Some(number) = handle.strip_prefix('$') {
         *handle = handles[number.parse::<usize>().expect("a number")].clone();

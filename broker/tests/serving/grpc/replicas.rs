@@ -1,4 +1,4 @@
-//! Three replicas: each serves every call, and a handle outlives its leader.
+//! gRPC on a Raft group: every replica serves every call, and a receipt handle survives a failover.
 
 use grpc::messages::*;
 use protocol::body::{Body, ConsumerConnection};
@@ -24,9 +24,9 @@ async fn every_replica_serves_every_call_also_after_the_leaders_death() {
     let mut received = receiver.receive("T", 60_000).await;
     received.sort_by(|one, other| one.body.cmp(&other.body));
     assert_eq!(bodies(&received), ["acknowledged", "open"]);
-    // The log learns of a group's first delivery at most 200 ms later.
+    // A consumer group's first delivery reaches the log within 200 ms.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    // The handles came through a follower, and are taken by another one when the leader has gone.
+    // The handles came through one follower, and the other accepts them after the leader has died.
     world.kill(leader);
     world.leader(&[one, other]).await;
     assert_eq!(sender.ack("T", &received[0]).await, Code::Ok);
@@ -96,7 +96,7 @@ async fn an_inherited_delivery_keeps_its_invisible_time_and_its_handle() {
     world.kill(leader);
     world.leader(&others).await;
     let (slow, contender) = (world.client(others[0], "slow").await, world.client(others[1], "rival").await);
-    // Most of the minute for which the dead replica had hidden them.
+    // Most of the one-minute invisible time that the dead leader set.
     for _ in 0..2 {
         assert_eq!(slow.heartbeat(ClientType::PushConsumer).await, Code::Ok);
         sleep_secs(15).await;
@@ -120,7 +120,7 @@ async fn every_replica_lists_the_clients_of_all() {
         assert_eq!(client.heartbeat(ClientType::PushConsumer).await, Code::Ok);
         clients.push(client);
     }
-    // A replica tells the group where it serves clients once a second.
+    // Each replica announces its client address to the group once a second.
     sleep_secs(3).await;
     let header = GetConsumerConnectionListRequestHeader { consumer_group: GROUP.into() };
     let list = RemotingCommand::request_with(RequestCode::GetConsumerConnectionList, &header);

@@ -1,4 +1,4 @@
-//! Producers.
+//! gRPC producers: message types, send limits and transactions.
 
 use grpc::messages::*;
 use protocol::header::PullMessageRequestHeader;
@@ -256,7 +256,6 @@ async fn a_delayed_message_comes_in_time_unless_it_is_recalled() {
     stop(broker).await;
 }
 
-/// Sends a half message.
 pub async fn send_half(client: &GrpcTestClient, body: &str) -> SendResultEntry {
     let kind = |system: &mut SystemProperties| system.message_type = MessageType::Transaction as i32;
     client.send(message("Deals", body, kind)).await

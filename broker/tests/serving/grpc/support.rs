@@ -1,4 +1,4 @@
-//! Brokers of a simulation, and clients that speak gRPC.
+//! Simulated brokers and gRPC test clients.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -43,12 +43,12 @@ impl GrpcWorld {
         Network::Memory { network: self.network.clone(), host: address(number) }
     }
 
-    /// Starts a broker on the host of this number.
+    /// Starts a broker on host `number`.
     pub async fn start(&self, number: u8, extra: &[(&str, &str)]) -> Broker {
         Broker::start(self.start_params(number, extra)).await.expect("a broker")
     }
 
-    /// What such a broker is started with.
+    /// The start parameters of a broker on host `number`.
     pub fn start_params(&self, number: u8, extra: &[(&str, &str)]) -> StartParams {
         let ip = address(number).to_string();
         let mut keys = Properties::new();
@@ -109,7 +109,7 @@ impl GrpcWorld {
         }
     }
 
-    /// A host loses power.
+    /// Crashes a host and cuts all its links.
     pub fn kill(&self, number: u8) {
         self.network.crash(address(number));
         for other in (1..=CLIENT).filter(|other| *other != number) {
@@ -117,7 +117,6 @@ impl GrpcWorld {
         }
     }
 
-    /// Sends a request of the remoting protocol.
     pub async fn call_remoting(&self, number: u8, command: RemotingCommand) -> Option<RemotingCommand> {
         let config = remoting::ClientConfig::default();
         let client = RemotingClient::new(config, self.host(CLIENT), Arc::new(NoRequests));
@@ -163,7 +162,7 @@ pub async fn sleep_secs(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-/// A client with short ways to call.
+/// A gRPC client with shorthands for common calls.
 #[derive(Clone)]
 pub struct GrpcTestClient(pub Client);
 
@@ -171,7 +170,7 @@ pub fn code(status: &Option<Status>) -> Code {
     Code::try_from(status.as_ref().expect("a status").code).expect("a known code")
 }
 
-/// A message with an id that follows from its body.
+/// A message whose id is derived from its body.
 pub fn message(topic: &str, body: &str, change: impl FnOnce(&mut SystemProperties)) -> Message {
     let mut system = SystemProperties { message_id: format!("id-{body}"), ..SystemProperties::default() };
     change(&mut system);
@@ -183,7 +182,6 @@ pub fn message(topic: &str, body: &str, change: impl FnOnce(&mut SystemPropertie
     }
 }
 
-/// A message as a consumer got it.
 #[derive(Debug, Clone)]
 pub struct Received {
     pub body: String,
@@ -278,7 +276,6 @@ impl GrpcTestClient {
 }
 
 fn to_received(message: Message) -> Received {
-    // A digest that is wrong makes clients refuse the message.
     assert!(message.encoded_len() > 0);
     let system = message.system_properties.clone().expect("system properties");
     Received {
@@ -295,5 +292,5 @@ pub fn bodies(received: &[Received]) -> Vec<&str> {
     bodies
 }
 
-/// The protocol's type, beside that of the standard library.
+/// Protobuf's `Duration`, renamed so that it does not clash with the standard library's.
 pub use grpc::messages::Duration as Duration_;

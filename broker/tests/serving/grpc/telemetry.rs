@@ -1,4 +1,4 @@
-//! Telemetry: settings, and what the broker asks of clients.
+//! The telemetry stream: settings, and the broker's commands to clients.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::sending::{end_request, send_half};
 use super::support::{GROUP, GrpcTestClient, GrpcWorld, bodies, code, followers};
 use crate::support::stop;
 
-/// A stream on which the client says this, and stays.
+/// Opens a telemetry stream, sends these settings, and keeps the stream open.
 pub async fn open_telemetry(
     client: &GrpcTestClient,
     settings: settings::PubSub,
@@ -42,7 +42,8 @@ async fn next_check(stream: &mut ResponseStream<TelemetryCommand>) -> RecoverOrp
     }
 }
 
-/// That client ignores settings until it has the routes of all its topics, and then waits for them without a deadline.
+/// The Node.js client ignores settings until it has the routes of all its topics, and then waits for settings without a
+/// timeout.
 #[tokio::test(start_paused = true)]
 async fn a_client_for_nodejs_gets_its_settings_repeatedly_for_half_a_minute() {
     let world = GrpcWorld::new();
@@ -109,7 +110,7 @@ async fn settings_come_twice_and_the_tools_know_the_consumer() {
     stop(broker).await;
 }
 
-/// The clients for Go, C# and C++ do not say that they answer a check.
+/// The Go, C# and C++ clients do not mark their replies to a transaction check as such.
 #[tokio::test(start_paused = true)]
 async fn a_slow_sender_at_a_follower_gets_the_check_and_commits_after_its_checker_has_rolled_back() {
     let world = GrpcWorld::new();

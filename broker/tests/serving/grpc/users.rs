@@ -29,7 +29,7 @@ const KEYS: [(&str, &str); 5] = [
     ("defaultTopicMessageType", "MIXED"),
 ];
 
-/// Every response has its status first.
+/// Decodes only the status, which is the first field of every response.
 type StatusOnly = HeartbeatResponse;
 
 /// A client on the same connection, with this id, user and password.

@@ -1,4 +1,4 @@
-//! The log of a broker that keeps its own: messages go to the store, changes of tables to their files.
+//! The log of a classic broker: messages go to the store, and table changes to their files.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Formatter};
@@ -24,7 +24,6 @@ use crate::{
     OperationError, RecoveryKind, Registration,
 };
 
-/// What a local log is made of.
 pub(crate) struct LocalLogParts {
     pub(crate) store: Arc<MessageStore>,
     pub(crate) files: StateFiles,
@@ -53,16 +52,16 @@ pub(crate) struct LocalLog {
     pub(super) slaves_at_start: usize,
     ha_listener: Mutex<Option<net::Listener>>,
     leadership: watch::Sender<Leadership>,
-    /// Appends what network threads have put, at the end of their event loop tick, and answers. No other thread has to be woken
-    /// for it.
+    /// Appends and acknowledges a network thread's puts at the end of its event loop tick, without waking another
+    /// thread.
     append_at_tick_end: DeferredWork,
-    /// Held while noted changes are taken and applied, so that an older note never overtakes a newer one.
+    /// Held while buffered changes are taken and applied, to keep them in order.
     flush_lock: Mutex<()>,
     writer: Mutex<Option<Worker>>,
     /// Space for what retention and a shutdown have to write on a full disk.
     reserve: Arc<DiskReserve>,
     pub(super) directory: Arc<OwnedStore>,
-    /// Whether a master has recorded what the file `origin` said.
+    /// Whether this master has persisted the corrections that the `origin` file called for.
     is_original: bool,
 }
 
@@ -119,19 +118,20 @@ impl LocalLog {
             log.store.retain_for_slaves(0);
         }
         log.recover()?;
-        // No read of the start can wait for a repair, but those of the broker's tasks must.
+        // Enabled after recovery: reads during startup cannot wait for a repair, but later reads must.
         log.store.offer_repair(expects_slaves);
         Ok(Arc::new(log))
     }
 
-    /// Brings the tables into line with the log, durably: after a kill, new messages would hide the reason for the changes.
+    /// Reconciles the tables with the log, durably: after a crash, new messages would hide the need for the
+    /// corrections.
     fn recover(&mut self) -> Result<(), OperationError> {
         let recovery =
             if self.is_leader() { self.directory.facts().origin.into() } else { RecoveryKind::Slave };
         let mut corrections = self.owner.reconcile(&self.store, recovery);
         if recovery == RecoveryKind::Slave {
-            // The tables that a slave copies refer to its master's log. That of lite groups is corrected all the same: it has
-            // positions that this log will grow past, and the next master may have none to replace it.
+            // Copied tables refer to the master's log, so leave them alone. The exception is the lite table: this log
+            // will grow past its positions, and the next master may have no table to replace it.
             let local_tables =
                 self.files.files().filter(|(id, file)| file.sync_code().is_none() || *id == TableId::Lite);
             let local_tables: Vec<_> = local_tables.map(|(table, _)| table).collect();
@@ -145,7 +145,7 @@ impl LocalLog {
             self.owner.bootstrap_changes(ChangeStamp { at_ms: self.runtime.unix_ms(), term: 0 });
         changes.append(&mut corrections);
         match self.files.apply_now(&changes, &self.effects()) {
-            // A broker starts on a full disk too, so that an operator can make room on it.
+            // Start even on a full disk, so that an operator can free space.
             Ok(()) | Err(LogError::File(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -159,7 +159,7 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Makes all copies of the store that exist now differ from it.
+    /// Renews the `origin` file, so that existing copies of the store are recognized as copies.
     fn renew_origin(&self) {
         if self.is_original
             && let Err(error) = self.directory.mark_original()
@@ -172,7 +172,7 @@ impl LocalLog {
         EffectTargets { store: Arc::clone(&self.store), owner: Arc::clone(&self.owner) }
     }
 
-    /// Applies the noted changes. All are tried; the first error is returned.
+    /// Applies the buffered changes. Tries all, and returns the first error.
     fn apply_buffered(&self) -> Result<(), LogError> {
         let _flush_guard = self.flush_lock.lock();
         let mut outcome = Ok(());
@@ -187,15 +187,15 @@ impl LocalLog {
                 Box::new(move |outcome| drop(sender.send(outcome))),
                 &self.effects(),
             );
-            // Noted changes belong to tables whose changes are in force when `propose` returns.
+            // `propose` applies buffered changes synchronously, because their tables need no write-ahead.
             let applied = receiver.try_recv().unwrap_or(Ok(()));
             outcome = outcome.and(applied);
         }
         outcome
     }
 
-    /// Deletes expired segments if an operator has `asked` or the disk is full, and refills the reserve. The store deletes nothing
-    /// behind its last checkpoint, and a new one needs space.
+    /// Deletes expired segments if `is_manual` or the disk is full, and refills the reserve. The store deletes nothing
+    /// after its last checkpoint, and a new checkpoint needs space.
     async fn clean_with_reserve(&self, is_manual: bool) -> Result<usize, OperationError> {
         let (store, reserve) = (Arc::clone(&self.store), Arc::clone(&self.reserve));
         let clean = move || {
@@ -207,14 +207,14 @@ impl LocalLog {
         Ok(self.runtime.run_blocking(clean).await?)
     }
 
-    /// Writes everything to the disk. An error in one part ends no other part; the first one is returned.
+    /// Writes everything to disk. Continues after an error, and returns the first one.
     fn flush(&self) -> Result<(), OperationError> {
         self.writer.lock().take().iter().for_each(Worker::stop);
         let is_released = self.reserve.release_if_disk_full();
         let buffered = self.apply_buffered();
-        // A snapshot of this run may be copied back over the file, which keeps its time of creation then.
+        // A backup of this run may later be copied over `origin`, which would preserve the file's creation time.
         self.renew_origin();
-        // The tables come first: if the broker is killed now, the log has what the store lacks, but no consumer's offset.
+        // Write the tables first: after a kill the store recovers from the log, but consumer offsets cannot.
         let written = self.files.close(&self.effects());
         self.store.request_fast_close();
         let closed = self.store.close();

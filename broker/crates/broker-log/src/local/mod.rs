@@ -1,4 +1,4 @@
-//! A broker that keeps its own log: a single master, a master with slaves, a slave.
+//! The log of a classic broker: a master or a slave.
 
 mod ha;
 mod local_log;

@@ -1,12 +1,13 @@
-//! The tables in RocketMQ's files under `config/`, so that RocketMQ can open the same store directory.
+//! Persists the tables in RocketMQ's files under `config/`, so that RocketMQ can open the same store directory.
 //!
-//! Always true:
+//! Invariants:
 //! - One thread at a time writes.
 //! - A file is replaced whole, and its predecessor kept as `.bak`.
-//! - A change of topics or groups is on the disk before any client sees it: in the file, or in the journal of a large one. Changes that arrive together share one write.
-//! - A change of topics or groups that the disk refuses is not applied, except at the start of the broker.
-//! - A request that meets a disk error fails with [`LogError::Unfinished`]: a write that failed may have reached the disk.
-//! - A file never refers to messages that the disk does not have.
+//! - A change of topics or groups is durable, in the file or its journal, before any client sees it. Concurrent changes
+//!   share one write.
+//! - If that write fails, the change is not applied, except at startup.
+//! - A disk error fails a request with [`LogError::Unfinished`]: a failed write may have reached the disk.
+//! - A file never refers to messages that are not durable.
 
 mod writer;
 
@@ -29,9 +30,10 @@ use crate::state::{
 };
 use crate::{LogError, LogOwner, OnApplied, OperationError};
 
-/// The most changes that wait for the file; further ones are refused.
+/// The most changes that may wait to be written.
 const PENDING_MAX: usize = 20_000;
-/// After so many of its periods the file of a table that is written from time to time gets what its journal has: other programs read it.
+/// A periodic table's journal is merged into its file after this many flush intervals, because other programs read the
+/// file.
 const JOURNAL_INTERVALS_MAX: u32 = 60;
 
 /// The tables of one broker and their files.
@@ -53,14 +55,14 @@ struct StateFilesInner {
     has_deleted: AtomicBool,
 }
 
-/// What the disk has of each table.
+/// The persisted state of each table.
 type SavedTables = BTreeMap<TableId, SavedTable>;
 
 struct SavedTable {
-    /// The number of changes that file and journal hold; `None` while they may hold a change that was not applied.
+    /// The table revision in file and journal; `None` while they may hold an unapplied change.
     revision: Option<u64>,
     journal: Journal,
-    /// How often the file was due since its journal began.
+    /// Flush intervals since the journal was created.
     intervals: u32,
 }
 
@@ -76,13 +78,13 @@ pub(crate) struct SyncedTable {
     pub(crate) id: TableId,
     /// The request that fetches it.
     pub(crate) code: RequestCode,
-    /// Whether a master may lack it.
+    /// Whether a master may not have this table.
     pub(crate) is_optional: bool,
     /// Whether it refers to messages, which the slave must have before it adopts the table.
     pub(crate) depends_on_log: bool,
 }
 
-/// Where changes have their effects outside the tables.
+/// The receivers of the side effects of changes.
 #[derive(Clone)]
 pub(crate) struct EffectTargets {
     pub(crate) store: Arc<MessageStore>,
@@ -98,7 +100,7 @@ impl StateFiles {
         store: Arc<MessageStore>,
     ) -> Result<Self, OperationError> {
         let directory = config.root_dir().join("config");
-        // What the tables have from now on must survive a power cut: see `disk::take_directory`.
+        // Later writes in this directory must survive a power cut: see `disk::take_directory`.
         let created = disk.create_dir_all(&directory).and_then(|()| disk.sync_dir(&directory));
         created.map_err(|source| OperationError::ConfigDirectory {
             path: directory.clone(),
@@ -124,7 +126,7 @@ impl StateFiles {
         Ok(Self { inner: Arc::new(inner), wake: Wake::default() })
     }
 
-    /// Makes changes. `done` is called when they are in force, and in the file where that is required.
+    /// Calls `done` once the changes are applied, and persisted if their table is write-ahead.
     pub(crate) fn propose(&self, changes: &[Change], done: OnApplied, effects: &EffectTargets) {
         if !self.inner.tables.need_write_ahead(changes) {
             return done(self.inner.apply(changes, effects));
@@ -139,8 +141,8 @@ impl StateFiles {
         self.wake.wake();
     }
 
-    /// The same on the calling thread, for a broker that starts. It has to start on a full disk too, so these changes are applied
-    /// even if the disk refuses them.
+    /// Like `propose`, but synchronous, for startup. Applies the changes even if the write fails, because a broker must
+    /// start on a full disk.
     pub(crate) fn apply_now(&self, changes: &[Change], effects: &EffectTargets) -> Result<(), LogError> {
         let mut saved = self.inner.saved.lock();
         let written = self.inner.write_ahead(&[changes], &mut saved);
@@ -214,8 +216,8 @@ impl StateFiles {
         runtime.spawn("state-files", &self.wake, writer)
     }
 
-    /// Applies the waiting changes and writes all files. Called when the broker stops, after its writer has stopped. A file that
-    /// cannot be written keeps no other one from being written; the first error is returned.
+    /// Applies the pending changes and writes all files, at shutdown after the writer has stopped. Continues after an
+    /// error, and returns the first one.
     pub(crate) fn close(&self, effects: &EffectTargets) -> Result<(), LogError> {
         self.inner.apply_pending(effects);
         let mut saved = self.inner.saved.lock();
@@ -228,7 +230,7 @@ impl StateFiles {
     }
 }
 
-/// Reads a table's file. Returns which text the table has from it.
+/// Loads a table's file. Returns the fingerprint of the loaded contents, for the journal.
 fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<Option<JournalBase>, OperationError> {
     let is_empty = |path: &Path| {
         disk::read_file(disk, path).is_ok_and(|text| text.is_none_or(|text| text.trim_ascii().is_empty()))
@@ -239,7 +241,7 @@ fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<Option<Jou
         StateError::Malformed { reason, .. } => drop(parse_error.set(reason)),
         other => drop(parse_error.set(other.to_string())),
     };
-    // An empty file may be more than an empty table: a power cut leaves such files where another program wrote them.
+    // An empty file need not mean an empty table: a power cut can leave one if another program wrote it.
     let read = |raw: &[u8]| {
         // Editors on Windows put a byte order mark before what they save.
         let text = raw.strip_prefix(b"\xef\xbb\xbf").unwrap_or(raw);
@@ -276,7 +278,7 @@ impl StateFilesInner {
         delete_queues(&effects.store, &deleted_topics)
     }
 
-    /// The same, except that the topics whose queues have to be deleted are added to `doomed`.
+    /// Like `apply`, but collects deleted topics in `deleted_topics` instead of deleting their queues.
     fn apply_keeping_queues(
         &self,
         changes: &[Change],
@@ -284,7 +286,7 @@ impl StateFilesInner {
         deleted_topics: &mut Vec<String>,
     ) -> Result<(), LogError> {
         for effect in critical("a change of the tables", || self.tables.apply(changes))? {
-            // Each new topic comes with a deletion of its offsets, which as a rule finds none.
+            // `OffsetsDeleted` does not count: every topic creation has it, usually as a no-op.
             if matches!(effect, Effect::QueuesDeleted { .. } | Effect::GroupDeleted { .. }) {
                 self.has_deleted.store(true, Relaxed);
             }
@@ -313,7 +315,7 @@ impl StateFilesInner {
         outcomes
     }
 
-    /// Makes all waiting changes; a file that several of them change is written once.
+    /// Persists and applies all pending changes, with one write-ahead per file.
     fn apply_pending(&self, effects: &EffectTargets) {
         let pending = std::mem::take(&mut *self.pending.lock());
         if pending.is_empty() {
@@ -347,7 +349,8 @@ impl StateFilesInner {
         }
     }
 
-    /// Removes changes from the disk that will not be applied. If that fails, the table's next change or period repeats it.
+    /// Rewrites the files without changes that will not be applied. On failure, the table's next change or flush
+    /// retries.
     fn undo_writes(&self, changes: &[&[Change]], saved: &mut SavedTables) {
         for (id, file) in
             self.tables.files().filter(|(_, file)| file.persistence() == Persistence::WriteAhead)
@@ -376,7 +379,7 @@ impl StateFilesInner {
         written
     }
 
-    /// The changes that were written ahead are now in force: disk and table agree again.
+    /// Records that the written-ahead changes are applied, so that disk and table agree again.
     fn mark_applied(&self, written: &WriteAheadResult, saved: &mut SavedTables) {
         for (id, file) in self.tables.files().filter(|(id, _)| written.files.contains(id)) {
             saved_table(saved, id).revision = Some(file.revision());
@@ -387,8 +390,8 @@ impl StateFilesInner {
     fn write(&self, id: TableId, file: &dyn TableFile, saved: &mut SavedTables) -> Result<(), LogError> {
         let saved = saved_table(saved, id);
         saved.journal.close();
-        // The order matters. Changes made after the count are written again next time, and the messages that the text refers to
-        // reach the disk before it.
+        // Read the revision first, so that later changes are saved next time. Flush the log before writing a table that
+        // refers to it.
         let (changes, text) = (file.revision(), file.text());
         if file.persistence() == Persistence::Periodic {
             self.store.flush()?;
@@ -416,7 +419,7 @@ impl StateFilesInner {
         Ok(())
     }
 
-    /// Puts on the disk what has changed in the table with this file. Called once in each of its periods.
+    /// Persists the changes of the table with this file name. Called once per flush interval.
     fn save(&self, name: &str) -> Result<(), LogError> {
         let mut saved = self.saved.lock();
         let Some((id, file)) = self.tables.files().find(|(_, file)| file.name() == name) else {
@@ -447,7 +450,7 @@ impl StateFilesInner {
 }
 
 impl SavedTable {
-    /// Puts changes on the disk that are not applied yet. Returns false when they have no effect.
+    /// Persists changes before they are applied. Returns false if they have no effect.
     fn write_ahead(&mut self, file: &dyn TableFile, changes: &[&[u8]]) -> Result<bool, LogError> {
         if changes.is_empty() {
             return Ok(false);
@@ -479,7 +482,7 @@ fn delete_queues(store: &MessageStore, topics: &[String]) -> Result<(), LogError
     Ok(store.delete_topics(&topics.iter().map(String::as_str).collect::<Vec<_>>())?)
 }
 
-/// The files that hold changes which are not in force yet, and the first failure.
+/// The files that hold unapplied changes, and the first failure.
 struct WriteAheadResult {
     files: Vec<TableId>,
     outcome: Result<(), LogError>,

@@ -1,4 +1,4 @@
-//! What the files of the tables promise.
+//! Durability tests of the table files.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::{BrokerLog, OperationError, StoreKind};
 
 const ROOT: &str = "/store";
 
-/// An owner that does nothing, except that it has noted these changes.
+/// A no-op owner with these buffered changes.
 #[derive(Default)]
 struct TestOwner(parking_lot::Mutex<Vec<Change>>);
 
@@ -208,7 +208,8 @@ fn startup_changes_on_a_full_disk_are_applied_and_written_once_there_is_space() 
     assert!(open(&disk).topics.get("T").is_some());
 }
 
-/// With ASYNC_FLUSH the disk may have the file and not the log: delayed messages that the file calls delivered would never arrive.
+/// With ASYNC_FLUSH the file could be durable before the log. Delayed messages that it records as delivered would then
+/// be lost.
 #[test]
 fn a_power_cut_loses_no_message_that_a_file_records_as_delivered_or_consumed() {
     let changes =
@@ -242,7 +243,7 @@ fn a_file_that_cannot_be_written_at_the_stop_keeps_no_other_from_being_written()
         let disk = Arc::new(MemDisk::new());
         let fixture = open(&disk);
         propose(&fixture, &[offset("T", 5)]).unwrap();
-        // A directory stands where the new text has to go.
+        // A directory blocks the temporary file.
         let blocking_path = Path::new(ROOT).join("config").join(format!("{blocked}.tmp"));
         disk.create_dir_all(&blocking_path).unwrap();
         assert!(matches!(fixture.files.close(&fixture.effects), Err(LogError::File(_))), "{blocked}");
@@ -256,7 +257,7 @@ fn a_stop_closes_the_store_and_writes_the_files_after_an_error() {
     let (disk, log_disk) = (Arc::new(MemDisk::new()), MemDisk::new());
     let Fixture { files, effects, .. } = open_with_log_disk(&disk, &log_disk);
     files.apply_now(&[offset("T", 5)], &effects).unwrap();
-    // Consumers reported an offset that no table takes.
+    // A buffered change that no table accepts.
     let invalid = Change { table: TableId::Users, bytes: Vec::new() };
     let config = Config::default();
     let directory = StoreDir::lock(&(disk.clone() as _), StoreConfig::new(ROOT)).unwrap();
@@ -282,7 +283,7 @@ fn a_stop_closes_the_store_and_writes_the_files_after_an_error() {
     assert_eq!(open(&disk).offsets.get("T"), Some(5));
 }
 
-/// A power cut leaves such a file where another program wrote it.
+/// A power cut can leave such a file if another program wrote it.
 #[test]
 fn the_only_intact_copy_of_a_table_stays_until_the_next_one_is_complete() {
     for corrupt in [&b""[..], b"{\"subscriptionGroupTable\":{"] {
@@ -327,7 +328,7 @@ fn a_torn_file_falls_back_to_its_backup_and_without_one_is_an_error() {
 const TOPICS: &str = "/store/config/topics.json";
 const JOURNAL: &str = "/store/config/topics.json.changes";
 
-/// Tables whose topics are too many to be written for each change.
+/// Opens a topic table large enough to use a journal.
 fn open_large(disk: &Arc<MemDisk>) -> Fixture {
     let fixture = open(disk);
     propose(&fixture, &[topic(&"long".repeat(20_000))]).unwrap();
@@ -423,7 +424,7 @@ fn a_change_that_brings_the_old_text_back_is_not_undone_by_the_old_journal() {
 const OFFSETS: &str = "/store/config/consumerOffset.json";
 const OFFSETS_JOURNAL: &str = "/store/config/consumerOffset.json.changes";
 
-/// Tables whose offsets are too many to be written each time that their file is due.
+/// Opens an offset table large enough to use a journal.
 fn open_with_many_offsets(disk: &Arc<MemDisk>) -> Fixture {
     let fixture = open(disk);
     commit_and_save(&fixture, &"long".repeat(20_000), 1).unwrap();

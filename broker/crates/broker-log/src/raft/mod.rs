@@ -1,7 +1,7 @@
-//! The log of a replica of a Raft group: the commit log is the Raft log.
+//! The log of a Raft replica: the commit log is the Raft log.
 //!
-//! A message or a change of tables is proposed to the log, committed by a majority, applied on every replica in the same order,
-//! and answered by the leader. `raft-log` does the first three; this folder defines what a message is in that log.
+//! A message or a table change is proposed, committed by a quorum, applied on every replica in the same order, and
+//! acknowledged by the leader. `raft-log` does the first three steps; this module defines what the entries mean.
 
 mod appending;
 mod applying;
@@ -72,18 +72,18 @@ const _: () = {
     assert!(message::FILLER_BYTES_MIN == raft_log::FILLER_BYTES);
 };
 
-/// A replica and its parts. `start/startup.rs` creates them, and `start/tasks.rs` lists the tasks that work on them.
+/// A replica of a Raft group. `start/startup.rs` creates it, and `start/tasks.rs` lists its tasks.
 ///
-/// Always true: what the tasks of a folder write is in that folder's own type, whose fields the other folders cannot reach.
+/// Invariant: each submodule keeps its mutable state in its own type, whose fields the other submodules cannot reach.
 pub struct RaftReplica {
-    // What the replica was started with. Every folder may use it.
+    // Startup parameters, shared by all submodules.
     group_name: String,
     /// This replica's Raft node: the number in its `dLegerSelfId`.
     node_id: u64,
     peers: Vec<RaftPeer>,
     config: Arc<LiveConfig>,
     identity: Identity,
-    /// The address for its clients. It begins as that of the identity, and follows a host name in `brokerIP1`.
+    /// The client address. Initially that of `identity`; follows DNS changes of a host name in `brokerIP1`.
     address: RwLock<SocketAddr>,
     runtime: Runtime,
     network: net::Network,
@@ -97,12 +97,12 @@ pub struct RaftReplica {
     /// Space for what retention and a shutdown have to write on a full disk.
     reserve: Arc<DiskReserve>,
 
-    // Replicated tables, which a folder changes by a proposal.
+    // Replicated tables, changed only by proposals.
     addresses: Arc<ReplicaAddresses>,
     version: Arc<VersionTable>,
     log_start: Arc<LogStart>,
 
-    // The state of each folder.
+    // The state of each submodule.
     append_state: AppendState,
     applier: Arc<Applier>,
     clock: Arc<GroupClock>,
@@ -129,7 +129,7 @@ impl RaftReplica {
         *self.address.read()
     }
 
-    /// Changes that address. The group learns of it with the next announcement.
+    /// Changes the client address. The group learns of it with the next announcement.
     pub fn set_address(&self, address: SocketAddr) {
         *self.address.write() = address;
     }
@@ -145,16 +145,16 @@ impl RaftReplica {
         if start < self.segments.end() { start..applied.max(start) } else { applied..applied }
     }
 
-    /// How many bytes at the start of the group's log this replica lacks. With any, it is incomplete.
+    /// How many bytes at the start of the group's log this replica is missing. If any, it is called incomplete.
     pub fn missing_bytes(&self) -> u64 {
         let start = self.log_start.needed_from();
         if planted(Bug::IncompleteServes) { 0 } else { self.retained().start.saturating_sub(start) }
     }
 
-    /// The follower that this leader needs for a majority, if its disk has no room for an append of this kind.
+    /// The follower that this leader needs for a quorum, if that follower has no free space for this class of append.
     pub fn follower_without_space(&self, admission: AdmissionClass) -> Option<u64> {
         let limit = self.retention.space_limit()?;
-        // The status also has the entries that are not committed, but it lags under load.
+        // The status includes uncommitted entries, but lags under load.
         let end = self.log.status().borrow().last_position.max(self.log.applied().1);
         (end + admission.reserved_bytes(self.segments.segment_bytes()) > limit.writable_until)
             .then_some(limit.node)
@@ -177,7 +177,7 @@ impl RaftReplica {
         self.config.get().raft.preferred().into_iter().filter_map(parse_node_id).collect()
     }
 
-    /// The peers of the configuration by number.
+    /// The configured peers by node id.
     fn peer_addresses(&self) -> BTreeMap<u64, String> {
         let address = |peer: &RaftPeer| Some((parse_node_id(&peer.id)?, peer.address.clone()));
         self.peers.iter().filter_map(address).collect()

@@ -1,11 +1,11 @@
-//! What the configuration says of a replica and its group.
+//! Reads and checks a replica's configuration.
 
 use config::{Config, RaftKeys, RaftPeer, parse_node_id};
 use store_dir::ReplicaIdentity;
 
 use crate::{OperationError, ReplicaError};
 
-/// The members that the configuration names, among them this replica, and its number.
+/// The configured members, this replica among them, and its node id.
 pub(super) fn configured_members(keys: &RaftKeys) -> Result<(Vec<RaftPeer>, RaftPeer, u64), OperationError> {
     let peers = keys
         .peer_list()

@@ -1,4 +1,4 @@
-//! The replica as the broker's log.
+//! Implements `BrokerLog` for a Raft replica.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::{
 
 /// How long a stop waits for the log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A log that is stalled for longer may have lost the lead without knowing it: the others have elected another leader by then.
+/// A log that has stalled this long may have lost leadership unawares: the others have held an election by then.
 const STALLED_MIN: Duration = Duration::from_millis(400);
 
 /// A request that waits for a change of tables.
@@ -44,7 +44,7 @@ impl Ticket for ChangeTicket {
 impl From<ProposeError> for LogError {
     fn from(error: ProposeError) -> Self {
         match error {
-            // The caller gets the leader's address from the leadership, which knows the one for clients.
+            // The caller takes the leader's client address from `Leadership`.
             ProposeError::NotLeader { .. } => Self::NotLeader { leader: None },
             ProposeError::Busy => Self::Busy,
             ProposeError::Expired => Self::Overloaded,
@@ -59,7 +59,7 @@ impl From<ProposeError> for LogError {
 }
 
 impl RaftReplica {
-    /// Whether the messages and tables here may be shown, as far as they reach. A replica that may differ from its group shows none.
+    /// Whether local messages and tables may be served, even if stale. False if they may differ from the group's.
     pub fn is_readable(&self) -> bool {
         self.missing_bytes() == 0 && self.applier.integrity.is_readable() && !self.log.is_retired()
     }
@@ -79,7 +79,7 @@ impl RaftReplica {
         }
     }
 
-    /// Whether this replica has led since its start, and knows of no entry of a later leader that it lacks.
+    /// Whether this replica has led since startup, and knows of no later leader's entry that it is missing.
     fn was_last_leader(&self) -> bool {
         self.name_state.has_led() && self.log.leader_last() <= self.log.applied().0
     }
@@ -89,7 +89,7 @@ impl RaftReplica {
         self.log.may_read_stale()
     }
 
-    /// Whether the leader of this term was replaced because it went silent, and did not hand over.
+    /// Whether the leader of this term was replaced for being unresponsive, not by a transfer.
     pub fn leader_was_unresponsive(&self, term: u64) -> bool {
         self.log.leader_was_unresponsive(term)
     }
@@ -101,7 +101,8 @@ impl RaftReplica {
         self.addresses.matching(|node| members.contains(&node))
     }
 
-    /// The same with the standbys, to which a balancer may still send clients after a move.
+    /// The other replicas' client addresses, including standbys, to which a load balancer may still send clients after
+    /// a move.
     pub fn peer_and_standby_addresses(&self) -> Vec<String> {
         let members = self.member_ids(|member| member.node != self.node_id);
         self.addresses.matching(|node| members.contains(&node))
@@ -112,19 +113,19 @@ impl RaftReplica {
         self.log.status().borrow().is_standby(self.node_id)
     }
 
-    /// The same, but only while this replica's log is stalled and cannot say who leads.
+    /// Like [`Self::peer_client_addresses`], but empty unless the local log is stalled and cannot tell who leads.
     pub fn peer_addresses_if_stalled(&self) -> Vec<String> {
-        // A leader whose syncs hang hands over, and its log is stalled by the vote for the next one.
+        // A leader with hanging syncs transfers leadership, and then stalls on persisting its vote.
         let stalled_for = self.stalled_for().max(self.log.sync_pace().slow_streak);
         if stalled_for < STALLED_MIN { Vec::new() } else { self.peer_client_addresses() }
     }
 
-    /// How long the log has been stalled. That of a retired replica has stopped on purpose.
+    /// How long the log has been stalled. Zero for a retired replica, whose log has stopped on purpose.
     pub(super) fn stalled_for(&self) -> Duration {
         if self.is_retired() { Duration::ZERO } else { self.log.stalled_for() }
     }
 
-    /// Notes what another replica said meanwhile: it leads, in this term.
+    /// Records that the replica at this address claims to lead in this term.
     pub fn record_newer_leader(&self, term: u64, address: &str) {
         if term > self.log.status().borrow().term {
             self.succession.record_newer_leader(term, address);
@@ -185,7 +186,7 @@ impl BrokerLog for RaftReplica {
     }
 
     fn propose(&self, changes: &[Change], done: OnApplied) {
-        // One entry that a member cannot read would end that member at every start.
+        // An entry that a member cannot read would crash that member at every start.
         let is_upgrade = changes.iter().any(|change| change.table == TableId::GroupVersion);
         let needed = changes.iter().map(|change| change.table.since()).max().filter(|_| !is_upgrade);
         if let Err(error) =
@@ -197,7 +198,8 @@ impl BrokerLog for RaftReplica {
         self.append_state.submit_queued();
     }
 
-    /// Proposes a change, which may be empty. For why this is no read index see docs/design/replication.md#reads-at-the-leader.
+    /// Proposes a possibly empty change. For why this is not a ReadIndex, see
+    /// docs/design/replication.md#reads-at-the-leader.
     fn fence(&self, done: OnApplied) {
         if planted(Bug::UncheckedRead) {
             return done(Ok(()));
@@ -247,8 +249,8 @@ impl BrokerLog for RaftReplica {
         }
     }
 
-    /// The leader has id 0. A follower has an id of its own, as in DLedger: its number + 1. Id and term are read at the same time,
-    /// or a deposed leader could register with a new term.
+    /// The leader has id 0, and a follower its node id + 1, as in DLedger. Id and term are read together, or a deposed
+    /// leader could register with a new term.
     fn registration(&self) -> Registration {
         let follower_id = i64::try_from(self.node_id).unwrap_or(i64::MAX - 1) + 1;
         let (broker_id, term) = match self.leader_state.current() {
@@ -278,12 +280,13 @@ impl BrokerLog for RaftReplica {
         Box::pin(async {
             self.store.request_fast_close();
             let mut is_released = self.reserve.release_if_disk_full();
-            // This replica may have been elected after the transfer of its planned stop, or that stop was hurried.
+            // This replica may have been re-elected since its pre-stop transfer, or a hurried stop skipped that.
             if !self.transfer_before_stop().await {
                 tracing::warn!("shutting down without a leadership transfer");
             }
             self.drain_before_stop().await;
-            // The disk can fill up during the hand-over, for example when another broker on it has stopped and refills its reserve.
+            // The disk can fill up during the transfer, for example when another broker on it stops and refills its
+            // reserve.
             let stopped =
                 self.log.stop_with(STOP_TIMEOUT, || is_released |= self.reserve.release_if_disk_full()).await;
             // Not earlier: the store writes its last checkpoint only if no entry was applied after this save.

@@ -12,7 +12,7 @@ use crate::GroupVersion;
 
 /// The version of this format. A reader refuses every other one, because it could not apply it.
 const FORMAT_VERSION: u8 = 1;
-/// Encoded changes can follow others without these first bytes.
+/// The version prefix, which is dropped when encoded changes are concatenated.
 pub(crate) const VERSION_BYTES: usize = size_of_val(&FORMAT_VERSION);
 const HEADER_BYTES: usize = 1 + 4;
 
@@ -43,7 +43,7 @@ pub enum StateError {
     /// Another release wrote them.
     #[error("this state has format version {found}, this release reads {FORMAT_VERSION}")]
     Version {
-        /// Their version.
+        /// The format version found.
         found: u8,
     },
     /// They end too early.
@@ -81,7 +81,7 @@ pub(crate) fn encode_changes(changes: &[Change]) -> Vec<u8> {
     out
 }
 
-/// The same, appended to `out`.
+/// Like `encode_changes`, but appends to `out`.
 pub(super) fn put_changes(out: &mut Vec<u8>, changes: &[Change]) {
     out.reserve_exact(1 + changes.iter().map(Change::encoded_bytes).sum::<usize>());
     out.push(FORMAT_VERSION);

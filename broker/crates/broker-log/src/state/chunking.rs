@@ -2,8 +2,8 @@
 
 use super::change::Change;
 
-/// The largest size of a change, unless a single item is larger. Applying it takes the thread that elections need a few
-/// milliseconds, and it is far below the log's limit (5 MiB).
+/// The largest change, unless a single item is larger. Applying one blocks the Raft thread for a few milliseconds, and
+/// it is far below the log's limit (5 MiB).
 pub(crate) const CHANGE_BYTES_MAX: usize = 256 << 10;
 
 /// Makes changes of these items, in their order, each of at most 256 KiB. `bytes_of` returns the approximate size of an

@@ -1,7 +1,7 @@
 //! Digests of tables and queues, which replicas compare.
 //!
-//! A digest is a sum of its parts, so that the order of the parts does not matter and one of them can be replaced without reading the
-//! others. It finds accidents, not forgeries.
+//! A digest is a sum of its parts, so their order does not matter, and one can be replaced without reading the others.
+//! It is not cryptographic.
 
 use std::iter::Sum;
 use std::ops::{Add, Sub};
@@ -10,7 +10,7 @@ use crc_fast::CrcAlgorithm::Crc64Nvme;
 use runtime::mix;
 use serde::{Deserialize, Serialize};
 
-/// The digest of some state. That of nothing is the default.
+/// The digest of some state. The default is the digest of empty state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     /// Differs if the state does.

@@ -1,14 +1,15 @@
-//! The changes of large tables since their file was written, in a second file: `topics.json.changes`, `raftState.changes`.
+//! An append-only journal of a large table's changes since its file was written: `topics.json.changes`,
+//! `raftState.changes` (docs/design/replication.md#saving-the-tables).
 //!
-//! A new topic is on the disk before any client sees it, and writing 10,000 topics for each new one would take most of an hour. A million
-//! offsets are saved every few seconds, although few of them have changed. So changes are appended here (docs/design/replication.md#saving-the-tables).
+//! Without it, creating 10,000 topics would take most of an hour, because each rewrites the file. A million offsets
+//! would be rewritten every few seconds, although few have changed.
 //!
 //! ```text
 //! magic, u32 checksum of the table's file, then for each change: u32 length, u32 checksum of length and change, the change
 //! ```
 //!
-//! Always true: a journal counts only beside the text whose checksum it names. Nothing is appended behind a write that failed, or to
-//! the journal of an earlier process.
+//! Invariant: a journal is valid only for the file contents whose checksum it names. Nothing is appended after a failed
+//! write, or to the journal of an earlier process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,15 +33,15 @@ pub(crate) struct Journal {
 
 #[derive(Debug)]
 enum JournalState {
-    /// There is no journal. One can begin if the table's file is large, and has this text.
+    /// No journal exists. One can be started if the table's file is large, and has this base.
     Absent(Option<JournalBase>),
     /// The journal has `end` bytes.
     Open { file: Arc<dyn DiskFile>, base: JournalBase, end: u64 },
-    /// There may be a journal, which takes no more changes.
+    /// A journal may exist, but accepts no more changes.
     Closed,
 }
 
-/// What a journal has to know of the text in the table's file.
+/// The fingerprint of the table's file that a journal continues.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JournalBase {
     checksum: u32,
@@ -54,7 +55,8 @@ impl JournalBase {
 }
 
 impl Journal {
-    /// The journal of the table in this file. It takes changes once the table was read or written, if that has `large_bytes` or more.
+    /// The journal of the table in this file. It accepts changes once the table was read or written with at least
+    /// `large_bytes`.
     pub(crate) fn new(disk: Arc<dyn Disk>, table: &Path, large_bytes: u64) -> Self {
         let path = table.with_added_extension("changes");
         Self { disk, table: table.to_owned(), path, large_bytes, state: JournalState::Closed }
@@ -86,7 +88,8 @@ impl Journal {
         matches!(self.state, JournalState::Absent(Some(_)) | JournalState::Open { .. })
     }
 
-    /// How many bytes it takes until it is as large as the table's file. Writing that file again then costs no more than the changes did.
+    /// How many more bytes make the journal as large as the table's file. Rewriting that file then costs no more than
+    /// the changes did.
     pub(crate) fn remaining_capacity(&self) -> usize {
         let bytes = match self.state {
             JournalState::Absent(Some(base)) => base.bytes,
@@ -96,12 +99,12 @@ impl Journal {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// Takes no more changes until the table's file is replaced. For a caller that has left changes out.
+    /// Accepts no more changes until the table's file is replaced. For a caller that has skipped changes.
     pub(crate) fn close(&mut self) {
         self.state = if self.exists() { JournalState::Closed } else { JournalState::Absent(None) };
     }
 
-    /// Whether the table's file may lack changes that the journal has.
+    /// Whether a journal may exist, with changes that the table's file is missing.
     pub(crate) fn exists(&self) -> bool {
         !matches!(self.state, JournalState::Absent(_))
     }
@@ -160,7 +163,7 @@ fn header(checksum: u32) -> Vec<u8> {
     [&MAGIC[..], &checksum.to_be_bytes()].concat()
 }
 
-/// It covers the length, so that zeros are no change.
+/// Covers the length too, so that zeros do not parse as a change.
 fn checksum(length: [u8; 4], change: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length);

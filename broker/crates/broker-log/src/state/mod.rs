@@ -1,8 +1,8 @@
-//! The broker's state besides messages, as tables by subject.
+//! The broker's metadata: all state besides messages, as tables.
 //!
-//! Always true: only its `apply` changes a table, and changes contain their time. So the same changes in the same
-//! order lead to the same tables on every replica. The log orders and stores the changes. This folder does not depend on their
-//! meaning: a table has a number in [`TableId`], and a change is bytes.
+//! Invariant: a table changes only through its `apply`, and changes carry their own time. So the same changes in the
+//! same order give the same tables on every replica. The log orders and stores the changes. This module is independent
+//! of their meaning: a table is a number in [`TableId`], and a change is bytes.
 
 mod change;
 mod chunking;

@@ -1,8 +1,8 @@
-//! The tables of a replica, with copies of the large ones, from which snapshots are encoded.
+//! A replica's tables, with shadow copies of the large ones, from which snapshots are encoded.
 //!
-//! Encoding a million offsets takes seconds, and elections need the thread that applies changes. So each large table has a copy
-//! that applies the same changes in the same order whenever a snapshot needs its bytes: then the copy is locked, and the table is
-//! not. Always true: frozen tables have the bytes that the tables themselves had when they were frozen.
+//! Encoding a million offsets takes seconds, and must not block the apply thread, which also runs elections. So each
+//! large table has a shadow copy that lazily replays the same changes, and a snapshot locks only the copy. Invariant:
+//! frozen tables encode to the bytes that the live tables had when frozen.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,13 +29,13 @@ pub(crate) enum SaveExtent {
     Changes,
 }
 
-/// All tables of a replica, and the copies.
+/// All tables of a replica, and their shadow copies.
 #[derive(Debug)]
 pub(crate) struct ShadowedTables {
     tables: Arc<Tables>,
     /// The tables that are always small, and have no copy.
     small: Tables,
-    /// The large tables that freeze themselves, and have no copy either.
+    /// The large tables that implement [`Table::freeze`], and need no copy.
     self_freezing: Tables,
     copies: Arc<ShadowCopies>,
 }
@@ -44,21 +44,21 @@ pub(crate) struct ShadowedTables {
 struct ShadowCopies {
     /// Locked while the copies catch up or are encoded, and never by the thread that applies changes.
     tables: Mutex<ShadowState>,
-    /// The steps that the copies still have to do.
+    /// The operations that the copies have yet to replay.
     backlog: Mutex<VecDeque<ShadowOp>>,
 }
 
 #[derive(Debug)]
 struct ShadowState {
     tables: Tables,
-    /// The tables that have not changed since they were encoded last. Their bytes are kept from the second time on: a table that
-    /// changes all the time would only take twice its memory.
+    /// The tables unchanged since they were last encoded. Their bytes are cached from the second time on, so that a
+    /// busy table does not double its memory.
     unchanged: BTreeMap<TableId, Option<Vec<u8>>>,
     /// The digests of the tables that have not changed since theirs was taken.
     digests: BTreeMap<TableId, Digest>,
-    /// The changes since the last save. Absent unless they lead from there to the present copies.
+    /// The changes since the last save; `None` unless they are complete.
     unsaved: Option<UnsavedChanges>,
-    /// The tables that freeze themselves: only their changes are kept here.
+    /// Identifies the self-freezing tables, whose changes also go into `unsaved`.
     self_freezing: Tables,
 }
 
@@ -83,14 +83,14 @@ fn bytes_of(changes: &[Change]) -> usize {
 enum ShadowOp {
     Apply(Vec<Change>),
     Restore(Vec<Change>),
-    /// Encodes the copies at this point, unless the snapshot that needs it was dropped. A save takes the changes instead, if they have
-    /// fewer bytes than its `room`.
+    /// Encodes the copies at this point, unless `target` was dropped. A save takes only the changes, if they are
+    /// smaller than `capacity`.
     Encode {
         target: Weak<EncodedSlot>,
         capacity: Option<usize>,
         frozen: Vec<(TableId, FrozenTable)>,
     },
-    /// Takes the digests of the copies at this point, unless they are no longer wanted.
+    /// Takes the digests of the copies at this point, unless the slot was dropped.
     Digest(Weak<DigestSlot>),
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct FrozenDigest {
 }
 
 impl FrozenDigest {
-    /// The digests by the tables' numbers, without those of nothing. May take long.
+    /// The non-empty digests by table number. May be slow.
     pub(crate) fn get(&self) -> Result<BTreeMap<u8, Digest>, StateError> {
         if self.large.get().is_none() {
             self.copies.replay_until(|| self.large.get().is_some())?;
@@ -171,8 +171,7 @@ impl ShadowedTables {
         }
     }
 
-    /// Applies changes, in their order. One that its table cannot read does not keep the others from being applied; the error is the
-    /// first of these.
+    /// Applies changes in order. Skips unreadable ones, and returns the first error.
     pub(crate) fn apply_readable(&self, mut changes: Vec<Change>) -> (Vec<Effect>, Option<StateError>) {
         let (mut effects, mut failed) = (Vec::new(), None);
         changes.retain(|change| {
@@ -183,7 +182,7 @@ impl ShadowedTables {
         (effects, failed)
     }
 
-    /// The same for changes that have to be readable.
+    /// Like `apply_readable`, but an unreadable change is an error.
     pub(crate) fn apply(&self, changes: Vec<Change>) -> Result<Vec<Effect>, StateError> {
         let (effects, failed) = self.apply_readable(changes);
         failed.map_or(Ok(effects), Err)
@@ -215,7 +214,7 @@ impl ShadowedTables {
             if small.len() < usize::from(count) {
                 return Err(torn);
             }
-            // The store has had the effects.
+            // Drop the effects: the store has already seen them.
             self.apply(small.split_off(count.into()))?;
         }
         let (small, shadow): (Vec<_>, Vec<_>) =
@@ -234,7 +233,8 @@ impl ShadowedTables {
         self.freeze_with(None)
     }
 
-    /// The same for a save. It gets only the changes since the last call, if they are known and fit into `room` bytes.
+    /// Like `freeze`, for a save. Yields only the changes since the last call, if they are known and fit into
+    /// `capacity` bytes.
     pub(crate) fn freeze_to_save(&self, capacity: usize) -> FrozenTables {
         self.freeze_with(Some(capacity))
     }
@@ -267,7 +267,7 @@ impl ShadowedTables {
         self.copies.replay_until(|| false)
     }
 
-    /// Notes these changes again: the log refused them, or their outcome is unknown.
+    /// Buffers these changes again: the log refused them, or their outcome is unknown.
     pub(crate) fn rebuffer(&self, changes: &[Change]) {
         for Change { table, bytes } in changes {
             if let Ok(table) = self.tables.get(*table) {
@@ -276,14 +276,14 @@ impl ShadowedTables {
         }
     }
 
-    /// Changes the tables of this replica alone: a fault that only a test injects.
+    /// Fault injection for tests: changes the tables of this replica alone.
     pub(crate) fn apply_unreplicated(&self, changes: &[Change]) -> Result<(), StateError> {
         self.tables.apply(changes).map(drop)
     }
 }
 
 impl ShadowCopies {
-    /// Repeats the steps of the tables in their order, until `is_enough` returns true.
+    /// Replays the backlog in order, until `is_done` returns true.
     fn replay_until(&self, is_done: impl Fn() -> bool) -> Result<(), StateError> {
         let ShadowState { tables, unchanged, digests, unsaved, self_freezing } = &mut *self.tables.lock();
         while !is_done() {
@@ -354,8 +354,8 @@ fn encode(table: &dyn Table, unchanged: &mut BTreeMap<TableId, Option<Vec<u8>>>)
 }
 
 impl FrozenTables {
-    /// Appends the tables to `out`. May take long. Whole ones have the form of [`Tables::snapshot`]. Otherwise one byte counts the small
-    /// tables, and a list has those and then the changes.
+    /// Appends the tables to `out`. May be slow. A full save has the form of [`Tables::snapshot`]. Otherwise: one byte
+    /// for the number of small tables, then a list of those tables followed by the changes.
     pub(crate) fn encode_to(self, out: &mut Vec<u8>) -> Result<SaveExtent, StateError> {
         self.copies.replay_until(|| self.large.lock().is_some())?;
         let large = self.large.lock().take();

@@ -11,12 +11,12 @@ use super::change::{Change, StateError};
 use super::digest::Digest;
 use super::table_id::TableId;
 
-/// Makes the snapshot of a table as it was earlier.
+/// Encodes the snapshot of a table as of the moment it was frozen.
 pub type FrozenTable = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// One table of the broker's state.
 pub trait Table: Send + Sync + Debug {
-    /// Its number.
+    /// The table's number.
     fn id(&self) -> TableId;
 
     /// Applies one change; returns its effects outside the tables.
@@ -36,27 +36,27 @@ pub trait Table: Send + Sync + Debug {
     /// Replaces the whole table by a snapshot.
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError>;
 
-    /// What replicas compare: the same after the same entries. A table that is large and always changing keeps it up to date instead
-    /// of encoding itself.
+    /// The digest that replicas compare: equal after the same entries. A large, busy table maintains it incrementally
+    /// instead of encoding itself.
     fn digest(&self) -> Digest {
         Digest::from_bytes(&self.snapshot())
     }
 
-    /// An empty table of the same kind, for a table that may become large. It changes only through `apply` and `restore`, and then
-    /// has the same bytes as this one. A replica encodes the copy for snapshots while this table continues to change. A table
-    /// without a copy is encoded while elections wait, so it must be small.
+    /// An empty shadow copy, for a table that may become large. The copy changes only through `apply` and `restore`,
+    /// and must then encode to the same bytes. A replica encodes snapshots from it while this table keeps changing. A
+    /// table without a copy blocks the Raft thread while it is encoded, so it must be small.
     fn new_copy(&self) -> Option<Arc<dyn Table>> {
         None
     }
 
-    /// For a large table that needs no copy, because it can share its memory with an earlier state: captures the table in a moment,
-    /// and returns what makes its `snapshot` later. Such a table keeps its digest up to date.
+    /// An alternative to `new_copy` for a large table that can share memory with its earlier states: captures the table
+    /// cheaply, for a later `snapshot`. Such a table maintains its digest incrementally.
     fn freeze(&self) -> Option<FrozenTable> {
         None
     }
 
-    /// Notes the content of a noted change again, unless it was noted again since. The log refused the change, or its outcome is
-    /// unknown.
+    /// Buffers a change again, unless a newer value was buffered since. Called when the log refused the change, or its
+    /// outcome is unknown.
     fn rebuffer(&self, _change: &[u8]) {}
 
     /// The table's file, if it has one: the classic modes keep the table there.
@@ -73,12 +73,12 @@ pub trait TableFile {
     /// The request with which a slave fetches this text from its master; `None` if slaves do not need it.
     fn sync_code(&self) -> Option<RequestCode>;
 
-    /// Whether some masters lack this table.
+    /// Whether some masters do not have this table.
     fn is_optional(&self) -> bool {
         false
     }
 
-    /// Whether the table has, or ever had, content. One of a feature that is not in use gets no file.
+    /// Whether the table has ever had content. An unused table gets no file.
     fn is_used(&self) -> bool {
         true
     }
@@ -86,23 +86,23 @@ pub trait TableFile {
     /// When the file is written.
     fn persistence(&self) -> Persistence;
 
-    /// Whether this change is answered only when the file has it.
+    /// Whether this change must be persisted before it is acknowledged.
     fn is_write_ahead(&self, _change: &[u8]) -> bool {
         self.persistence() == Persistence::WriteAhead
     }
 
-    /// On a slave: whether clients have changed the table here, and the master has not got that yet.
+    /// On a slave: whether clients have made changes here that the master does not have yet.
     fn has_local_changes(&self) -> bool {
         false
     }
 
-    /// On a slave: the requests that give those changes to a master whose table has this text, and whose log may lack
-    /// messages that this slave has.
+    /// On a slave: the requests that push the local changes to a master whose table has this text, and whose log may
+    /// have lost messages.
     fn requests_for_master(&self, _text: &[u8], _has_lost_messages: bool) -> Vec<RemotingCommand> {
         Vec::new()
     }
 
-    /// On a slave: the master has answered one of these requests.
+    /// On a slave: the master has responded to one of [`Self::requests_for_master`].
     fn on_master_response(&self, _request: &RemotingCommand) {}
 
     /// On a slave: the table has loaded its master's text.
@@ -113,8 +113,7 @@ pub trait TableFile {
         config.broker.flush_consumer_offset.duration()
     }
 
-    /// The text after these changes; `None` when they have no effect. Only called for tables that are written before
-    /// a change becomes visible.
+    /// The text after these changes; `None` if they have no effect. Only called for [`Persistence::WriteAhead`].
     fn text_after(&self, _changes: &[&[u8]]) -> Result<Option<Vec<u8>>, StateError> {
         Ok(None)
     }
@@ -122,8 +121,8 @@ pub trait TableFile {
     /// The current text.
     fn text(&self) -> Vec<u8>;
 
-    /// Changes that lead from the table as it was at the last call to the present one. `None` if the table has none to give, or if
-    /// they would take more than `bytes_max`: then its text is written. Only called for tables that are written from time to time.
+    /// The changes since the last call. `None` if they are unavailable or exceed `bytes_max`: then the whole text is
+    /// written. Only called for [`Persistence::Periodic`].
     fn take_unsaved(&self, _bytes_max: usize) -> Option<Vec<Change>> {
         None
     }
@@ -140,9 +139,9 @@ pub trait TableFile {
 pub enum Persistence {
     /// Before the change becomes visible: a crash must not take back what a client has seen.
     WriteAhead,
-    /// Periodically, and at a clean stop: the changes are frequent, and consumers can continue with an older value. Such a table
-    /// refers to messages, so its file is written after the corresponding part of the log is on the disk: a power cut must not
-    /// take messages that the file calls delivered or consumed.
+    /// Periodically, and at a clean stop: changes are frequent, and consumers can continue from an older value. Such a
+    /// table refers to messages, so the log is flushed first: a power cut must not lose messages that the file records
+    /// as delivered or consumed.
     Periodic,
 }
 
@@ -151,9 +150,9 @@ pub enum Persistence {
 pub enum DeletedObject<'a> {
     /// A topic, with its queues.
     Topic(&'a str),
-    /// A consumer group. Its offsets may stay: a change of their own deletes them.
+    /// A consumer group. Its offsets may stay: a separate change deletes them.
     Group(&'a str),
-    /// What consumers did in a topic. The topic itself may be there.
+    /// The consumer progress in a topic. The topic itself may still exist.
     Offsets(&'a str),
 }
 

@@ -7,8 +7,8 @@ macro_rules! tables {
     ($($(#[$doc:meta])* $table:ident = $number:literal,)*) => {
         /// Names a table in the log, in snapshots and in errors.
         ///
-        /// Always true: a table's number never changes, and is never given to another table, because logs and snapshots of earlier
-        /// releases have it.
+        /// Invariant: a table's number is never changed or reused, because logs and snapshots of earlier releases
+        /// contain it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum TableId {
@@ -72,7 +72,7 @@ impl TableId {
         self as u8
     }
 
-    /// Whether snapshots leave the table out while it is empty. That holds for every table that the first release lacked.
+    /// Whether snapshots omit the table while it is empty, as for every table added after the first release.
     pub(super) fn is_omitted_while_empty(self) -> bool {
         self > Self::RequestModes
     }

@@ -1,7 +1,7 @@
-//! All tables of one broker: passes each change to its table, and makes one snapshot of all.
+//! All tables of one broker: routes each change to its table, and makes one snapshot of all.
 //!
-//! Always true: a table that the first release lacked is left out of snapshots while it is empty, and a snapshot that
-//! lacks it empties it. So a release that does not know the table reads every snapshot until the table is used.
+//! Invariant: a table added after the first release is omitted from snapshots while empty, and a snapshot without it
+//! empties it. So a release that does not know the table can read every snapshot until the table is used.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::table_id::TableId;
 #[derive(Debug)]
 pub struct Tables {
     tables: Vec<Arc<dyn Table>>,
-    /// The snapshots that are left out: those of the later tables when they are empty.
+    /// The snapshots of the omittable tables when empty.
     omitted: Vec<Change>,
 }
 
@@ -96,7 +96,7 @@ impl Tables {
         all.try_for_each(|snapshot| self.get(snapshot.table)?.restore(&snapshot.bytes))
     }
 
-    /// Whether a file must be written before these changes are answered.
+    /// Whether a file must be written before these changes are acknowledged.
     pub(crate) fn need_write_ahead(&self, changes: &[Change]) -> bool {
         let is_write_ahead = |change: &Change| {
             let file = self.get(change.table).ok().and_then(|table| table.file());

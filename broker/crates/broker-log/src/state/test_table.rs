@@ -25,7 +25,7 @@ pub(crate) fn put(table: TableId, name: &str, number: i64) -> Change {
     Change::new(table, &EntryChange::Put(name.to_owned(), number))
 }
 
-/// Deletes a name, as one deletes a topic: every table forgets it.
+/// Deletes a name like a topic: from every table.
 pub(crate) fn delete(table: TableId, name: &str) -> Change {
     Change::new(table, &EntryChange::Delete(name.to_owned()))
 }
@@ -37,7 +37,6 @@ pub(crate) fn config_at(root: &str) -> config::Config {
     config::Config::parse(&keys).expect("a configuration").0
 }
 
-/// The table.
 #[derive(Debug)]
 pub(crate) struct TestTable {
     id: TableId,
@@ -65,12 +64,12 @@ impl TestTable {
         }
     }
 
-    /// A table without a copy.
+    /// A table without a shadow copy.
     pub(crate) fn small(id: TableId) -> Self {
         Self { is_small: true, ..Self::write_ahead(id, "") }
     }
 
-    /// A table that refers to messages, and is written to this file from time to time.
+    /// A table that refers to messages, and is written to this file periodically.
     pub(crate) fn periodic(id: TableId, file: &'static str) -> Self {
         Self { persistence: Persistence::Periodic, ..Self::write_ahead(id, file) }
     }

@@ -1,4 +1,4 @@
-//! Sources that are damaged or cannot be imported.
+//! Sources that are corrupt or cannot be imported.
 
 use disk::Disk;
 

@@ -265,7 +265,8 @@ impl ImportHost for Fixture {
         self.set_running(false);
     }
 
-    /// The broker's comparison has its tests in `broker/tests/serving/migration.rs`. This one changes all that it can.
+    /// Real comparisons are tested in `broker/tests/serving/migration.rs`. This one checks that writes to the overlay
+    /// never reach the store.
     fn compare(&self, Rehearsal { disk, root, .. }: &Rehearsal<'_>) -> RehearsalResult {
         let before = self.files(root);
         for path in before.keys().filter(|path| disk.exists(path)) {

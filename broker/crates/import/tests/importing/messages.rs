@@ -94,7 +94,7 @@ fn a_log_without_entries_is_not_taken_for_a_new_store() {
     assert!(fixture.open().commit_log_max() > 0);
 }
 
-/// A store in which the last message of queue 0 of `Orders` bears the offset 0, and the messages of that queue.
+/// A store in which the last message of queue 0 of `Orders` has offset 0, and the messages of that queue.
 fn with_offset_zero_twice() -> (Fixture, Vec<SentMessage>) {
     let fixture = Fixture::dledger(LAST_LEADER);
     let mut queue = fixture.sent();

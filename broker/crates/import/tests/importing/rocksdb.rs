@@ -9,7 +9,7 @@ fn serving(fixture: Fixture) -> Fixture {
     serving_with_end(fixture, 15)
 }
 
-/// The same, with this max offset in each queue.
+/// Like `serving`, with this max offset in each queue.
 fn serving_with_end(mut fixture: Fixture, end: u64) -> Fixture {
     fixture.servers = Box::new(move |address, request| {
         assert_eq!(address, "127.0.0.1:10911");

@@ -1,7 +1,7 @@
-//! The lock of a store, and the right to write to it.
+//! Locks a store, and grants write access to it.
 //!
-//! Always true: an [`OwnedStore`] has held the lock since before its facts were read, and holds it until it is released or dropped.
-//! Its disk is pinned to the directories that it has locked.
+//! Invariant: an [`OwnedStore`] holds the lock from before its facts were read until it is released or dropped. Its
+//! disk is pinned to the locked directories.
 
 pub(crate) mod identity;
 
@@ -28,7 +28,8 @@ use crate::purpose::{OpenPurpose, ServeMode};
 pub struct StoreDir {
     disk: Arc<dyn Disk>,
     config: StoreConfig,
-    /// `None` in a directory without a lock file. It may be a mistyped path or a bare mount point, where a refusal must leave nothing.
+    /// `None` in a directory without a lock file. That may be a mistyped path or a bare mount point, where a refusal
+    /// must create no file.
     lock: Option<DiskLock>,
     /// Whether `lock` covers the directory of the commit log too.
     has_log_lock: bool,
@@ -46,7 +47,7 @@ pub struct OwnedStore {
 }
 
 impl StoreDir {
-    /// Locks the store that `config` names, and reads its marks.
+    /// Locks the store that `config` names, and reads its markers.
     pub fn lock(disk: &Arc<dyn Disk>, config: StoreConfig) -> Result<Self, StoreRefusal> {
         let path = config.root.join(marker::LOCK);
         let mut disk = Arc::clone(disk);
@@ -55,27 +56,27 @@ impl StoreDir {
         Ok(Self { facts, disk, config, lock, has_log_lock: false })
     }
 
-    /// What the marks say.
+    /// The state of the store when it was locked.
     pub fn facts(&self) -> &StoreFacts {
         &self.facts
     }
 
-    /// A disk for a closer look, such as at the entries of the log. What is written to it stays in memory.
+    /// A disk for inspecting the store, such as its log entries. Writes to it stay in memory.
     pub fn overlay(&self) -> Arc<dyn Disk> {
         Arc::new(OverlayDisk::new(&self.disk, UNIX_EPOCH))
     }
 
-    /// Takes the store for this purpose, unless [`decide`] refuses that.
+    /// Takes ownership of the store for `purpose`, unless [`decide`] refuses.
     pub fn own(self, purpose: OpenPurpose<'_>) -> Result<OwnedStore, StoreRefusal> {
         let Self { mut disk, config, lock, has_log_lock, mut facts } = self;
         let mut plan = decide(&facts, purpose)?;
         let root = &config.root;
         let Some(mut lock) = lock else {
-            // This refusal too comes before the lock file.
+            // Probe the log's lock first, so that this refusal also leaves no lock file.
             lock_log(&*disk, &facts.log)?;
             disk.create_dir_all(root).map_err(io_error("create", root))?;
             let lock = Some(lock_store(&mut disk, root)?);
-            // Another process may have come and gone since the look.
+            // Another process may have used the store since the facts were read.
             let facts = Box::new(StoreFacts::read(&disk, &config));
             return Self { facts, disk, config, lock, has_log_lock }.own(purpose);
         };
@@ -87,7 +88,7 @@ impl StoreDir {
             let is_pinned = pinned.is_some();
             disk = pinned.unwrap_or(disk);
             lock = DiskLock::from_guard((lock, lock_log(&*disk, &facts.log)?));
-            // The volume of the log may have been mounted since the look.
+            // The log's volume may have been mounted since the facts were read.
             if is_pinned && disk.list(&facts.log).is_ok_and(|entries| !entries.is_empty()) {
                 *facts = StoreFacts::read(&disk, &config);
                 plan = decide(&facts, purpose)?;
@@ -103,7 +104,7 @@ impl StoreDir {
 }
 
 impl OwnedStore {
-    /// What the marks said before the first write.
+    /// The state of the store before the first write.
     pub fn facts(&self) -> &StoreFacts {
         &self.facts
     }
@@ -113,16 +114,16 @@ impl OwnedStore {
         &self.disk
     }
 
-    /// The store as this owner has made it, under the same lock, for the next step of a command.
+    /// Reads the facts again under the same lock, for the next step of a command.
     pub fn reload(&self) -> StoreDir {
-        // The mark of an unfinished restore is this owner's.
+        // Ignore the `restoring` marker: this owner wrote it.
         let facts = Box::new(StoreFacts { restoring: None, ..StoreFacts::read(&self.disk, &self.config) });
         let (disk, config) = (Arc::clone(&self.disk), self.config.clone());
         StoreDir { disk, config, lock: Some(self.disk_lock()), has_log_lock: true, facts }
     }
 
-    /// Lets another process have the store, once the stores that were opened from it are closed. The parts of a stopped broker may
-    /// still refer to this value.
+    /// Releases the lock once every message store opened from this value is closed. Explicit, because parts of a
+    /// stopped broker may still hold this value.
     pub fn release(&self) {
         *self.lock.lock() = None;
     }
@@ -131,12 +132,12 @@ impl OwnedStore {
         self.lock.lock().clone().expect("a store is not opened after its release")
     }
 
-    /// Opens the messages as a classic store, and recovers it.
+    /// Opens and recovers the message store of a classic broker.
     pub fn open_store(&self, hooks: StoreHooks) -> Result<Arc<MessageStore>, StoreError> {
         MessageStore::open_locked(self.disk_lock(), self.config.clone(), Arc::clone(&self.disk), hooks)
     }
 
-    /// Opens them on a log that Raft writes.
+    /// Opens the message store on `segments`, which Raft writes.
     pub fn open_store_on(
         &self,
         segments: &Arc<Segments>,
@@ -146,7 +147,7 @@ impl OwnedStore {
         MessageStore::open_locked_on(self.disk_lock(), segments, self.config.clone(), disk, hooks)
     }
 
-    /// Deletes what the plan names. Either directory may be a mount point, so they stay.
+    /// Deletes the plan's `to_remove`. The root and log directories stay, because they may be mount points.
     pub fn clear(&self) -> Result<(), DiskError> {
         for StoreEntry { path, is_directory, .. } in &self.plan.to_remove {
             match if *is_directory { self.disk.remove_dir_all(path) } else { self.disk.remove(path) } {
@@ -159,20 +160,20 @@ impl OwnedStore {
         Ok(())
     }
 
-    /// Keeps [`Self::clear`] from deleting a file that this owner has written in the place of one in the plan.
+    /// Keeps [`Self::clear`] from deleting `path`, which this owner has overwritten.
     pub fn exclude_from_clear(&mut self, path: &Path) {
         self.plan.to_remove.retain(|entry| absolute(&entry.path) != absolute(path));
     }
 
-    /// Marks the store as unfinished, and empties it.
+    /// Writes the `restoring` marker, and empties the store.
     pub fn start_restore(&self) -> Result<(), DiskError> {
         let (path, log) = (self.facts.root.join(marker::RESTORING), absolute(&self.facts.log));
         let text = log.as_os_str().as_encoded_bytes();
         if self.plan.replaces_store && self.facts.restoring.is_none() {
-            // On a full disk the mark must not appear in part: the store is still intact.
+            // Write atomically: a full disk must not leave a partial marker in a store that is still intact.
             replace_file(&*self.disk, &path, text)?;
         } else {
-            // A temporary file would make an empty directory a used one.
+            // Write in place: a leftover temporary file would make the directory count as used.
             let written = self.disk.open(&path, OpenMode::Create).and_then(|file| {
                 file.write_at(0, text)?;
                 file.set_len(text.len() as u64)?;
@@ -184,7 +185,7 @@ impl OwnedStore {
         self.clear()
     }
 
-    /// Ends a restore from the object store. A backup brings its own mark.
+    /// Ends a restore from the object store. A backup contains its own marker instead.
     pub fn mark_restored(&self) -> Result<(), DiskError> {
         let (disk, root) = (&self.disk, &self.facts.root);
         let path = root.join(marker::RESTORING);
@@ -194,7 +195,7 @@ impl OwnedStore {
             .map_err(io_error("rename", &path))
     }
 
-    /// Removes the operator's mark after a start, so that it cannot excuse a later accident.
+    /// Removes the operator's `accept-log` marker after a start, so that it cannot hide a later mismatch.
     pub fn remove_accept_log_marker(&self) -> Result<(), DiskError> {
         if !self.facts.accepts_log {
             return Ok(());
@@ -204,7 +205,7 @@ impl OwnedStore {
         self.remove_marker(marker::ACCEPT_LOG)
     }
 
-    /// Makes the store the original, from which all copies differ that exist now.
+    /// Marks the store as the original, which distinguishes it from all existing copies.
     pub fn mark_original(&self) -> Result<(), DiskError> {
         let root = &self.facts.root;
         self.remove_marker(marker::RESTORED)?;
@@ -215,7 +216,7 @@ impl OwnedStore {
             .map_err(io_error("write", &root.join(marker::ORIGIN)))
     }
 
-    /// Has the next master on this store take it for a copy.
+    /// Makes the next master on this store treat it as a copy.
     pub fn mark_slave(&self) -> Result<(), DiskError> {
         match self.facts.origin {
             StoreProvenance::Original | StoreProvenance::Unmarked => {
@@ -231,13 +232,13 @@ impl OwnedStore {
         origin::write(&*self.disk, &self.facts.root, marker::TIERED_ORIGIN, text)
     }
 
-    /// Creates a mark durably, unless it exists.
+    /// Creates a marker durably, unless it exists.
     pub fn add_marker(&self, name: &str, content: &[u8]) -> Result<(), DiskError> {
         let path = self.facts.root.join(name);
         if self.disk.exists(&path) { Ok(()) } else { replace_file(&*self.disk, &path, content) }
     }
 
-    /// Removes a mark durably, if it exists.
+    /// Removes a marker durably, if it exists.
     pub fn remove_marker(&self, name: &str) -> Result<(), DiskError> {
         let path = self.facts.root.join(name);
         if !self.disk.exists(&path) {
@@ -262,9 +263,10 @@ fn lock_store(disk: &mut Arc<dyn Disk>, root: &Path) -> Result<DiskLock, StoreRe
     Ok(DiskLock::from_guard((directory, lock_file(&**disk, &path)?)))
 }
 
-/// Each of these directories may be a volume of its own. The broker would otherwise start, and fail at its first message or topic.
+/// Checks each directory, since each may be a separate volume. Otherwise the broker would start, and fail at its first
+/// message or topic.
 fn check_writable(disk: &dyn Disk, facts: &StoreFacts, mode: &ServeMode) -> Result<(), DiskError> {
-    // A replica has its tables in the log, and only reads `config`.
+    // A replica has its metadata in the log, and only reads `config`.
     let tables = (!matches!(mode, ServeMode::Replica(_))).then(|| facts.root.join("config"));
     for path in [&facts.root, &facts.log, &facts.root.join("consumequeue")].into_iter().chain(&tables) {
         match disk.check_writable(path).map_err(io_error("write to", path)) {
@@ -276,7 +278,7 @@ fn check_writable(disk: &dyn Disk, facts: &StoreFacts, mode: &ServeMode) -> Resu
     Ok(())
 }
 
-/// A copied configuration file may name another root directory and the same log.
+/// Locks the log's directory: a copied configuration file may name another root directory but the same log.
 fn lock_log(disk: &dyn Disk, log: &Path) -> Result<Option<DiskLock>, StoreRefusal> {
     disk.lock_directory(log).map_err(|_| StoreRefusal::Locked { path: log.to_owned() })
 }

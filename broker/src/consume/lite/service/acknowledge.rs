@@ -1,6 +1,6 @@
-//! Applies the answers of consumers to lite topics. The handlers of their requests are those of POP.
+//! Applies consumers' acks to lite topics. The request handlers are shared with POP.
 //!
-//! Always true: an answer is in the log before the consumer gets its response.
+//! Invariant: an ack is in the log before the consumer gets its response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::metadata::consumer_group::Group;
 use crate::produce::SendBackService;
 use crate::request::{self, HandlerSpec, Reply, Request, Runner, signed, unsigned};
 
-/// Lets a row of POP serve lite consumers too, who use some of its codes.
+/// Wraps a POP handler to serve lite consumers too, which use some of the same request codes.
 pub(crate) fn share_handler(service: &Arc<LiteService>, spec: HandlerSpec) -> HandlerSpec {
     let service = Arc::clone(service);
     let is_lite = |request: &Request| {
@@ -140,7 +140,8 @@ impl DeliveryOwner for LiteService {
                 }));
             }
         };
-        // A receive that has claimed the session may get into the log first. No later one claims it before the verdict is there.
+        // A receive that already claimed the session may commit first. No later receive claims it until this ack is
+        // applied.
         let started = self.table().lock().get_mut(bound).and_then(|GroupEntry { state, dispatch }| {
             let (name, session) = state.sessions.get_key_value(name)?;
             let is_unacked =
@@ -219,7 +220,7 @@ impl DeliveryOwner for LiteService {
 }
 
 impl LiteService {
-    /// Refuses a message that was never there, as RocketMQ does.
+    /// Rejects an offset that never existed, as RocketMQ does.
     fn check_exists(&self, parent: &str, name: &str, offset: i64) -> Result<(), BrokerError> {
         if self.parts.topics.get(parent).is_none() {
             return Err(BrokerError::TopicUnknown { topic: parent.chars().take(255).collect() });

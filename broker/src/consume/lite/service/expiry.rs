@@ -1,4 +1,4 @@
-//! The leader's sweeps: deletes lite topics without new messages, and the sets of silent clients.
+//! The leader's periodic cleanup of expired lite topics and of idle clients' subscriptions.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::metadata::consumer_offset::{OffsetChange, QueueOffsets};
 use crate::produce::{LightQueueDeletions, LightQueueSweep, MessageWriter};
 use crate::request::signed;
 
-/// Deletes all lite topics of a parent that is deleted, or that is created anew.
+/// Deletes all lite topics of a parent that is deleted or recreated.
 pub(crate) async fn delete_lite_topics(writer: &MessageWriter, parent: &str) -> Result<(), BrokerError> {
     let mut sweep = LightQueueSweep::new(writer);
     while writer.store.light().lite_topic_count(parent) > 0
@@ -31,7 +31,7 @@ pub(crate) async fn delete_lite_topics(writer: &MessageWriter, parent: &str) -> 
 
 /// Runs until the broker stops.
 pub(super) async fn expire_lite_topics(service: Arc<LiteService>) {
-    // The leadership and the end of the log's expiries at which the offsets were last swept.
+    // The leadership start and the expiry topic's end offset at the last sweep of stale offsets.
     let mut swept: Option<(Instant, u64)> = None;
     loop {
         tokio::time::sleep(service.parts.config.get().broker.lite_ttl_check.duration()).await;
@@ -82,7 +82,7 @@ impl LiteService {
         let writer = &*self.parts.writer;
         let (leader_since, now) = (self.table().lock().leader_since, self.table().now());
         let ttl_min_ms = signed(self.parts.config.get().broker.lite_ttl_min.0);
-        // Consumers that could not reach the broker get the time to catch up.
+        // After a leader change, consumers that could not reach the broker get time to catch up.
         let is_settled = now.ms.saturating_sub(leader_since.ms) >= ttl_min_ms;
         let expired_before_ms = |parent: &str| match self.parts.topics.get(parent) {
             Some(topic) => {
@@ -90,7 +90,7 @@ impl LiteService {
                     Some(topic.lite_expiration_minutes() * 60_000).filter(|ms| *ms > 0 && is_settled)?;
                 Some(now.ms - ttl_ms.max(ttl_min_ms))
             }
-            // A slave that has taken over may lack the configuration of a live topic.
+            // A slave that has taken over may be missing the configuration of a live topic.
             None => (writer.log.has_peers() || !writer.store.has_topic(parent)).then_some(now.ms),
         };
         let parents: Vec<Box<str>> =
@@ -104,7 +104,8 @@ impl LiteService {
         while !limits.is_empty()
             && let Some(to_delete) = sweep.next_batch(is_expired).await
         {
-            // Before, in case this leader ends in between; and after, for a consumer that has read the old messages again meanwhile.
+            // Reset before the deletion in case this leader fails midway, and again after it in case a consumer reread
+            // the old messages.
             self.reset_plain_groups(&to_delete).await?;
             writer.delete_lite(&to_delete).await?;
             self.reset_plain_groups(&to_delete).await?;
@@ -112,7 +113,8 @@ impl LiteService {
         Ok(())
     }
 
-    /// Resets the groups that pull or pop these lite topics. Their offsets have no position, and would skip the next messages.
+    /// Resets the groups that pull or pop these lite topics. Their offsets carry no log position, so they would skip
+    /// the messages of a recreated topic.
     async fn reset_plain_groups(&self, to_delete: &LightQueueDeletions) -> Result<(), BrokerError> {
         let names: HashSet<&str> = to_delete.iter().map(|(name, _)| &**name).collect();
         let offsets = QueueOffsets::from([(0, 0)]);
@@ -150,7 +152,7 @@ impl LiteService {
         Ok(())
     }
 
-    /// The moves that empty them in one shard; `None` if that has no session.
+    /// The moves that clear one shard's stale sessions; `None` if the shard is empty.
     fn stale_sessions(&self, bound: BoundGroup<'_>, shard: usize) -> Option<SessionMoves> {
         let (groups, now) = (self.table().lock(), self.table().now());
         let GroupEntry { state, dispatch } = groups.get(bound)?;
@@ -188,7 +190,7 @@ impl LiteService {
         known
     }
 
-    /// Whether a client was silent for too long. Each leader counts anew.
+    /// Whether a client has timed out. A new leader restarts the timeout.
     fn is_idle(&self, bound: BoundGroup<'_>, client: &str) -> bool {
         let groups = self.table().lock();
         let consumer = groups.get(bound).and_then(|entry| entry.dispatch.consumers.get(client));

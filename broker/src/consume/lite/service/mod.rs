@@ -1,4 +1,4 @@
-//! What the requests of lite consumers share: the checks, the way to the log, and the background tasks.
+//! The service for lite consumers: shared validation, proposals to the log, and background tasks.
 
 pub(super) mod acknowledge;
 pub(super) mod expiry;
@@ -35,14 +35,14 @@ use crate::stats::Stats;
 
 /// The most clients of one group that a leader keeps track of.
 const CONSUMERS_MAX: usize = 100_000;
-/// The most bytes of all sessions. A Raft snapshot has them, and the ends of the light queues, within its limit.
+/// The size limit for all sessions. They must fit into a Raft snapshot, together with the ends of the light queues.
 const TABLE_BYTES_MAX: usize = 384 << 20;
 /// The longest sleep while there are timers: the wall clock may jump.
 const TIMER_SLEEP_MAX_MS: i64 = 1_000;
 /// The most timers of a group that are handled while the table is locked.
 const TIMER_BATCH_MAX: usize = 1_000;
 
-/// What lite groups need.
+/// The dependencies of [`LiteService`].
 #[derive(Debug)]
 pub(crate) struct LiteParts {
     pub(crate) feature: Arc<LiteFeature>,
@@ -121,7 +121,7 @@ impl LiteService {
         &self.parts.feature.table
     }
 
-    /// A lite group.
+    /// Looks up a lite group.
     pub(super) fn group(&self, name: &str) -> Result<(Arc<Group>, LiteGroup), BrokerError> {
         let unknown = || BrokerError::GroupUnknown { group: name.chars().take(255).collect() };
         let group = self.table().configs.get(name).ok_or_else(unknown)?;
@@ -131,7 +131,7 @@ impl LiteService {
         Ok((group, lite))
     }
 
-    /// A lite group that may consume this parent now.
+    /// Returns the lite group, if it may consume this parent now.
     pub(super) fn check_consumer(
         &self,
         bound: BoundGroup<'_>,
@@ -152,7 +152,7 @@ impl LiteService {
             return Err(BrokerError::TopicNotReadable { topic: parent.to_owned() });
         }
         writer.store.light().check_indexed()?;
-        // Messages that were accepted stay readable when the keys are switched off, or the topic gets another type.
+        // Accepted messages stay readable after light queues are disabled or the topic's type changes.
         if writer.store.light().lite_topic_count(parent) == 0 {
             if !topic.is_lite() {
                 let what = format!("topic {parent} is no parent of lite topics: set message.type=LITE");
@@ -174,7 +174,7 @@ impl LiteService {
         Ok((group, lite))
     }
 
-    /// Fails unless this broker may answer from its memory.
+    /// Fails without the leader lease, which allows responding from memory.
     pub(super) fn check_lease(&self) -> Result<(), BrokerError> {
         if self.parts.writer.log.has_lease() {
             Ok(())
@@ -183,7 +183,7 @@ impl LiteService {
         }
     }
 
-    /// Notes that a client is alive.
+    /// Records that a client is alive.
     pub(super) fn touch_consumer<'a>(
         &self,
         groups: &'a mut LiteGroups,
@@ -203,29 +203,28 @@ impl LiteService {
         Ok(consumer)
     }
 
-    /// Makes a change.
     pub(super) fn propose(&self, change: Change, done: OnApplied) {
         self.parts.writer.log.propose(&[change], done);
     }
 
-    /// Makes a change, and waits until it is in force here.
+    /// Commits a change, and waits until it is applied here.
     pub(super) async fn change(&self, change: Change) -> Result<(), LogError> {
         log::commit_changes(&*self.parts.writer.log, &[change]).await
     }
 }
 
-/// Whether the table has room for another session.
+/// Whether another session fits into the table.
 pub(super) fn has_capacity(groups: &LiteGroups) -> bool {
     groups.totals.bytes < TABLE_BYTES_MAX
 }
 
-/// The refusal if it has none.
+/// The error when the table is full.
 pub(super) const TABLE_FULL: BrokerError = BrokerError::LimitReached {
     what: "bytes of subscriptions and offsets of lite groups; delete unused groups, or let lite topics expire",
     max: TABLE_BYTES_MAX,
 };
 
-/// Offers the sessions whose messages may be visible again.
+/// Requeues the sessions whose messages may be visible again.
 async fn fire_timers(table: Arc<LiteTable>) {
     loop {
         let now_ms = table.now().ms;

@@ -1,4 +1,4 @@
-//! Reads the messages of the sessions that a receive has claimed, and moves past those that cannot be delivered.
+//! Reads the messages of the sessions that a receive has claimed, and skips those that cannot be delivered.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ impl LiteService {
                     break;
                 }
             }
-            // Sessions that wait for the object store, or for a repair, hold up no other.
+            // Sessions that wait for the object store or a repair must not block the others.
             let mut errors = all.iter().filter_map(|read: &SessionRead| read.as_ref().err());
             match errors.find(|error| download_for(error).is_some()) {
                 Some(error) if all.iter().all(Result::is_err) => Err(error.clone()),
@@ -58,7 +58,8 @@ impl LiteService {
         read_in_pool(&self.parts.readers, receive.caller.connection_id(), read).await
     }
 
-    /// The messages of a session that can be delivered. If its first one cannot, or none is wanted, the group moves on instead.
+    /// A session's deliverable messages. If the first is undeliverable, or none matches the tags, advances the group
+    /// instead.
     pub(super) async fn deliverable(
         &self,
         receive: &LiteReceive,
@@ -66,7 +67,7 @@ impl LiteService {
         ClaimedSession { name, session, from, .. }: &ClaimedSession,
         read: SessionRead,
     ) -> Result<Vec<OutgoingMessage>, BrokerError> {
-        // The lite topic may have expired since the claim, and begun again.
+        // The lite topic may have expired and been recreated since the claim.
         let is_same = |queue: &LightQueue| {
             session.progress.offset_in(queue.first_position).map_or(*from <= queue.first, |own| own == *from)
         };
@@ -81,14 +82,14 @@ impl LiteService {
         let count = |one: &LightMessage| {
             last.map_or(0, |last| last.next_count(one.offset, one.position, is_same_attempt))
         };
-        // Between a dead letter and the move, a transfer would have the next leader store another copy.
+        // A leadership transfer between the dead letter and the move would duplicate the dead letter.
         let mut guard = None;
         let to = match messages.first().map(|first| (first, &first.record)) {
             None if *from >= queue.end => return Ok(Vec::new()),
             // Retention has deleted all that the group has not read.
             None => progress_at(queue.end, &queue),
             Some((first, None)) => LiteProgress::after(first.offset, first.position),
-            // Only the first: the others were held up by it, and begin with no attempt.
+            // Dead-letter only the first message: the others were blocked by it, and start with no attempts.
             Some((first, Some(record))) if count(first) > group.retries_max() => {
                 guard = self.parts.writer.log.defer_transfer();
                 store_dead_letter(&self.parts.dead_letters, group, record, count(first)).await?;

@@ -1,7 +1,9 @@
-//! POP_LITE_MESSAGE: takes messages of the lite topics that have some for a client, in turn.
+//! POP_LITE_MESSAGE: takes messages from a client's lite topics, round-robin.
 //!
-//! A receive claims sessions, reads their messages, puts the delivery into the log, and only then answers. Always true: the table is
-//! not locked while messages are read, and a delivery counts only if its session has not changed since the claim.
+//! A receive claims sessions, reads their messages, commits the delivery, and only then responds.
+//!
+//! Invariant: the table is unlocked while messages are read, and a delivery takes effect only if its session is
+//! unchanged since the claim.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -33,24 +35,24 @@ use crate::error::BrokerError;
 use crate::metadata::consumer_group::Group;
 use crate::request::{Caller, Reply, Request, success, unsigned};
 
-/// In POP_LITE_MESSAGE from an endpoint: the consumer's expression of tags.
+/// In a gRPC endpoint's POP_LITE_MESSAGE: the consumer's tag expression.
 pub(crate) const TAGS: &str = "exp";
-/// The pause before a session is read again whose messages could not be read or stored as a dead letter, or are being deleted.
+/// The delay before a session is retried after a failed read or dead letter, or during a retention pause.
 const RETRY_DELAY_MS: i64 = 1_000;
-/// How long a receive waits for room on a congested connection, even if it does not wait for messages.
+/// The minimum wait for buffer space on a congested connection, even without long polling.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A receive that passed its checks.
 pub(super) struct LiteReceive {
     pub(super) header: PopLiteMessageRequestHeader,
     pub(super) caller: Caller,
-    /// Messages with others count as consumed.
+    /// Messages with other tags count as consumed.
     pub(super) tags: TagSet,
     deadline: Instant,
     proxied: Option<ProxiedReceive>,
 }
 
-/// A message on its way to a consumer.
+/// A message about to be sent to a consumer.
 pub(super) struct OutgoingMessage {
     pub(super) record: Bytes,
     pub(super) offset: u64,
@@ -69,7 +71,7 @@ pub(super) enum ReceiveResult {
     /// There are messages, and the receive takes none.
     Available,
     Nothing,
-    /// Its attempt id has had its delivery.
+    /// The delivery for this attempt id is already finished.
     AttemptFinished,
     /// Too many receives wait.
     Full,
@@ -138,8 +140,8 @@ fn respond_pop(receive: &LiteReceive, reply: Reply, received: ReceiveResult) {
     reply.respond_slices(head, messages.into_iter().map(|message| message.record).collect(), bytes);
 }
 
-/// Makes the messages of an answer that reached no client visible at once, without counting an attempt. A pop for no
-/// messages only shows those of another pop with its attempt id, which may have reached the client.
+/// The requests that make the messages of an undelivered response visible again, without counting an attempt. A pop for
+/// 0 messages is exempt: it only replays another pop's delivery, which may have reached the client.
 pub(crate) fn undo(request: &Request, response: &RemotingCommand) -> Vec<RemotingCommand> {
     let header = request.header::<PopLiteMessageRequestHeader>().ok().filter(|header| header.max_msg_num > 0);
     let (Some(header), Ok(popped)) = (header, response.header::<PopLiteMessageResponseHeader>()) else {
@@ -182,7 +184,7 @@ impl LiteReceive {
         LeaseOwner::from_client_id(self.is_leased().then_some(self.header.client_id.as_str()))
     }
 
-    /// The sessions name the attempts of open deliveries. Only those of push consumers are remembered for longer.
+    /// Sessions store the attempt ids of unacked deliveries. Only push consumers' attempts are cached beyond that.
     pub(super) fn attempt_key(&self) -> Option<AttemptKey> {
         let id = self.attempt_id().filter(|_| self.is_leased())?;
         Some(AttemptKey::new(&self.header.consumer_group, &self.header.topic, self.owner(), id))
@@ -232,7 +234,7 @@ impl LiteService {
     ) -> Result<ReceiveResult, BrokerError> {
         let mut wakeup: Option<Arc<Notify>> = None;
         let received = self.receive_or_wait(receive, reply, &mut wakeup).await;
-        // It may have been woken for more than it took.
+        // Pass the wakeup on: there may be more messages than this receive took.
         if let Some(wakeup) = wakeup
             .filter(|_| !matches!(received, Ok(ReceiveResult::Nothing)) || receive.caller.is_cancelled())
         {
@@ -286,8 +288,8 @@ impl LiteService {
         Ok(ReceiveResult::Nothing)
     }
 
-    /// Claims the next lite topics that have messages for the client. Also returns the signal that announces further ones, and a
-    /// future that completes at its next notification, so that the caller misses none.
+    /// Claims the next sessions with messages for the client. Also returns the ready queue's `Notify`, and a future
+    /// registered under the lock so that no wakeup is lost.
     fn claim_sessions(
         &self,
         receive: &LiteReceive,
@@ -321,7 +323,7 @@ impl LiteService {
         Ok((claim_result, Arc::clone(&wakeup), wakeup.notified_owned()))
     }
 
-    /// Reads the claimed sessions, and delivers their messages. `None` if none came of it. The claims end in any case.
+    /// Reads the claimed sessions and delivers their messages; `None` if there are none. Always releases the claims.
     async fn deliver(
         &self,
         receive: &LiteReceive,
@@ -386,7 +388,7 @@ impl LiteService {
         if sessions.is_empty() || receive.caller.is_cancelled() {
             return last_error.map_or(Ok(None), Err);
         }
-        // A consumer names a delivery by its time, so it differs from the session's last one.
+        // The pop time identifies a delivery, so it must differ from the session's last one.
         let (now_ms, last_ms) =
             (self.table().now().ms, sessions.iter().filter_map(|(_, (_, at_ms), _)| *at_ms).max());
         let at_ms = now_ms.max(last_ms.map_or(0, |last_ms| last_ms + 1));
@@ -403,7 +405,8 @@ impl LiteService {
                 let delivery =
                     groups.get(bound).and_then(|entry| entry.state.sessions.get(&name)?.delivery_at(at_ms));
                 if delivery.is_some_and(|delivery| *delivery.attempt == to) {
-                    // An open message with another tag is left to the member that wanted it, and holds up those behind it.
+                    // An unacked message with another tag is left to the member that matches it, and blocks those after
+                    // it.
                     messages.extend(
                         session_messages.into_iter().take_while(|one| receive.tags.matches(&one.record)),
                     );
@@ -411,7 +414,7 @@ impl LiteService {
                 }
             }
         }
-        // Another copy of the receive may have got the same delivery meanwhile.
+        // The caller is gone, so return the messages, unless a retry of the receive has replayed them.
         if receive.caller.is_cancelled()
             && !self.parts.in_flight.attempts.lock().is_repeated(bound.group, at_ms)
         {

@@ -18,7 +18,7 @@ use crate::request::read_in_pool;
 type LiteTopicMessage = (Arc<str>, OrderedMessage);
 
 impl LiteService {
-    /// Remembers that a receive got messages.
+    /// Caches the attempt id of a receive that got messages.
     pub(super) fn record_attempt(&self, receive: &LiteReceive, popped_ms: i64) {
         if let Some(key) = receive.attempt_key() {
             let result = AttemptResult { popped_ms, offsets: Vec::new() };
@@ -51,7 +51,7 @@ impl LiteService {
             return ReplayDecision::NewReceive;
         };
         let mut check = ReplayCheck::new(receive.owner(), now.ms);
-        // An answer that is on its way to the log may return the messages.
+        // An in-flight ack may return the messages.
         for name in
             state.delivered_to(client, Some(id)).filter(|name| !dispatch.pending_acks.contains_key(*name))
         {
@@ -70,7 +70,7 @@ impl LiteService {
         check.decide(is_known)
     }
 
-    /// Lets the invisible time of the messages begin again, and reads them. `None` if the consumer holds none that can be read.
+    /// Restarts the messages' invisible time, and reads them. `None` if the consumer holds no readable one.
     async fn replay_delivery(
         self: &Arc<Self>,
         receive: &LiteReceive,
@@ -81,7 +81,7 @@ impl LiteService {
         if header.max_msg_num > 0 {
             self.parts.in_flight.attempts.lock().add_repeated(&header.consumer_group, at_ms);
         }
-        // Before the read: during it the consumer may set another time, which must stand.
+        // Extend before the read, so as not to overwrite a time that the consumer sets during it.
         let mut extensions = Vec::new();
         for ((name, message), _) in &deliveries {
             extensions.push(self.extend_invisible(receive, name, message, at_ms));

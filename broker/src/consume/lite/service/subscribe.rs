@@ -23,7 +23,7 @@ use crate::request::{HandlerResult, Request, read_in_pool, success, unsigned};
 
 /// The most names in one request, whatever the group's quota.
 const NAMES_MAX: usize = 100_000;
-/// The most names in one change: applying it takes the thread that elections need a few milliseconds.
+/// The most names in one change. Applying it blocks the thread that elections need for a few milliseconds.
 const NAME_BATCH_MAX: usize = 1_000;
 /// The most clients of a group that subscribe to one lite topic.
 const SUBSCRIBERS_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ pub(super) async fn control(service: Arc<LiteService>, request: Request) -> Hand
     } else if names == 0 {
         return Err(none());
     }
-    // A request that changes nothing here must have changed nothing at a later leader either.
+    // Fence first: a request that looks like a no-op here may not be one at a newer leader.
     fence(&*service.parts.writer.log).await?;
     for subscription in &subscriptions {
         check_name("clientId", &subscription.client_id)?;
@@ -53,7 +53,7 @@ pub(super) async fn control(service: Arc<LiteService>, request: Request) -> Hand
 struct SubscriptionDiff {
     added: Vec<String>,
     removed: Vec<String>,
-    /// The subscribers of the added names before the change, in an exclusive group.
+    /// In an exclusive group: the other subscribers of the requested lite topics.
     contenders: Vec<(Arc<str>, String)>,
 }
 
@@ -89,7 +89,8 @@ impl LiteService {
             Action::PartialAdd => JoinPolicy::Evicts(lite.resets_at_eviction),
             _ => JoinPolicy::Yields,
         };
-        // Before the subscription, so that the client gets no message from the old offset; an eviction that resets comes first.
+        // Set the offset before subscribing, so that no message comes from the old one. After an eviction that resets,
+        // set it last instead.
         let option = requested.offset_option.as_ref().filter(|_| requested.action == Action::PartialAdd);
         let is_option_last = joining == JoinPolicy::Evicts(true) && !contenders.is_empty();
         self.apply_offset_option(option.filter(|_| !is_option_last), bound, &requested.lite_topic_set)
@@ -119,7 +120,7 @@ impl LiteService {
         if requested.action == Action::PartialAdd {
             names.iter().try_for_each(|name| light_queue::validate_lite_topic(name))?;
         }
-        // No message has an invalid name. A client keeps one in its set, and its other names must not suffer.
+        // Ignore invalid names: no message has one, and the client's other subscriptions must still work.
         names.retain(|name| light_queue::validate_lite_topic(name).is_ok() && !lite.is_wildcard);
         let mut groups = self.table().lock();
         self.touch_consumer(&mut groups, bound, client)?;
@@ -197,7 +198,7 @@ impl LiteService {
         Ok(())
     }
 
-    /// Ends a client's set. The messages that it holds stay hidden.
+    /// Removes a client's subscriptions. The messages that it holds stay invisible.
     pub(super) async fn remove_client(&self, bound: BoundGroup<'_>, client: &str) -> Result<(), LogError> {
         let names: Vec<String> = {
             let mut groups = self.table().lock();
@@ -226,7 +227,7 @@ impl LiteService {
         Ok(())
     }
 
-    /// Where an option lets the group continue; `None` if that is where it stands.
+    /// The progress that an option selects; `None` if the group is already there.
     async fn target_progress(
         &self,
         option: &OffsetOption,

@@ -1,4 +1,4 @@
-//! What tools see of lite groups.
+//! Read-only views of lite groups, for admin tools.
 
 use store::LightQueue;
 
@@ -12,14 +12,14 @@ pub(crate) struct LiteTotals {
     pub(crate) subscriptions: usize,
     pub(crate) deliveries: usize,
     pub(crate) offsets: usize,
-    /// Lite topics that wait for their turn at a client.
+    /// Entries in all ready queues.
     pub(crate) ready: usize,
 }
 
 /// One client of a lite group. The times are 0 until this leader has heard from it.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientView {
-    /// The size of its set, and the first names.
+    /// The number of its subscriptions. `names` has only the first ones.
     pub(crate) count: usize,
     pub(crate) names: Vec<String>,
     pub(crate) last_access_ms: i64,
@@ -29,13 +29,13 @@ pub(crate) struct ClientView {
 /// One lite topic in one group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SessionView {
-    /// `None` if the group begins at the first message.
+    /// `None` if the group starts at the first message.
     pub(crate) offset: Option<u64>,
     pub(crate) subscribers: Vec<String>,
     pub(crate) owner: Option<DeliveryOwnerView>,
 }
 
-/// The client that got the last delivery, of which so many messages are open.
+/// The client that got the last delivery, and how much of it is unacked.
 #[derive(Debug, Clone)]
 pub(crate) struct DeliveryOwnerView {
     pub(crate) client_id: String,
@@ -44,7 +44,7 @@ pub(crate) struct DeliveryOwnerView {
 }
 
 impl SessionView {
-    /// Whether the group reads this lite topic, although it may have no wildcard.
+    /// Whether the group has an offset, a delivery or a subscriber in this lite topic.
     pub(crate) fn is_read(&self) -> bool {
         self.offset.is_some() || self.owner.is_some() || !self.subscribers.is_empty()
     }
@@ -105,14 +105,14 @@ impl LiteTable {
         view.flatten().unwrap_or_default()
     }
 
-    /// The group's offset; `None` if it begins at the first message.
+    /// The group's offset; `None` if it starts at the first message.
     pub(crate) fn offset(&self, group: &str, lite_topic: &str, queue: &LightQueue) -> Option<u64> {
         self.with_group(group, |entry| {
             entry.state.sessions.get(lite_topic)?.progress.offset_in(queue.first_position)
         })?
     }
 
-    /// Has each client of the group look at all its lite topics again.
+    /// Makes each client of the group rescan its lite topics.
     pub(crate) fn rescan(&self, group: &str) {
         self.with_group(group, |entry| entry.dispatch.rescan());
     }

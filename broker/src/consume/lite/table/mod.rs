@@ -1,4 +1,4 @@
-//! The table of lite groups: their replicated state, and beside it what the leader derives from that.
+//! The table of lite groups: their replicated state, and the leader's derived state.
 
 mod inspection;
 mod reset;
@@ -29,12 +29,11 @@ use crate::state::{
 
 /// How often a classic broker saves deliveries and offsets.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The most bytes of changes that are kept for its journal. Beyond that the table is saved whole.
+/// The most bytes of changes buffered for the file's journal. Beyond that the whole table is saved.
 const UNSAVED_BYTES_MAX: usize = 32 << 20;
-/// About the size of one answer to a slave.
+/// The approximate size of one response to a slave.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// One group.
 #[derive(Debug, Default)]
 pub(super) struct GroupEntry {
     pub(super) state: LiteGroupState,
@@ -42,13 +41,13 @@ pub(super) struct GroupEntry {
 }
 
 impl GroupEntry {
-    /// Notes that a session is no longer claimed.
+    /// Releases a session's claim.
     pub(super) fn release(&mut self, name: &Arc<str>) {
         self.dispatch.claimed.remove(name);
         self.dispatch.offer(name, self.state.session(name));
     }
 
-    /// Notes that an acknowledgement or a change of an invisible time is in force, or has failed.
+    /// Records that an ack or an invisible time change was applied or has failed.
     pub(super) fn finish_ack(&mut self, name: &Arc<str>) {
         let others = self.dispatch.pending_acks.remove(name).map_or(0, |count| count - 1);
         if others > 0 {
@@ -66,10 +65,10 @@ pub(super) struct LiteGroups {
     pub(super) totals: SessionTotals,
     /// When this broker last became the leader, or stopped leading.
     pub(super) leader_since: ClockReading,
-    /// When the timers are looked at next.
+    /// When the timer task next wakes.
     pub(super) wakes_at_ms: i64,
     revision: u64,
-    /// The changes since the file's text was last made, and their bytes, as long as they lead from there to the present.
+    /// The changes since the file was last written whole, and their size. `None` if it must be written whole again.
     unsaved: Option<(Vec<Change>, usize)>,
 }
 
@@ -124,13 +123,13 @@ impl LiteGroups {
     }
 }
 
-/// The table.
+/// The lite groups of one broker.
 #[derive(Debug)]
 pub(crate) struct LiteTable {
     groups: Mutex<LiteGroups>,
     /// Says which parent a group is bound to.
     pub(super) configs: Arc<GroupTable>,
-    /// Wakes the task that looks at the timers.
+    /// Wakes the timer task.
     pub(super) earlier_timer: Notify,
     runtime: Runtime,
 }
@@ -157,7 +156,7 @@ impl LiteTable {
         ClockReading { at: self.runtime.now(), ms: self.runtime.unix_ms() }
     }
 
-    /// Called after a timer of this group may have been set.
+    /// Wakes the timer task if this group has an earlier timer.
     pub(super) fn schedule_wakeup(&self, groups: &mut LiteGroups, bound: BoundGroup<'_>) {
         let next = groups.get(bound).and_then(|entry| entry.dispatch.next_timer_ms());
         if let Some(next) = next.filter(|next| *next < groups.wakes_at_ms) {
@@ -166,7 +165,7 @@ impl LiteTable {
         }
     }
 
-    /// Offers a session whose lite topic has a new message.
+    /// Marks a session as ready because its lite topic has a new message.
     pub(super) fn arrived(&self, parent: &str, name: &str) {
         let mut groups = self.lock();
         let entries = groups.parents.get_mut(parent).into_iter().flat_map(BTreeMap::values_mut);
@@ -181,7 +180,8 @@ impl LiteTable {
         }
     }
 
-    /// GET_ALL_LITE_GROUPS: a page of the table, for a slave. Sessions are independent, so the pages need not be of one moment.
+    /// GET_ALL_LITE_GROUPS: a page of the table, for a slave. Sessions are independent, so the pages need no common
+    /// snapshot.
     pub(super) fn page(self: &Arc<Self>, request: &Request) -> HandlerResult {
         if !self.is_used() {
             return Ok(RemotingCommand::response(ResponseCode::QueryNotFound));
@@ -196,7 +196,7 @@ impl LiteTable {
         Ok(if to < all { page.with_ext(trireme_fields::NEXT_PAGE, &to.to_string()) } else { page })
     }
 
-    /// Drops what only a leader has. The receives that wait run again.
+    /// Drops the leader-only state, and wakes the waiting receives.
     pub(super) fn reset_leader_state(&self) {
         let mut groups = self.lock();
         groups.all_mut().for_each(|entry| entry.dispatch = GroupDispatch::default());
@@ -297,7 +297,7 @@ impl TableFile for LiteTable {
         Persistence::Periodic
     }
 
-    /// A client repeats its set only every 30 s, and an operator does not repeat a reset.
+    /// A client resends its subscriptions only every 30 s, and an operator does not repeat a reset.
     fn is_write_ahead(&self, change: &[u8]) -> bool {
         is_subscription(change) || is_reset(change)
     }
@@ -310,7 +310,7 @@ impl TableFile for LiteTable {
         SAVE_INTERVAL
     }
 
-    /// The journal begins again with this text: an operation must not be applied twice.
+    /// Also restarts the journal, so that no operation is applied twice.
     fn text(&self) -> Vec<u8> {
         let frozen = {
             let mut groups = self.lock();

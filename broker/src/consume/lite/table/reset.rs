@@ -15,7 +15,7 @@ use crate::request::{signed, unsigned};
 use crate::state::Change;
 
 impl LiteTable {
-    /// Where a group stands in a light queue, if it has an open delivery there.
+    /// A group's position in a light queue, if it has an unacked delivery there.
     pub(crate) fn position(
         &self,
         parent: &str,
@@ -49,7 +49,7 @@ impl LiteTable {
         }
         let moved = |(name, queue, offset): &(Arc<str>, LightQueue, i64)| {
             let offset = unsigned(*offset);
-            // A group begins at the first message, so that takes no room.
+            // The first message is the default, which needs no session.
             let to = if offset <= queue.first { LiteProgress::default() } else { progress_at(offset, queue) };
             Some((light_queue::lite_topic_of(name)?.1.to_owned(), None, to))
         };

@@ -1,6 +1,7 @@
-//! The open messages of lite groups, which retention keeps for their redelivery (docs/design/retention.md#what-pins-the-log).
+//! The retention pin of lite groups: their unacked messages, which retention keeps for redelivery
+//! (docs/design/retention.md#what-pins-the-log).
 //!
-//! They are consumed in order, so they cannot move. When a disk needs their segments, they become dead letters.
+//! They are consumed in order, so they cannot be moved. When the disk needs their segments, they are dead-lettered.
 
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ impl LiteTable {
         retries.into_iter().filter(move |retry| retry.is_in_log(queues))
     }
 
-    /// Copies the retries whose positions are wanted.
+    /// Copies the retries whose log positions are selected.
     fn retries(&self, mut is_selected: impl FnMut(u64) -> bool) -> Vec<PendingRetry> {
         let (groups, now, mut retries) = (self.lock(), self.now(), Vec::new());
         for (bound, GroupEntry { state, dispatch }) in groups.all() {
@@ -88,7 +89,7 @@ impl LiteTable {
         retries
     }
 
-    /// Whether a group has to leave the message at this position to retention.
+    /// Whether retention has paused the group's deliveries at this position.
     pub(in crate::consume::lite) fn is_paused(&self, bound: BoundGroup<'_>, position: u64) -> bool {
         let pause = self.lock().get(bound).and_then(|entry| entry.dispatch.pause);
         pause.is_some_and(|pause| position < pause.before && self.now().at < pause.until)

@@ -7,7 +7,7 @@ use crate::clients::Clients;
 use crate::consume::pop::delivery_owner::DeliveredMessage;
 use crate::request::signed;
 
-/// The most open messages that are searched for the one with the most attempts. Those that keep failing are among the first.
+/// How many unacked messages are searched for the most failures. Messages that keep failing are among the first.
 const SEARCHED_MAX: usize = 256;
 /// An endpoint confirms a delivery within this time. Until then it counts as in flight.
 const CONFIRM_TIMEOUT_MS: i64 = 3_000;
@@ -16,26 +16,24 @@ const CONFIRM_TIMEOUT_MS: i64 = 3_000;
 #[derive(Debug)]
 pub(crate) struct PopQueueView {
     pub(crate) is_ordered: bool,
-    /// The first message that is not done.
     pub(crate) first_unacked: i64,
-    /// Whether the response with that message seems lost.
+    /// Whether the response with the first unacked message seems lost.
     pub(crate) is_lost: bool,
-    /// Whether so many messages are open that consumers get no new one.
+    /// Whether so many messages are unacked that consumers get no new ones.
     pub(crate) is_full: bool,
-    /// The group's open messages in all queues, if they use up its share of the budget and so keep back this queue's new ones.
+    /// The group's unacked count in all queues, if it exhausts the group's budget and so blocks new messages here.
     pub(crate) used_share: Option<usize>,
-    /// The first delivered message that is not done.
+    /// The first delivered but unacked message.
     pub(crate) first: Option<UnackedMessage>,
-    /// The one with the most failed deliveries.
+    /// The unacked message with the most failed deliveries.
     pub(crate) worst: Option<UnackedMessage>,
 }
 
-/// A message that was delivered and is not done.
 #[derive(Debug)]
 pub(crate) struct UnackedMessage {
     pub(crate) offset: i64,
     pub(crate) attempts: u32,
-    /// The attempts that are over.
+    /// The attempts that have ended without an ack.
     pub(crate) failures: u32,
     /// Since when a push consumer has held it.
     pub(crate) leased_since_ms: Option<i64>,
@@ -56,8 +54,8 @@ impl UnackedMessage {
     }
 }
 
-/// The id of the connected push consumer that a holder stands for. Other consumers do not name themselves when they pop. With users
-/// turned on, a gRPC endpoint puts the user before the id.
+/// The client id of the connected push consumer that `owner` identifies. Other consumers pop anonymously. With
+/// authentication, a gRPC endpoint prefixes the id with the user.
 pub(super) fn client_id(owner: LeaseOwner, clients: &Clients, group: &str) -> Option<String> {
     let is_named = |name: &str| LeaseOwner::from_client_id(Some(name)) == owner;
     let clients = clients.read();

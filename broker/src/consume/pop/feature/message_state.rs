@@ -12,7 +12,7 @@ pub(crate) struct PopMessageState {
     pub(crate) is_ordered: bool,
     /// Whether it was acknowledged, filtered out or dead-lettered.
     pub(crate) is_done: bool,
-    /// Its last delivery, while it is not done.
+    /// The last delivery, while the message is unacked.
     pub(crate) delivery: Option<UnackedDelivery>,
     /// The filter of the group's last pop.
     pub(crate) filter: Option<Arc<SubscriptionFilter>>,
@@ -32,7 +32,7 @@ pub(crate) struct UnackedDelivery {
 }
 
 impl PopFeature {
-    /// `None` if the group's consumer offset says everything.
+    /// The state of one message; `None` if the group's consumer offset alone determines it.
     pub(crate) fn state_of(
         &self,
         group: &str,
@@ -46,7 +46,7 @@ impl PopFeature {
         if let Some(live) = self.table.find(group, topic, queue) {
             let mut state = live.lock();
             self.table.reconcile_offset(&live, &mut state);
-            // The leader's state has the committed offset now, or a redelivery has moved that back.
+            // Ignore `committed`: the leader's state already includes it, unless a redelivery has rewound it.
             (committed, filter) = (0, state.filter.clone());
         }
         let (is_ordered, next, unacked) =

@@ -23,13 +23,13 @@ use crate::feature::{Feature, OnArrival};
 use crate::metadata::consumer_offset::{OffsetTable, QueueOffsets};
 use crate::state::{Change, Table};
 
-/// How often the leases of silent consumers, and old attempts, are forgotten.
+/// How often idle consumers' leases and old attempts are removed.
 const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of POP.
 #[derive(Debug)]
 pub(crate) struct PopFeature {
-    /// The messages that consumers hold.
+    /// The unacked deliveries.
     pub(crate) table: Arc<PopTable>,
     /// Pops that wait for a message.
     pub(crate) pending_pops: Arc<PendingPops>,
@@ -37,13 +37,13 @@ pub(crate) struct PopFeature {
     pub(crate) in_flight: Arc<InFlightState>,
     /// Whether a group pops or pulls a topic.
     pub(crate) modes: Arc<RequestModes>,
-    /// The messages that operators had delivered again.
+    /// The redeliveries that operators requested.
     pub(crate) redeliveries: Arc<RedeliveryHistory>,
     pub(super) runtime: Runtime,
 }
 
 impl PopFeature {
-    /// An empty state, in which at most `waiting_max` pops wait. It notes the consumer offsets of its groups in `offsets`.
+    /// An empty state in which at most `pending_max` pops wait. Its groups' consumer offsets are buffered in `offsets`.
     pub(crate) fn new(
         offsets: &Arc<OffsetTable>,
         pending_max: usize,
@@ -104,7 +104,7 @@ impl Feature for PopFeature {
         self.table.truncation_changes(end)
     }
 
-    /// The group's deliveries would count for more than its offsets after a restart.
+    /// Removes the group's deliveries, which would override the reset offsets after a restart.
     fn reset_changes(&self, group: &str, topic: &str, offsets: &QueueOffsets) -> Vec<Change> {
         if planted(Bug::ResetForgotten) {
             return Vec::new();

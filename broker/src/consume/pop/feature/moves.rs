@@ -1,6 +1,7 @@
-//! Clears the oldest segments of popped messages when a disk needs their space (docs/design/retention.md#what-pins-the-log).
+//! Moves unacked messages out of the oldest segments when the disk needs their space
+//! (docs/design/retention.md#what-pins-the-log).
 //!
-//! A message stays open, and a copy of it goes to the end of the log. One that cannot move becomes a dead letter.
+//! A message stays unacked, and a copy is appended to the log. A message that cannot move is dead-lettered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,14 +30,14 @@ use crate::request::{signed_id, unsigned};
 
 /// The most copies that are in flight.
 const IN_FLIGHT_MAX: usize = 32;
-/// A first delivery becomes no dead letter for so long: its consumer is probably about to acknowledge it.
+/// A first delivery is not dead-lettered for this long: its consumer is probably about to ack it.
 const PROCESSING_GRACE_MS: i64 = 30_000;
-/// A queue pauses for at most so many checks of retention, and the time in which followers learn of its state.
+/// A queue pauses for at most this many retention checks, plus the time to replicate its state.
 const PAUSED_CHECKS: u32 = 3;
 const REPLICATION_DELAY: Duration = Duration::from_secs(2);
 
 impl PopFeature {
-    /// Calls `found` with the position and the size of each waiting message before a position.
+    /// Calls `visit` with the position and size of each pending message before a position.
     pub(crate) fn for_each_pending_before(
         &self,
         store: &MessageStore,
@@ -58,9 +59,10 @@ impl PopFeature {
         Ok(())
     }
 
-    /// Moves the waiting messages before a position. `must_evict_popped` says that the log has too many of them for a move to free space.
+    /// Moves the pending messages before `before`. With `is_mostly_pending`, moving would free no space, so they are
+    /// dead-lettered.
     ///
-    /// Only the part before `needed` is deleted now. Behind it no group pauses, and a message that cannot move keeps waiting.
+    /// Only the log before `needed` is deleted now. After it no group pauses, and an unmovable message stays pending.
     pub(crate) async fn move_before(
         &self,
         before: u64,
@@ -104,12 +106,13 @@ impl PopFeature {
     }
 }
 
-/// Whether a message that cannot move out of a needed segment becomes a dead letter now. No refused send waits for its consumer.
+/// Whether to dead-letter an unmovable message now. A first delivery gets a grace period, unless sends are being
+/// refused.
 pub(crate) fn may_dead_letter(last: &Delivery, store: &MessageStore, now_ms: i64) -> bool {
     has_failed(last) || now_ms - last.popped_ms >= PROCESSING_GRACE_MS || !store.admits(AdmissionClass::Send)
 }
 
-/// Logs that waiting messages become dead letters, and why they cannot move.
+/// Logs that pending messages are dead-lettered, and why they cannot move.
 pub(crate) fn report_dead_letters(name: &GroupQueue, count: usize, reason: &str) {
     tracing::error!(
         group = &*name.group,
@@ -138,8 +141,7 @@ where
     stream::iter(retries.into_iter().map(Ok)).try_for_each_concurrent(IN_FLIGHT_MAX, store).await
 }
 
-/// Gives the groups of these retries no more of the log before a position. Otherwise a group that reads
-/// there could have a new retry at each check of retention.
+/// Pauses these retries' queues up to a log position. Otherwise each retention check could find a new retry there.
 fn pause_queues(service: &PopService, retries: &[PendingRetry], before: u64) -> Result<(), StoreError> {
     let PopParts { table, store, config, runtime, .. } = &service.parts;
     let until = runtime.now() + pause_max(config);
@@ -172,7 +174,7 @@ async fn record_of(service: &Arc<PopService>, retry: &PendingRetry) -> Result<Op
 
 async fn copy_forward(service: &Arc<PopService>, retry: PendingRetry) -> Result<(), BrokerError> {
     let Some(record) = record_of(service, &retry).await? else { return finish_retry(service, &retry).await };
-    // A record that RocketMQ wrote may bear another offset than its queue gives it.
+    // A record that RocketMQ wrote may have a stored offset that differs from its logical one.
     let mut record = BytesMut::from(&record[..]);
     patch_queue_position(&mut record, signed_id(retry.name.queue), retry.offset);
     let writer = &service.parts.dead_letters.writer;
@@ -191,7 +193,7 @@ async fn dead_letter(service: &Arc<PopService>, retry: PendingRetry) -> Result<(
     finish_retry(service, &retry).await
 }
 
-/// Marks a message as done that is a dead letter now, or whose only record is destroyed.
+/// Acks a message that was dead-lettered, or whose only record is destroyed.
 async fn finish_retry(service: &Arc<PopService>, retry: &PendingRetry) -> Result<(), BrokerError> {
     let (GroupQueue { group, topic, queue }, PendingRetry { is_ordered, offset, last, .. }) =
         (&*retry.name, retry);

@@ -1,7 +1,7 @@
-//! Applies the answers of consumers to the queues of groups that pop.
+//! Applies consumers' acks to the queues of POP groups.
 //!
-//! Always true: an answer identifies a message by its offset and the time of its pop. It counts only for messages that were stored
-//! before that time, and creates neither a group nor an offset.
+//! Invariant: an ack identifies a message by offset and pop time. It applies only to messages stored before that time,
+//! and creates neither a group nor an offset.
 
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ impl DeliveryOwner for PopService {
         Ok(receipt.id)
     }
 
-    /// Responds at once, except for the few messages that an earlier leader delivered, or this broker before its restart: a worker
-    /// thread has to read these.
+    /// Responds immediately, except for deliveries from before this leadership or process: a worker thread has to read
+    /// their messages.
     fn apply_ack(
         self: &Arc<Self>,
         target: AckTarget<'_>,
@@ -123,7 +123,7 @@ impl PopService {
 
     /// Checks that a queue has a message with this offset.
     fn check_offset(&self, topic: &str, queue: i32, offset: i64) -> Result<(), BrokerError> {
-        // A slave may lack the message, and a consumer does not repeat an answer that was refused for that reason.
+        // A slave may be missing the message, and a consumer does not retry an ack refused for that reason.
         self.check_lease()?;
         let topic_entry = self.topic(topic);
         let topic_entry = topic_entry.ok_or_else(|| BrokerError::TopicUnknown { topic: topic.to_owned() })?;
@@ -140,7 +140,7 @@ impl PopService {
         if is_retained { Ok(()) } else { Err(BrokerError::PopOffsetUnknown { offset }) }
     }
 
-    /// The effect of an answer; `None` if only the message shows whether it was stored before the time of its alleged pop.
+    /// Applies an ack in memory; `None` if the message must be read to check that it predates the pop time.
     fn ack_in_queue(
         &self,
         queue: &Arc<PopQueue>,
@@ -162,7 +162,7 @@ impl PopService {
                 let is_too_long = now_ms - popped_ms >= RENEW_MS_MAX && !self.parts.advance.is_adjustable();
                 popped_ms <= *inherited_ms || is_too_long
             }
-            // A push consumer's message is its own until the next delivery, even if its lease has expired.
+            // A push consumer keeps its message until the next delivery, even after its lease expires.
             _ => target.expires && last.visible_ms <= now_ms && !last.held_by.is_client(),
         };
         if pop_state.unacked_delivery(offset, popped_ms).is_some_and(is_expired) {
@@ -195,7 +195,7 @@ impl PopService {
         Some(ack_result)
     }
 
-    /// Handles the answer to a delivery that this broker did not make during its current leadership.
+    /// Applies an ack for a delivery from before the current leadership.
     fn ack_inherited(&self, target: AckTarget<'_>, action: AckAction) -> Result<AckResult, BrokerError> {
         let (topic, DeliveryId { offset, popped_ms, queue: id, .. }) = (target.topic.as_str(), target.id);
         let now_ms = self.parts.runtime.unix_ms();

@@ -19,7 +19,7 @@ impl PopService {
         pop: &PopRequest,
         mut claim: QueueClaim,
     ) -> Result<(), BrokerError> {
-        // The object store may not have given all of them yet. The next pop finds the others.
+        // Some may still be downloading from the object store. The next pop handles those.
         let is_read = |redelivery: &ClaimedRedelivery| !matches!(redelivery.read, ReadState::Pending);
         let read = self.read_redeliveries(&mut claim, None);
         if !claim.redeliveries.iter().any(is_read) {

@@ -19,7 +19,7 @@ use crate::error::BrokerError;
 use crate::request::{fits_response, unsigned};
 use crate::store_config::read_limits;
 
-/// The most reads of one pop that find no wanted message. Then other pops get their turn on the reader threads.
+/// The most reads of one pop that match no message, before it yields the reader thread.
 const EMPTY_READS_MAX: usize = 16;
 
 /// A pop's request to one queue.
@@ -30,12 +30,11 @@ pub(super) struct QueueFetch<'a> {
     queue: &'a Arc<PopQueue>,
     /// The offset of the first message that the log still has.
     min: u64,
-    /// The same with the copies of messages that have moved forward.
+    /// Like `min`, but including messages that survive only as copies.
     retained_from: u64,
-    /// The offset of the next message.
+    /// The queue's end offset.
     end: u64,
     now_ms: i64,
-    /// The most messages.
     count_max: usize,
     /// No further message is read once this many bytes were.
     bytes_max: usize,
@@ -43,7 +42,7 @@ pub(super) struct QueueFetch<'a> {
     bytes_used: usize,
 }
 
-/// Whether a turn is among so many percent of all, which are spread evenly. Source: Knuth, "The Art of Computer Programming" 3, 6.4.
+/// Selects `percent` of all turns, spread evenly. Source: Knuth, "The Art of Computer Programming" 3, 6.4.
 fn is_sampled(turn: u32, percent: u32) -> bool {
     const GOLDEN_RATIO: u32 = 0x9e37_79b9;
     (u64::from(turn.wrapping_mul(GOLDEN_RATIO)) * 100) >> u32::BITS < u64::from(percent)
@@ -68,7 +67,7 @@ impl PopService {
         let queues = pop.topic.read_queues();
         let first = self.rotation.fetch_add(1, Relaxed) as u32;
         let config = self.parts.config.get();
-        // The number of a queue is the priority of its messages.
+        // A queue's id is the priority of its messages.
         let is_by_priority = pop.topic.has_priorities() && is_sampled(first, pop.group.priority_percent());
         let order = (0..queues).map(|number| match (is_by_priority, config.broker.is_priority_ascending) {
             (true, true) => queues - 1 - number,
@@ -169,8 +168,7 @@ impl PopService {
         Ok(())
     }
 
-    /// Takes messages for an ordered group: everything from the first message on that is not done, unless a consumer still holds
-    /// one.
+    /// Claims messages for an ordered group from the first unacked one, unless a consumer still holds any.
     fn claim_ordered(
         self: &Arc<Self>,
         fetch: &QueueFetch<'_>,
@@ -186,7 +184,7 @@ impl PopService {
                 return Ok(());
             }
             let from = fifo.first_unacked().max(fetch.min);
-            // These have moved before the group began to consume in order.
+            // Retention moved these before the group became ordered.
             let moved = fetch.retained_from..fetch.min;
             let exhausted = fifo
                 .unacked()
@@ -211,7 +209,7 @@ impl PopService {
             .read_new(fetch, &mut claimed, fetched)
             .and_then(|()| self.read_unacked(fetch, &unacked, &mut claimed));
         if read.is_err() {
-            // Otherwise the queue would skip the open messages as unwanted.
+            // Otherwise the queue would skip the unacked messages as filtered out.
             (claimed.read_range, claimed.skips_wakeup) = (None, true);
         }
         read?;
@@ -220,8 +218,8 @@ impl PopService {
         Ok(())
     }
 
-    /// Ends the delivery at the first open message that the pop's filter has left out: an earlier pop wanted it. Such a message is
-    /// delivered alone, because a consumer that withholds it also withholds those behind it, which would lose their attempts.
+    /// Ends the delivery at the first unacked message that this pop's filter rejects but an earlier pop's matched. Such
+    /// a message is delivered alone: withholding it also withholds those after it, which would lose attempts.
     fn read_unacked(
         &self,
         fetch: &QueueFetch<'_>,
@@ -242,7 +240,7 @@ impl PopService {
         Ok(())
     }
 
-    /// Locks a queue if a pop may take messages from it now. Otherwise `found` gets the reason.
+    /// Locks a queue if a pop may claim from it now. Otherwise `fetched` gets the reason.
     fn lock_for_claim<'a>(
         &self,
         fetch: &QueueFetch<'a>,
@@ -298,7 +296,7 @@ impl PopService {
         Ok(bytes)
     }
 
-    /// Reads new messages until one is wanted.
+    /// Reads new messages until one matches.
     fn read_new(
         &self,
         fetch: &QueueFetch<'_>,
@@ -380,8 +378,8 @@ impl PopService {
         Ok(false)
     }
 
-    /// The leader's state of a group's queue. A new group begins at `begin`; without `begin` the result is `None`,
-    /// and also if the topic or the group does not exist.
+    /// Finds or loads the leader's state of a group's queue. `None` if the topic or group does not exist, or if the
+    /// group is new and there is no `initial_offset`.
     pub(in crate::consume::pop) fn load_queue(
         &self,
         group: &str,
@@ -410,14 +408,14 @@ impl PopService {
                 (None, None) => return Ok(None),
             };
             if let Some(queue) = table.add(generation, name, pop_state, now_ms)? {
-                // The log must know from now on where the group begins.
+                // The log must record the group's initial offset.
                 table.mark_dirty(&queue, &mut queue.lock());
                 return Ok(Some(queue));
             }
         }
     }
 
-    /// A queue's state in the log's tables: of the popped and the committed offset, the larger counts.
+    /// Builds a queue's state from the replicated tables. The larger of the popped and the committed offset wins.
     pub(super) fn load_state(
         &self,
         name: &GroupQueue,
@@ -487,8 +485,8 @@ impl PopService {
     }
 }
 
-/// Gives back the redeliveries that are for members with another filter; returns whether there were any. A remoting client would
-/// acknowledge them unseen.
+/// Releases the redeliveries that are for members with another filter; returns whether there were any. A remoting
+/// client would ack them unprocessed.
 fn leave_redeliveries(mixed: &MixedRead, claim: &mut QueueClaim) -> bool {
     let mut has_left_for_others = false;
     for redelivery in &mut claim.redeliveries {

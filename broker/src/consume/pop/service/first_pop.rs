@@ -1,6 +1,6 @@
-//! What counts as beginning for a consumer that pops (docs/design/consumers.md#initial-offsets): its first pop that takes messages.
+//! Sets a POP group's initial offsets, at its first pop that takes messages (docs/design/consumers.md#initial-offsets).
 //!
-//! Always true: a pop passes messages only after its group's first offsets are durable.
+//! Invariant: a pop skips old messages only after its group's initial offsets are durable.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::log::LogError;
 use crate::metadata::initial_offset::StartFrom;
 use crate::request::unsigned;
 
-/// Where a pop wants a group without offsets to begin.
+/// Where a pop starts a group that has no offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::consume::pop) enum InitMode {
     /// At the first message.
     First,
-    /// At the last message, once this broker has asked the other names.
+    /// At the last message, once the other broker names have been queried.
     Last,
-    /// At the last message. The other names were asked.
+    /// At the last message; the other broker names were already queried.
     Marked,
 }
 
@@ -33,7 +33,7 @@ impl InitMode {
 }
 
 impl PopService {
-    /// Returns the pop, unless its group is about to begin here, and has to wait for that.
+    /// Returns the pop, unless it must wait for its group's initial offsets.
     pub(super) fn prepare_group_start(self: &Arc<Self>, mut pop: PopRequest) -> Option<PopRequest> {
         let (parts, group, topic) = (&self.parts, pop.group_name(), pop.topic.name());
         if pop.init_mode == InitMode::First
@@ -54,8 +54,8 @@ impl PopService {
         None
     }
 
-    /// Returns the pop, unless its group may pass messages. Then the pop runs again once the group's first offsets are durable: after a
-    /// crash the group would begin at a later end, and skip what was sent since the response.
+    /// Returns the pop if its group skips no messages. Otherwise reruns it once the initial offsets are durable, or
+    /// after a crash the group would start at a later end and skip messages sent since.
     fn persist_group_start(self: &Arc<Self>, mut pop: PopRequest) -> Option<PopRequest> {
         let (initial_offsets, topic) = (&self.parts.initial_offsets, &pop.topic);
         if (0..topic.read_queues())
@@ -64,7 +64,7 @@ impl PopService {
             return Some(pop);
         }
         initial_offsets.start_group(pop.group_name(), topic, StartFrom::Last);
-        // The decision is made. If the log drops it, the group passes nothing.
+        // If the log drops the decided offsets, the group skips nothing.
         pop.init_mode = InitMode::First;
         let this = Arc::clone(self);
         self.parts.tasks.spawn(in_current_process(async move {
@@ -77,7 +77,7 @@ impl PopService {
         None
     }
 
-    /// The first offset of a group that has never popped this queue.
+    /// The initial offset of a group that has never popped this queue.
     pub(super) fn initial_offset(&self, pop: &PopRequest, queue: u32) -> u64 {
         let (group, topic) = (pop.group_name(), pop.topic.name());
         // The log may not have the decision yet.

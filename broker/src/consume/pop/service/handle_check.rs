@@ -1,8 +1,8 @@
-//! The receipt handles of gRPC clients name their broker and their message's position in the log. The broker checks both: another
-//! broker has other messages at the same queue offsets.
+//! Validates gRPC clients' receipt handles, which name a broker and a log position. Both are checked, because another
+//! broker has different messages at the same queue offsets.
 //!
-//! The first word of a handle, which RocketMQ uses and this broker does not need, is a checksum of the message's offsets. With it
-//! the usual acknowledgement, that of an open delivery, reads no file.
+//! A handle's first word, which only RocketMQ needs, holds a checksum of the message's offsets. So the usual ack, for
+//! an unacked delivery, needs no file read.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Ordinary pops of a light queue.
 //!
-//! Always true: a popped record bears queue 0 and its offset in the light queue, not its place in its own topic. Clients build the
-//! receipts of redelivered messages from these.
+//! Invariant: a popped record carries queue 0 and its light queue offset, not its offset in its own topic. Clients
+//! build the receipts of redelivered messages from these.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl PopService {
         ))
     }
 
-    /// Whether the pop's group stands beyond the end of its light queue, which has therefore expired.
+    /// Whether the pop's group is past the end of its light queue, which must therefore have expired.
     pub(super) fn is_past_expired_queue(&self, pop: &PopRequest) -> bool {
         if !pop.topic.is_light() {
             return false;

@@ -1,8 +1,11 @@
-//! Serves pops, from the queues to the client's answer.
+//! Serves pops, from the queue read to the response.
 //!
-//! Always true: a pop is answered once, at its deadline at the latest. A delivered message is in its group's deliveries before a
-//! consumer can acknowledge it. A delivery to an ordered group is in the log before it is sent, so that no other leader gives the
-//! messages to another consumer. No queue is locked while messages are read.
+//! Invariants:
+//! - A pop gets one response, at its deadline at the latest.
+//! - A delivery is recorded before a consumer can ack it.
+//! - An ordered group's delivery is in the log before it is sent, so that no later leader gives the messages to another
+//!   consumer.
+//! - No queue is locked while messages are read.
 
 mod ack;
 mod dead_letters;
@@ -50,18 +53,19 @@ use crate::stats::Stats;
 use first_pop::InitMode;
 use redelivery::RedeliveryHistory;
 
-/// How long a pop that does not wait looks for a wanted message among others.
+/// How long a pop without long polling scans for a matching message.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a pop waits for another one that reads the same queue, even if it does not wait for messages.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for the object store.
+/// The minimum time that a pop waits for the object store.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a waiting pop looks again while its group's filter changes. Nothing wakes it when a member leaves, or the wait ends.
+/// The retry interval of a held pop during a filter change. Nothing wakes it when a member leaves or the wait ends.
 const MIXED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while its group has used up its share of the budget. Nothing wakes it when other groups or topics free some.
+/// The retry interval while the group's unacked budget is exhausted. Nothing wakes a pop when other groups or topics
+/// free some.
 const BUDGET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What popping needs.
+/// The dependencies of [`PopService`].
 #[derive(Debug)]
 pub(crate) struct PopParts {
     /// The broker's name.
@@ -115,7 +119,7 @@ pub(crate) struct PopRequest {
     pub(super) invisible_ms: i64,
     /// The push consumer that will hold the messages.
     pub(super) owner: LeaseOwner,
-    /// Where a new group begins.
+    /// Where a new group starts.
     pub(super) init_mode: InitMode,
     pub(super) filter: Arc<SubscriptionFilter>,
     pub(super) tags: TagSet,
@@ -130,7 +134,7 @@ pub(crate) struct PopRequest {
     pub(super) started_at: Instant,
     /// Whether it has waited for the budget for bulk reads.
     pub(super) has_read_budget: bool,
-    /// The room on its connection, if it has waited for that.
+    /// The buffer space on its connection, if it has waited for that.
     pub(super) reservation: Option<ResponseReservation>,
 }
 
@@ -140,13 +144,13 @@ impl PopRequest {
         self.reply.caller().is_cancelled()
     }
 
-    /// Whether a message of this queue is one that it looks for.
+    /// Whether it reads from this queue.
     pub(super) fn waits_for(&self, queue: u32) -> bool {
         self.queue.is_none_or(|requested| requested == queue)
     }
 
-    /// Whether it takes messages, and does not only ask for them. A push consumer's pop for no messages takes only the
-    /// delivery that its attempt id repeats.
+    /// Whether it takes messages, rather than only checking for them. A push consumer's pop for 0 messages takes only
+    /// the replay of its attempt id.
     pub(super) fn takes_messages(&self) -> bool {
         self.count_max > 0 || self.attempt_id().is_some() && self.owner.is_client()
     }
@@ -181,7 +185,7 @@ struct WakeVersion {
 enum RunResult {
     /// It found nothing, and may wait until this time.
     Hold(PopRequest, Instant),
-    /// It is answered, or will be.
+    /// It has its response, or will get it.
     Served,
 }
 
@@ -192,7 +196,7 @@ impl PopService {
         pop_service
     }
 
-    /// Runs a pop on a reader thread. When too many wait there, the client has to repeat it.
+    /// Runs a pop on a reader thread. If the pool is full, the client must retry.
     pub(super) fn submit(self: &Arc<Self>, pop: PopRequest) {
         let this = Arc::clone(self);
         let refused = self
@@ -208,12 +212,13 @@ impl PopService {
     fn run(self: &Arc<Self>, mut pop: PopRequest) {
         loop {
             if pop.is_cancelled() {
-                // The message that woke it is available to the others.
+                // Pass the wakeup on to the other pops.
                 return self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
             }
             if !self.parts.log.has_lease() {
                 return pop.reply.respond(Err(LogError::NotLeader { leader: None }.into()));
             }
+            // Sample before the read, so that `hold` detects a message that arrives in between.
             let before = self.wake_version(&pop.topic, pop.queue);
             let mut until = match self.try_serve(pop) {
                 RunResult::Hold(held, until) => {
@@ -237,7 +242,7 @@ impl PopService {
 
     /// Looks for messages. If there are none, returns the pop with the time until which it may wait.
     fn try_serve(self: &Arc<Self>, mut pop: PopRequest) -> RunResult {
-        // A pop that does not answer now must not keep other responses waiting.
+        // Drop the reservation unless this run responds, so that it blocks no other response.
         let reservation = pop.reservation.take();
         // Topic and group may have changed by now. If the topic is gone the pop waits, because a new one of that name may be
         // created.
@@ -246,7 +251,7 @@ impl PopService {
             return RunResult::Hold(pop, until);
         };
         pop.topic = topic;
-        // A lease that began before a jump of the clock must be in the table by then.
+        // A lease that starts before a clock jump must be in the table by then.
         let _no_jump = self.parts.advance.block_jumps();
         let now_ms = self.parts.runtime.unix_ms();
         if !pop.takes_messages() {
@@ -269,10 +274,11 @@ impl PopService {
         }
         let Some(pop) = self.prepare_group_start(pop) else { return RunResult::Served };
         let Some(pop) = self.apply_resets(pop, now_ms) else { return RunResult::Served };
+        // A retry with a known attempt id must get its earlier messages, not new ones.
         match self.replay(&pop, now_ms) {
             Ok(None) => {}
             Ok(Some((popped, changes))) => {
-                // The message that may have woken it is available to the others.
+                // Pass a possible wakeup on to the other pops.
                 self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
                 self.respond_when_logged(pop.reply, popped, &changes, reservation);
                 return RunResult::Served;
@@ -298,7 +304,7 @@ impl PopService {
             return RunResult::Served;
         }
         if fetched.has_more && self.parts.runtime.now() < pop.deadline.max(pop.started_at + SCAN_TIMEOUT) {
-            // Other pops get their turn on the reader threads, and this one then continues at the same offset.
+            // Yield the reader thread, and then resume at the same offset.
             fetched.release_quietly();
             self.submit(pop);
             return RunResult::Served;
@@ -334,7 +340,8 @@ impl PopService {
             || self.parts.backlog_reads.budget().try_acquire(fetched.bytes)
     }
 
-    /// Runs a pop again when its congested connection has room. It keeps no message meanwhile, so no invisible time passes.
+    /// Reruns a pop when its congested connection has buffer space. Its claims are released meanwhile, so no invisible
+    /// time elapses.
     fn resubmit_when_reserved(
         self: &Arc<Self>,
         pop: PopRequest,
@@ -354,7 +361,7 @@ impl PopService {
         }));
     }
 
-    /// Runs a pop again when the budget for bulk reads allows it. It keeps no message meanwhile, so no invisible time passes.
+    /// Reruns a pop when the bulk read budget allows. Its claims are released meanwhile, so no invisible time elapses.
     fn resubmit_when_budgeted(self: &Arc<Self>, pop: PopRequest, fetched: FetchResult) {
         let delayed = ThrottledResponse {
             caller: pop.reply.caller().clone(),
@@ -396,10 +403,10 @@ impl PopService {
         WakeVersion { ends, wakes: self.parts.pending_pops.wakes() }
     }
 
-    /// Answers with the messages; for an ordered group after the log has the delivery.
+    /// Responds with the messages; for an ordered group, after the delivery is in the log.
     fn deliver(self: &Arc<Self>, pop: PopRequest, fetched: FetchResult, now_ms: i64) {
         if pop.is_cancelled() {
-            // The messages that it found are returned to the others.
+            // Dropping `fetched` releases its messages.
             return;
         }
         let PopRequest { invisible_ms, owner, is_ordered, .. } = pop;
@@ -436,6 +443,7 @@ impl PopService {
         changes: &[Change],
         reservation: Option<ResponseReservation>,
     ) {
+        // Only ordered deliveries have changes. Commit them first, so that the next leader knows their owner.
         if changes.is_empty() || planted(Bug::OrderUnlogged) {
             return reply.respond(Ok(popped));
         }

@@ -1,6 +1,6 @@
-//! PEEK_MESSAGE and POP_ROLLBACK, the requests of tools for groups that pop.
+//! PEEK_MESSAGE and POP_ROLLBACK, the admin requests for POP groups.
 //!
-//! Always true: a peek changes nothing. It neither creates a group, nor takes a message from a consumer.
+//! Invariant: a peek neither creates a group nor takes a message from a consumer.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(in crate::consume::pop) fn handlers(pop_service: &Arc<PopService>) -> Vec<Ha
 struct PeekResult {
     records: Vec<Bytes>,
     bytes: usize,
-    /// The number of messages that are available, with those that are returned.
+    /// The number of available messages, including the returned ones.
     available: u64,
 }
 
@@ -152,8 +152,8 @@ pub(super) struct VisibleRedeliveries {
     first: Vec<(u64, Delivery)>,
 }
 
-/// The messages that a pop would get again, up to this many, and the offset of the first new one. An ordered group gets
-/// everything again from its first open message on.
+/// Up to `count_max` visible redeliveries, and the offset of the first new message. An ordered group rereads everything
+/// from its first unacked message.
 fn visible(pop_state: &mut PopQueueState, now_ms: i64, count_max: usize) -> (VisibleRedeliveries, u64) {
     match pop_state {
         PopQueueState::Ordinary(deliveries) => {

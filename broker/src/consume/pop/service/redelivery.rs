@@ -1,7 +1,7 @@
-//! REDELIVER_MESSAGE: an operator has one message delivered again to one group that pops.
+//! REDELIVER_MESSAGE: an operator redelivers one message to one POP group.
 //!
-//! Such a group reads no retry topic. The message becomes open again where it is stored, and the group's consumer offset moves back
-//! to it, as if it had never been acknowledged. The messages after it stay done. A dead letter can stand in for a deleted message.
+//! A POP group reads no retry topic. Instead the message is marked unacked where it is stored, and the consumer offset
+//! moves back to it. Later messages stay acked. A dead letter can substitute for a deleted message.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::request::{
 };
 use crate::state::Change;
 
-/// In this request and in GET_MESSAGE_STATES for a dead letter: the topic of the deleted original, for which it stands in.
+/// In REDELIVER_MESSAGE and GET_MESSAGE_STATES for a dead letter: the topic of its deleted original.
 pub(crate) const ORIGIN_TOPIC: &str = "originTopic";
 /// The most redeliveries that are remembered.
 const HISTORY_MAX: usize = 10_000;
@@ -31,7 +31,7 @@ const HISTORY_MAX: usize = 10_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RedeliveryRecord {
     pub(crate) at_ms: i64,
-    /// The end of the log just before it. It has resent the message's dead letters before this position.
+    /// The log's end just before the redelivery. The message's dead letters before this position count as resent.
     pub(crate) log_end: u64,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct RedeliveryRecord {
 #[derive(Debug, Default)]
 pub(crate) struct RedeliveryHistory {
     latest: Mutex<VecDeque<(GroupQueue, u64, RedeliveryRecord)>>,
-    /// Redeliveries take turns, so that no two dead letters borrow one offset.
+    /// Serializes redeliveries, so that no two dead letters borrow the same offset.
     serializer: tokio::sync::Mutex<()>,
 }
 
@@ -101,8 +101,8 @@ async fn redeliver(pop_service: Arc<PopService>, request: Request) -> HandlerRes
 }
 
 impl PopService {
-    /// Makes a message that is done open again. Returns its queue, and the changes that tell the next leader. `copy` is
-    /// what a deleted message must read as.
+    /// Marks an acked message as unacked. Returns its queue and the changes to replicate. `copy` is the record that a
+    /// deleted message must resolve to.
     fn reopen(
         &self,
         name: &GroupQueue,
@@ -117,7 +117,7 @@ impl PopService {
         if copy.is_none() && parts.store.message_in_queue(topic, id, offset)?.is_none() {
             return refused(RedeliveryRejection::Deleted);
         }
-        // Another leader may have lent the offset meanwhile.
+        // Another leader may have given the offset to another dead letter meanwhile.
         if copy.is_some() && self.message(topic, id, offset)?.as_ref() != copy {
             return Err(LogError::Busy.into());
         }

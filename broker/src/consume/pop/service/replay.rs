@@ -11,7 +11,7 @@ use crate::consume::pop::table::fifo_change;
 use crate::error::BrokerError;
 use crate::state::Change;
 
-/// The response to a repetition, and the changes that must be in the log first.
+/// The response to a replay, and the changes that must be in the log first.
 type ReplayResponse = (PopResult, Vec<Change>);
 
 impl PopService {
@@ -58,7 +58,7 @@ impl PopService {
         })
     }
 
-    /// Reads the messages, and lets their invisible time begin again. `None` if the consumer holds none that can be read.
+    /// Reads the messages, and restarts their invisible time. `None` if the consumer holds no readable one.
     fn replay_delivery(
         &self,
         pop: &PopRequest,

@@ -1,5 +1,5 @@
-//! Applies an administrator's reset of a group's offsets, with the group's next pop. A reset that keeps open messages does not
-//! wait for a pop: see `table/position.rs`.
+//! Applies an administrator's offset reset at the group's next pop. A reset that keeps unacked messages does not wait
+//! for a pop: see `table/position.rs`.
 
 use std::sync::Arc;
 

@@ -103,7 +103,7 @@ impl PopService {
             init_mode,
             filter,
             tags,
-            // Only endpoints set this field.
+            // Only gRPC endpoints set this field.
             filters_redeliveries: header.order_of_group.is_some(),
             is_ordered,
             attempt_id: header.attempt_id.as_deref().filter(|id| !id.is_empty()).map(Into::into),

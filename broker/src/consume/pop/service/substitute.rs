@@ -1,9 +1,11 @@
-//! Lets a dead letter stand in for its original, which retention has deleted (docs/design/consumers.md#retries-and-dead-letters).
+//! Substitutes a dead letter for its original, which retention has deleted
+//! (docs/design/consumers.md#retries-and-dead-letters).
 //!
-//! A group that pops gets a message again only at an offset of its topic, and a dead letter does not record that of its original.
-//! So it borrows the offset of any deleted message, and is stored as the copy of that message.
+//! A POP group can only be redelivered an offset of its topic, and a dead letter does not record its original's offset.
+//! So it borrows the offset of any deleted message, and is stored as that message's copy.
 //!
-//! Always true: no group has a borrowed offset open, neither at this leader nor in the log, because all groups share the copies.
+//! Invariant: an offset is borrowed only if no group has it unacked, at this leader or in the log, because all groups
+//! share the copies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +30,8 @@ pub(super) struct Substitute {
 }
 
 impl PopService {
-    /// Stores the dead letter at this offset as a deleted message of `topic`. The caller must open that message before the next call.
+    /// Stores the dead letter at this offset as a deleted message of `topic`. The caller must reopen that message
+    /// before the next call.
     pub(super) async fn store_substitute(
         self: &Arc<Self>,
         dead_letter_queue: GroupQueue,
@@ -42,7 +45,7 @@ impl PopService {
         .await?;
         let writer = &self.parts.dead_letters.writer;
         let copy = writer.fields(POP_COPIES, 0, &substitute.record, writer.store_host());
-        // The tool closes the dead letter next, so the copy waits for the disk as a send does.
+        // The tool marks the dead letter as resent next, so the copy must be as durable as a send.
         let put = await_append(|done| writer.append_as(AdmissionClass::Delivery, &copy, true, done)).await?;
         if put.status == PutStatus::FlushDiskTimeout {
             return Err(StoreError::Unconfirmed.into());
@@ -77,7 +80,7 @@ impl PopService {
         Ok(Substitute { queue, offset, record: record.freeze() })
     }
 
-    /// The offset of a deleted message that this group has passed, and that no group has open.
+    /// The offset of a deleted message that this group is past, and that no group has unacked.
     fn free_offset(&self, group: &str, topic: &str) -> Result<Option<(GroupQueue, u64)>, BrokerError> {
         let (parts, now_ms) = (&self.parts, self.parts.runtime.unix_ms());
         let mut groups = parts.offsets.groups_of(topic);
@@ -96,7 +99,7 @@ impl PopService {
         Ok(None)
     }
 
-    /// The offsets before `end` that a group has open here, or that the next leader would find open.
+    /// A group's unacked offsets before `end`, in the leader's state or in the log's.
     fn unacked_before(&self, name: &GroupQueue, end: u64) -> Vec<u64> {
         let (table, GroupQueue { group, topic, queue }) = (&self.parts.table, name);
         let mut unacked = Vec::new();

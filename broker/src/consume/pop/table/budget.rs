@@ -1,9 +1,9 @@
-//! The budget for the open messages of all groups that pop, which keeps them within the broker's memory (docs/design/consumers.md#pop).
+//! The memory budget for the unacked messages of all POP groups (docs/design/consumers.md#pop).
 //!
-//! A group may hold three times what is left of the budget. So a single group gets three quarters of it, and each further group
-//! leaves some for the next. An equal part of a reserve is open to every group, even if the others exceed the budget.
+//! A group may hold three times the free budget. So a single group gets three quarters, and each further group leaves
+//! some for the next. Every group also gets an equal part of a reserve, even if the others exceed the budget.
 //!
-//! Always true: the budget holds back only the first delivery of a message to a group that does not consume in order.
+//! Invariant: the budget throttles only first deliveries to unordered groups.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
@@ -15,7 +15,7 @@ use progress::{GroupQueue, PersistedQueue, PopQueueState};
 use super::PopTable;
 use crate::consume::pop::queue::{LiveQueueState, PopQueue};
 
-/// The leader's memory for one open message, with its copy in the log's state.
+/// The leader's memory for one unacked message, including its replicated state.
 const MESSAGE_BYTES: u64 = 400;
 /// The budget is the memory divided by this.
 const MEMORY_DIVISOR: u64 = 2;
@@ -26,21 +26,21 @@ const RESERVE_DIVISOR: usize = 16;
 /// How often the queues that no consumer pops are counted.
 const DORMANT_COUNT_INTERVAL_MS: u64 = 1_000;
 
-/// Counts the open messages of all groups.
+/// Counts the unacked messages of all groups.
 #[derive(Debug)]
 pub(in crate::consume::pop) struct UnackedBudget {
     messages_max: usize,
-    /// The open messages of the leader's queues.
+    /// The unacked messages in the leader's queues.
     live: Arc<AtomicUsize>,
-    /// Those of them that each group has.
+    /// Each group's part of `live`.
     groups: Mutex<HashMap<Box<str>, Weak<AtomicUsize>>>,
     group_count: AtomicUsize,
-    /// The open messages of the queues that only the log's state has.
+    /// The unacked messages of queues that are only in the replicated state.
     dormant: AtomicUsize,
     dormant_ms: AtomicI64,
 }
 
-/// One queue's open messages in the budget. They count until the queue is dropped.
+/// One queue's unacked messages in the budget, released on drop.
 #[derive(Debug)]
 pub(in crate::consume::pop) struct BudgetCharge {
     messages: usize,
@@ -79,7 +79,7 @@ impl UnackedBudget {
         }
     }
 
-    /// Updates the count of a queue, and returns the open messages of its group.
+    /// Updates a queue's count, and returns its group's total.
     pub(super) fn count(&self, queue: &PopQueue, state: &mut LiveQueueState) -> usize {
         let charge = state.charge.get_or_insert_with(|| self.new_charge(&queue.name.group));
         charge.set(match &state.pop_state {
@@ -104,7 +104,7 @@ impl UnackedBudget {
         if self.is_throttled(queue, state) { end.min(state.pop_state.delivered_end()) } else { end }
     }
 
-    /// The open messages of a group, if it has used up its share.
+    /// A group's unacked count, if it has used up its share.
     pub(in crate::consume::pop) fn unacked_if_exhausted(&self, group: &str) -> Option<usize> {
         let share = self.share();
         // Usually all groups together have less, and no lock is needed.
@@ -115,7 +115,7 @@ impl UnackedBudget {
         (unacked >= share).then_some(unacked)
     }
 
-    /// A group gets no new message while it has this many open ones.
+    /// A group gets no new messages while it has this many unacked.
     fn share(&self) -> usize {
         let free = self.messages_max.saturating_sub(self.live.load(Relaxed) + self.dormant.load(Relaxed));
         let reserved = self.messages_max / RESERVE_DIVISOR / self.group_count.load(Relaxed).max(1);
@@ -138,8 +138,8 @@ impl UnackedBudget {
 }
 
 impl PopTable {
-    /// Counts the open messages that an earlier leader has left in queues which no consumer has popped since. They take the
-    /// leader's full memory as soon as one does.
+    /// Counts the unacked messages that an earlier leader left in queues not popped since. They take their full memory
+    /// at the next pop.
     pub(in crate::consume::pop) fn count_dormant(&self, now_ms: i64) {
         let budget = &self.budget;
         if now_ms.abs_diff(budget.dormant_ms.load(Relaxed)) < DORMANT_COUNT_INTERVAL_MS {
@@ -153,7 +153,7 @@ impl PopTable {
             }
             PersistedQueue::Ordinary(_) | PersistedQueue::Ordered(_) => None,
         };
-        // The lock of the log's state comes last in the order of locks, so it is released before the queues are looked up.
+        // `persisted` comes last in the lock order, so release it before looking up the queues.
         let mut logged: Vec<(GroupQueue, usize)> =
             self.persisted.lock().0.iter().filter_map(unacked_count).collect();
         logged.retain(|(name, _)| self.find(&name.group, &name.topic, name.queue).is_none());

@@ -1,12 +1,12 @@
-//! The messages that POP consumers hold, of every queue and group.
+//! The unacked deliveries of all POP groups, by queue.
 //!
-//! The leader has the whole state in memory. Consumer offsets get into the log as those of pulls do. The log also gets the
-//! messages that are open for longer than a second, so a message that is acknowledged at once costs the log nothing.
+//! The leader has the whole state in memory (`live`). The log gets the consumer offsets, as for pulls, and only those
+//! messages that stay unacked for over a second (`persisted`). So a prompt ack writes nothing.
 //!
-//! Always true: a group's consumer offset is its first message that is not done, and only an operator moves it back. The state of a
-//! topic or group is deleted with it, in the same change.
+//! Invariant: a group's consumer offset is its first unacked message, and only an operator moves it back. Deleting a
+//! topic or group deletes its state in the same change.
 //!
-//! Locks are taken in this order: queues by name, one queue, the log's state.
+//! Lock order: `live`, one queue, `persisted`.
 
 pub(super) mod budget;
 pub(super) mod position;
@@ -42,13 +42,13 @@ use budget::UnackedBudget;
 const TABLE: TableId = TableId::Pops;
 /// The most queues of groups that consumers pop from.
 const QUEUES_MAX: usize = 1_000_000;
-/// How often the log gets the messages that are open for longer.
+/// How often unacked messages are written to the log.
 const LOG_INTERVAL_MS: i64 = 1_000;
 /// A message that is acknowledged within this time costs the log nothing.
 const LOG_DELAY_MS: i64 = 1_000;
 /// How often the table looks for queues that are no longer popped.
 const SWEEP_INTERVAL_MS: i64 = 60_000;
-/// How long a queue must not have been popped for that.
+/// A queue is idle after this time without a pop.
 const IDLE_TIMEOUT_MS: i64 = 60_000;
 
 type Queues = HashMap<u32, Arc<PopQueue>>;
@@ -58,7 +58,7 @@ type Topics = HashMap<Box<str>, Queues>;
 struct LiveQueues {
     groups: HashMap<Box<str>, Topics>,
     count: usize,
-    /// Increases whenever something is deleted, or the leader changes. What was read from the log before is then outdated.
+    /// Incremented by each deletion and leader change, which invalidate state loaded from the log before.
     generation: u64,
 }
 
@@ -75,7 +75,7 @@ impl LiveQueues {
     }
 }
 
-/// The messages that POP consumers hold.
+/// The unacked deliveries of all POP groups.
 #[derive(Debug)]
 pub(crate) struct PopTable {
     pub(super) offsets: Arc<OffsetTable>,
@@ -102,7 +102,7 @@ pub(crate) struct PopTable {
 pub(super) struct TableGeneration(u64);
 
 impl PopTable {
-    /// An empty table, which notes the consumer offsets of its groups in `offsets`, for a broker with this much memory.
+    /// An empty table for a broker with this much memory. Its groups' consumer offsets are buffered in `offsets`.
     pub(crate) fn new(offsets: &Arc<OffsetTable>, memory_bytes: u64) -> Self {
         Self {
             offsets: Arc::clone(offsets),
@@ -135,7 +135,7 @@ impl PopTable {
         self.live.read().groups.get(group).is_some_and(|topics| topics.contains_key(topic))
     }
 
-    /// The queues from which a group pops: topics and numbers.
+    /// The topics and queue ids from which a group pops.
     pub(super) fn queues_of(&self, group: &str) -> BTreeSet<(Box<str>, u32)> {
         let mut queues: BTreeSet<(Box<str>, u32)> = BTreeSet::new();
         if let Some(topics) = self.live.read().groups.get(group) {
@@ -154,7 +154,7 @@ impl PopTable {
         self.persisted.lock().0.get(name).cloned()
     }
 
-    /// Adds a queue, or returns the one that another thread has added; `None` when the table has changed since `era`.
+    /// Adds a queue, or returns the one that another thread added; `None` if `generation` is outdated.
     pub(super) fn add(
         &self,
         generation: TableGeneration,
@@ -210,12 +210,13 @@ impl PopTable {
         Some(queue)
     }
 
-    /// Compares with the committed offset: a consumer that pulls, or a tool, may have committed another one. The larger counts.
+    /// Adopts the committed offset if it is larger: a pull consumer or a tool may have committed it.
     pub(super) fn reconcile_offset(&self, queue: &Arc<PopQueue>, state: &mut LiveQueueState) {
         let GroupQueue { group, topic, queue: id } = &queue.name;
         let Some(committed) = self.offsets.get(group, topic, *id).map(unsigned) else { return };
         let first_unacked = state.pop_state.first_unacked();
         match committed.cmp(&first_unacked) {
+            // The commit predates a rewind. Adopting it would ack the messages that are to be redelivered.
             Ordering::Greater if committed <= state.rewound_from => {
                 self.offsets.buffer(group, topic, *id, signed(first_unacked));
             }
@@ -225,7 +226,7 @@ impl PopTable {
         }
     }
 
-    /// Notes a change of a queue, whose state the caller has locked.
+    /// Records a change of a queue, whose state the caller has locked.
     pub(super) fn mark_dirty(&self, queue: &Arc<PopQueue>, state: &mut LiveQueueState) {
         self.budget.count(queue, state);
         if let Some(due_ms) = state.pop_state.next_due() {
@@ -262,10 +263,9 @@ impl PopTable {
         due
     }
 
-    /// The changes for the log, of limited size. Notes the consumer offsets, which are taken after this.
+    /// The size-limited changes for the log. Also buffers the consumer offsets, so take those afterwards.
     pub(crate) fn take_buffered(&self, now_ms: i64) -> Vec<Change> {
-        // Callers of `note` hold the lock of a queue while they take this one, so this one is released before the queues are
-        // locked.
+        // Callers of `mark_dirty` lock `dirty` while holding a queue's lock, so release it before locking the queues.
         let dirty = std::mem::take(&mut *self.dirty.lock());
         let mut watched = self.watched.lock();
         for queue in dirty {
@@ -279,6 +279,7 @@ impl PopTable {
                 } else {
                     state.pop_state.first_unacked()
                 };
+                // Never move the offset back: a pull consumer or a tool may have committed a larger one.
                 self.offsets.buffer_if_greater(group, topic, *id, signed(done));
                 if !std::mem::replace(&mut state.is_watched, true) {
                     watched.push(Arc::clone(&queue));
@@ -297,6 +298,7 @@ impl PopTable {
             self.swept_ms.store(now_ms, Relaxed);
             self.sweep(now_ms);
         }
+        // Before a stop or transfer, log even the newest deliveries, so that the next leader repeats none.
         let mut batch = PopChangeBatch::new(if is_stopping { 0 } else { LOG_DELAY_MS });
         watched.retain(|queue| {
             let (mut state, name) = (queue.lock(), &queue.name);
@@ -339,7 +341,7 @@ impl PopTable {
         self.is_stopping.store(true, Relaxed);
     }
 
-    /// The same for the next changes only, before a leadership transfer.
+    /// Makes the next flush log every change without delay, before a leadership transfer.
     pub(crate) fn log_all_next(&self) {
         self.is_transferring.store(true, Relaxed);
     }
@@ -364,8 +366,8 @@ impl PopTable {
         });
     }
 
-    /// Looks at a queue as the leader has it, or else as the log has it. `look` gets whether it is ordered, the offset after the last
-    /// delivered message, and the messages that are not done.
+    /// Calls `f` with the leader's state of a queue, or else the log's: whether it is ordered, the offset after the
+    /// last delivered message, and the unacked messages.
     pub(super) fn with_queue<T>(
         &self,
         group: &str,
@@ -403,7 +405,7 @@ impl PopTable {
     pub(crate) fn truncation_changes(&self, end: impl Fn(&str, u32) -> i64) -> Vec<Change> {
         let beyond_end = |(name, persisted): (&GroupQueue, &PersistedQueue)| {
             let end = u64::try_from(end(&name.topic, name.queue)).unwrap_or(0);
-            // A lite topic may have expired, and begun again.
+            // A lite topic may have expired and been recreated.
             let is_lite = name.topic.starts_with(protocol::light_queue::LITE_PREFIX);
             (persisted.delivered_end() > end).then(|| (name.clone(), if is_lite { 0 } else { end }))
         };
@@ -415,8 +417,7 @@ impl PopTable {
             .collect()
     }
 
-    /// Lets the leases of a group last `ms` longer: its consumer would have renewed it during that time. For tests that
-    /// advance the clock.
+    /// Extends a group's leases by `ms`, as its consumers would have done meanwhile. For tests that advance the clock.
     pub(crate) fn extend_leases(&self, group: &str, ms: i64) {
         for (topic, id) in self.queues_of(group) {
             let Some(queue) = self.find(group, &topic, id) else { continue };
@@ -435,7 +436,7 @@ impl PopTable {
     }
 }
 
-/// A change as the log takes it.
+/// Encodes a change for the log.
 pub(super) fn change_of(change: &PopChange) -> Change {
     Change::new(TABLE, change)
 }
@@ -499,7 +500,7 @@ impl Table for PopTable {
     }
 }
 
-/// This file is ours alone: RocketMQ keeps this state in a topic.
+/// RocketMQ has no such file: it keeps this state in a topic.
 impl TableFile for PopTable {
     fn name(&self) -> &'static str {
         "popDeliveries.json"
@@ -517,7 +518,7 @@ impl TableFile for PopTable {
         Persistence::Periodic
     }
 
-    /// Short, so that a crash repeats few acknowledged messages.
+    /// Short, so that a crash redelivers few acked messages.
     fn flush_interval(&self, _: &Config) -> Duration {
         Duration::from_secs(2)
     }

@@ -1,10 +1,11 @@
-//! The position of a POP group in one queue, and the operator's changes of it that keep open messages.
+//! A POP group's position in one queue, and the operator's changes to it that keep unacked messages.
 //!
-//! The position is the first message that was never delivered. The consumer offset rests at the oldest open message, often for hours.
+//! The position is the first message never delivered. The consumer offset stays at the oldest unacked message, often
+//! for hours.
 //!
-//! Always true: these changes leave the consumer offset at the first open message. A consumer that pulls, or a slave that knows only
-//! that offset, repeats messages and loses none. The log gets ordinary differences with a later `since_ms`, which replace a queue's
-//! state on replicas of every release.
+//! Invariant: these changes leave the consumer offset at the first unacked message. So a pull consumer, or a slave that
+//! knows only that offset, repeats messages but loses none. The log gets ordinary deltas with a later `since_ms`, which
+//! replace a queue's state on replicas of every release.
 
 use progress::{Deliveries, Delivery, GroupQueue, LeaseOwner, PersistedQueue, PopChangeBatch, PopQueueState};
 
@@ -15,7 +16,7 @@ use crate::metadata::consumer_offset::OffsetChange;
 use crate::request::{signed, unsigned};
 use crate::state::Change;
 
-/// Where a group stands in a queue in which it has open messages. Tools get it as JSON.
+/// A group's position in a queue with unacked messages. Tools get it as JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct PopPosition {
     pub(crate) is_ordered: bool,
@@ -24,13 +25,12 @@ pub(crate) struct PopPosition {
     pub(crate) first_unacked: i64,
     /// The first message that was never delivered.
     pub(crate) next: i64,
-    /// The number of open messages.
     #[serde(rename = "open")]
     pub(crate) unacked: i64,
 }
 
 impl PopPosition {
-    /// Whether a message behind the first open one is done.
+    /// Whether any message after the first unacked one is acked.
     pub(crate) fn has_acknowledged(&self) -> bool {
         self.first_unacked + self.unacked < self.next
     }
@@ -74,7 +74,7 @@ impl PopTable {
         })?
     }
 
-    /// The position of a group whose oldest open message retention still keeps, if need be as a copy.
+    /// A group's position, if retention still pins its oldest unacked message or a copy.
     pub(crate) fn position_past_retry(
         &self,
         group: &str,
@@ -89,8 +89,8 @@ impl PopTable {
         })?
     }
 
-    /// Moves an unordered group back to an offset behind its first open message. The open messages before that offset keep their
-    /// attempts, times and receipts. Returns the changes that tell the next leader; `None` if no such message is open.
+    /// Rewinds an unordered group to an offset after its first unacked message. Unacked messages before that offset
+    /// keep their attempts, times and receipts. Returns the changes to replicate; `None` if there is no such message.
     pub(crate) fn rewind(
         &self,
         name: &GroupQueue,
@@ -139,7 +139,8 @@ impl PopTable {
         Ok(Some(changes))
     }
 
-    /// The changes that end the target's reset to the source's consumer offset, and give it the source's position and open messages.
+    /// The changes that end the target group's pending reset to the source's consumer offset, and copy the source's
+    /// position and unacked messages.
     pub(crate) fn copy_position(&self, source: &str, target: &GroupQueue, now_ms: i64) -> Vec<Change> {
         let GroupQueue { group, topic, queue } = target;
         let Some(from) = self.offsets.pending_reset(group, topic, *queue).map(unsigned) else {

@@ -1,4 +1,5 @@
-//! The popped messages that retention has to keep, and where they lie in the log: themselves, or as copies.
+//! The retention pin of POP groups: the unacked messages that retention must keep, and the log positions of the
+//! originals or their copies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use crate::consume::pop::in_progress::is_in_progress;
 use crate::consume::pop::queue::PopQueue;
 use crate::request::unsigned;
 
-/// A message is kept for so long after its invisible time. Then it is an ordinary message, like one in a retry topic: its group
-/// may have no consumer any more.
+/// How long a message stays pinned after its invisible time. Then it expires normally, as in a retry topic: its group
+/// may have no consumer left.
 const REDELIVERY_GRACE_MS: i64 = 60_000;
-/// No invisible time keeps the log for longer after a delivery.
+/// The longest pin after a delivery, whatever the invisible time.
 const PIN_MAX_MS: i64 = 24 * 60 * 60 * 1_000;
-/// At most so many open messages are read under one lock. The consensus thread needs that lock to apply a change.
+/// The most unacked messages read under one lock. The consensus thread needs that lock to apply a change.
 const PAGE_MAX: usize = 1_024;
 
 /// A message that waits for its redelivery to one group.
@@ -67,7 +68,7 @@ impl PopTable {
         firsts.iter().map(|retry| retry.position).min().unwrap_or(u64::MAX)
     }
 
-    /// The retries before a position of the log: of each queue the first `count_max` that have moved, and as many that have not.
+    /// The retries before a log position: per queue, the first `count_max` copies and as many originals.
     pub(in crate::consume::pop) fn retries_before(
         &self,
         queues: &dyn QueuePositions,
@@ -97,7 +98,8 @@ impl PopTable {
                 copy.copied().or_else(|| unreadable.filter(|_| offset < min))
             };
             let copied_before = copies.keys().next_back().map_or(min, |last| min.max(last + 1));
-            // Tiered storage takes no copies, so an unread one would pin all uploaded segments after it. It waits instead, and moves.
+            // Copies are not uploaded to tiered storage, so an unread one would pin all uploaded segments after it.
+            // Treat it as pending, so that it moves.
             let is_local_only =
                 |offset: &u64| queues.is_tiered() && *offset < min && copies.contains_key(offset);
             let moved =
@@ -133,8 +135,8 @@ impl PopTable {
         retries
     }
 
-    /// The queues in which an open message is left only as a copy, each with the position of the first such copy. When it waits no
-    /// longer, that message is unread, although its group's offset points to nothing in the log.
+    /// The queues with an unacked message that survives only as a copy, each with the first such copy's position. Once
+    /// unpinned, that message counts as unread, although its group's offset points to nothing in the log.
     pub(crate) fn first_copies(&self, queues: &dyn QueuePositions) -> Vec<(GroupQueue, u64)> {
         let mut firsts = Vec::new();
         for (name, UnackedQueue { live, .. }) in self.unacked_queues() {
@@ -150,7 +152,6 @@ impl PopTable {
         firsts
     }
 
-    /// The queues with open messages.
     fn unacked_queues(&self) -> BTreeMap<GroupQueue, UnackedQueue> {
         let mut all = BTreeMap::new();
         for (name, persisted) in
@@ -176,7 +177,7 @@ impl PopTable {
         all
     }
 
-    /// The open messages of a queue from its group's offset on. They are read in pages, as far as the caller asks for them.
+    /// A queue's unacked messages from its group's offset on, read lazily in pages.
     fn unacked_in(
         &self,
         name: &GroupQueue,

@@ -1,4 +1,4 @@
-//! The promises of the table to consumers and to the log.
+//! Tests of the POP table's invariants.
 
 use progress::Deliveries;
 
@@ -21,7 +21,7 @@ fn add(table: &PopTable, queue: u32) -> Arc<PopQueue> {
     table.add(table.generation(), name(queue), initial, 0).unwrap().unwrap()
 }
 
-/// Applies the noted changes, as the log does.
+/// Applies the buffered changes, as the log does.
 fn apply_buffered(table: &PopTable, now_ms: i64) -> usize {
     let dirty = table.take_buffered(now_ms);
     let count = dirty.len();

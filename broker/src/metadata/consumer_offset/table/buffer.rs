@@ -1,4 +1,4 @@
-//! The offsets that consumers have reported, until the log collects them.
+//! Buffers the offsets that consumers report, until the log proposes them.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -7,16 +7,16 @@ use super::queue_offset::{NONE, QueueOffset};
 use super::{OffsetCommit, OffsetTable, QueueKey, commit_all, committed};
 use crate::state::Change;
 
-/// The most noted offsets that are taken at a time: about 16 MB.
+/// The most buffered offsets per flush: about 16 MB.
 pub(super) const FLUSH_BATCH_MAX: usize = 32_768;
 
 impl OffsetTable {
-    /// Notes a group's offset, for the next change that the log collects.
+    /// Buffers a group's offset for the next flush to the log.
     pub fn buffer(&self, group: &str, topic: &str, queue: u32, offset: i64) {
         self.buffer_with(group, topic, queue, |slot| slot.buffer(offset));
     }
 
-    /// The same only if the group has no offset in the queue, neither a committed nor a noted one.
+    /// Buffers an offset only if the group has neither a committed nor a buffered one in the queue.
     pub(crate) fn buffer_if_absent(&self, group: &str, topic: &str, queue: u32, offset: i64) {
         self.buffer_with(group, topic, queue, |slot| slot.buffer_if_absent(offset));
     }
@@ -36,27 +36,26 @@ impl OffsetTable {
         }
     }
 
-    /// Notes an offset that a consumer may have sent long ago: it never moves an offset back.
+    /// Buffers a possibly stale offset, unless that would move the group backwards.
     pub fn buffer_if_greater(&self, group: &str, topic: &str, queue: u32, offset: i64) {
         if self.newest(group, topic, queue) < Some(offset) {
             self.buffer(group, topic, queue, offset);
         }
     }
 
-    /// The greater one of the noted and the committed offset.
+    /// The greater of the buffered and the committed offset.
     pub(crate) fn newest(&self, group: &str, topic: &str, queue: u32) -> Option<i64> {
         self.with_slot(group, topic, queue, QueueOffset::newest).filter(|offset| *offset != NONE)
     }
 
-    /// Whether the group has a noted or committed offset in any queue of the topic.
+    /// Whether the group has a buffered or committed offset in any queue of the topic.
     pub(crate) fn has_any(&self, group: &str, topic: &str) -> bool {
         let groups = self.groups.read();
         let queues = groups.get(group).and_then(|topics| topics.get(topic));
         queues.is_some_and(|queues| queues.values().any(|slot| slot.newest() != NONE))
     }
 
-    /// Takes the oldest notes; the result is empty when there are none. The next calls take the rest. Notes of groups that
-    /// are not `accepted` are dropped.
+    /// Takes the oldest batch of buffered offsets, dropping those of groups that are not `accepted`.
     pub(crate) fn take_buffered(&self, accepted: impl Fn(&str) -> bool) -> Vec<Change> {
         let mut buffered = std::mem::take(&mut *self.buffered.lock());
         let taken: Vec<QueueKey> = buffered.drain(..buffered.len().min(FLUSH_BATCH_MAX)).collect();
@@ -78,7 +77,7 @@ impl OffsetTable {
         commit_all(taken.into_iter().filter_map(commit).collect())
     }
 
-    /// Called when the leader changes: drops offsets that consumers reported to the old leader, and that it did not commit.
+    /// Drops all reported but uncommitted offsets. Called when the leader changes.
     pub(crate) fn clear_buffered(&self) {
         self.first_pulls.clear();
         self.buffered.lock().clear();
@@ -95,7 +94,7 @@ impl OffsetTable {
         self.with_slot(group, topic, queue, QueueOffset::clear_reported);
     }
 
-    /// The same, and removes the group's queues of this topic if none of them has a committed offset.
+    /// Like [`Self::discard_buffered`], and removes the group's slots for the topic if none has a committed offset.
     pub(super) fn discard_and_prune(&self, group: &str, topic: &str, queue: u32) {
         self.discard_buffered(group, topic, queue);
         let mut groups = self.groups.write();

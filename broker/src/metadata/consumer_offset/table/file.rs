@@ -1,5 +1,5 @@
-//! `consumerOffset.json`, as RocketMQ writes it. RocketMQ ignores the members for waiting resets, commits at a slave, losses and
-//! start positions.
+//! `consumerOffset.json`, in RocketMQ's format. RocketMQ ignores the extra fields for pending resets, slave commits,
+//! loss epochs and start positions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -46,7 +46,7 @@ fn entries(offsets: &OffsetsByKey) -> impl Iterator<Item = (&str, &str, u32, i64
 }
 
 impl OffsetTable {
-    /// The offsets in the form for files and slaves. A slave that takes over needs the losses too.
+    /// The offsets as written to the file and sent to slaves. A slave that takes over needs the loss epochs too.
     pub fn body(&self) -> ConsumerOffsetSerializeWrapper {
         let losses = Some(self.losses.snapshot()).filter(|losses| !losses.is_empty());
         let losses = losses.map(|losses| String::from_utf8_lossy(&encode(&losses)).into_owned());
@@ -76,9 +76,9 @@ impl OffsetTable {
         })
     }
 
-    /// Makes the next saves write the whole file: a journal has only commits.
+    /// Makes the next saves rewrite the whole file, because the journal holds only commits.
     pub(super) fn request_full_save(&self) {
-        // The second one renews the `.bak`, which stands in for a damaged file.
+        // The second save refreshes the `.bak`, the fallback for a corrupt file.
         self.full_saves_due.store(2, Relaxed);
         self.bump_revision();
     }
@@ -168,8 +168,9 @@ impl TableFile for OffsetTable {
         self.revision.load(Acquire)
     }
 
-    /// A known offset that the text lacks becomes 0: the master has deleted its topic or its group, or has lost it. The old offset
-    /// would skip messages of a new topic of that name, and without any the group would begin at the end of the queue.
+    /// A known offset that is missing from `text` becomes 0: the master has lost it, or deleted its topic or group. The
+    /// old offset would skip messages of a recreated topic, and with no offset the group would start at the end of the
+    /// queue.
     fn load(&self, text: &[u8]) -> Result<bool, StateError> {
         let body: ConsumerOffsetSerializeWrapper = read_file(TABLE, text)?;
         let before = self.revision();
@@ -193,7 +194,7 @@ impl TableFile for OffsetTable {
         for (group, topic, queue, offset) in entries(&body.offset_table).chain(rewound) {
             let is_own = || self.slave_commits.lock().contains_key(&(group.into(), topic.into(), queue));
             if self.get(group, topic, queue) != Some(offset) && !is_own() {
-                // A master that returns as a slave has no consumer left to give its resets to.
+                // A former master that returns as a slave has no consumers to deliver its resets to.
                 if self.pending_reset(group, topic, queue).is_some() {
                     self.resets.change(|resets| resets.end(group, topic, queue));
                 }

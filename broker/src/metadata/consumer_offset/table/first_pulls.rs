@@ -1,6 +1,8 @@
-//! What a broker remembers in order to record a group's first offset in a queue (docs/design/consumers.md#initial-offsets).
+//! Tracks clients whose first pull determines their group's initial offset in a queue
+//! (docs/design/consumers.md#initial-offsets).
 //!
-//! Always true: the clients that have asked are forgotten when the leader changes, because their first pulls may have gone elsewhere.
+//! Invariant: the entries are cleared when the leader changes, because the first pulls may have gone to another
+//! replica.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,18 +11,19 @@ use parking_lot::Mutex;
 
 use super::QueueConsumer;
 
-/// The most entries. With one more, all are forgotten.
+/// At this many entries, all are evicted.
 const ENTRIES_MAX: usize = 500_000;
 
-/// Keeps only hashes of names, so that a client which asks about many queues takes little memory.
+/// Stores only hashes of names, so that a client which queries many queues takes little memory.
 #[derive(Debug, Default)]
 pub(crate) struct FirstPulls {
-    /// The clients that have asked for an offset which their group lacks, with the offset of the response, if that had one.
+    /// The clients that queried an offset which their group does not have, with the offset returned to them, if any.
     expected: Mutex<HashMap<u64, Option<i64>>>,
 }
 
 impl FirstPulls {
-    /// Expects the first pull of a client that has asked for its group's offset. `answered` is where the broker told it to begin.
+    /// Expects the first pull of a client that queried its group's offset. `returned_offset` is where the broker told
+    /// it to start.
     pub(crate) fn expect(&self, consumer: QueueConsumer<'_>, returned_offset: Option<i64>) {
         let mut expected = self.expected.lock();
         if expected.len() >= ENTRIES_MAX {
@@ -34,7 +37,7 @@ impl FirstPulls {
         self.expected.lock().contains_key(&key_of(consumer))
     }
 
-    /// Where the group begins, if a pull at `offset` is the expected one.
+    /// The group's initial offset, if the pull at `offset` is the expected first pull.
     pub(crate) fn take(&self, consumer: QueueConsumer<'_>, offset: i64) -> Option<i64> {
         let returned_offset = self.expected.lock().remove(&key_of(consumer))?;
         Some(returned_offset.map_or(offset, |returned_offset| returned_offset.min(offset)))
@@ -50,7 +53,7 @@ fn key_of(QueueConsumer { group, topic, queue, caller }: QueueConsumer<'_>) -> u
     hash_of((caller.address(), group, topic, queue))
 }
 
-/// Stands for names in a table that must stay small.
+/// A hash that replaces names as the key of a table that must stay small.
 pub(crate) fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

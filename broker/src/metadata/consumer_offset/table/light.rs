@@ -1,5 +1,5 @@
-//! What differs for offsets in light queues: their names, their room in the table, and that a lite topic may expire and begin again
-//! at offset 0.
+//! Special cases for offsets in light queues: key syntax, table capacity, and lite topics that expire and restart at
+//! offset 0.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +9,7 @@ use protocol::topic::REVIVE_GROUP;
 use super::{OffsetChange, OffsetCommit, OffsetTable, commit_all};
 use crate::state::Change;
 
-/// What follows the topic in a key `topic@group` of a light group. No light queue has it in its name.
+/// Follows the topic in a light group's `topic@group` key. No light queue name contains it.
 pub(crate) const LIGHT_GROUP_SEPARATOR: &str = "@%LMQ%";
 
 /// The topic and the group of a key. Only light queues and light groups can have `@` in their names.
@@ -27,19 +27,19 @@ pub(crate) fn is_deleted_with(name: &str, topic: &str) -> bool {
 }
 
 impl OffsetTable {
-    /// Ordinary groups in ordinary topics may have a quarter more offsets than the limit, so that light ones, of which MQTT has several
-    /// for each client, cannot keep them from committing.
+    /// The limit plus 25%, reserved for ordinary groups in ordinary topics, so that light offsets (MQTT has several per
+    /// client) cannot block their commits.
     pub(super) fn limit_with_reserve(&self) -> usize {
         self.limit.saturating_add(self.limit / 4)
     }
 
-    /// Whether a leader takes an offset in one more queue.
+    /// Whether the leader has capacity for a new queue of this group and topic.
     pub(super) fn admits(&self, group: &str, topic: &str) -> bool {
         let has_reserve = !light_queue::is_light(group) && !light_queue::is_light(topic);
         self.slot_count.load(Relaxed) < if has_reserve { self.limit_with_reserve() } else { self.limit }
     }
 
-    /// The groups with an offset in one of these light queues, each with the queue, unless a reset to 0 waits for them.
+    /// The `(group, light queue)` pairs with an offset in a selected queue, except those with a pending reset to 0.
     pub(crate) fn readers_to_reset(&self, is_selected: impl Fn(&str) -> bool) -> Vec<(String, String)> {
         let mut readers = Vec::new();
         for (group, topics) in self.groups.read().iter() {
@@ -63,7 +63,7 @@ impl OffsetTable {
             let offset = if commit.topic.starts_with(light_queue::LITE_PREFIX) { 0 } else { end };
             (commit.offset > end).then_some(OffsetCommit { offset, ..commit })
         });
-        // A commit is ignored while a reset waits.
+        // A commit is ignored while a reset is pending.
         let (reset, committed): (Vec<_>, Vec<_>) = beyond_end.partition(|beyond_end| {
             self.pending_reset(&beyond_end.group, &beyond_end.topic, beyond_end.queue).is_some()
         });

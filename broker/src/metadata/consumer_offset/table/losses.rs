@@ -1,7 +1,8 @@
-//! The loss epochs as a part of the offset table (docs/design/consumers.md#when-the-log-loses-its-end).
+//! The offset table's loss epochs, which start when the log loses its tail and offsets may be reused
+//! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: a release without group versions reads these changes as commits without offsets. A replica forgets the losses while it
-//! runs such a release, so they are no part of the digest.
+//! Invariant: a release without group versions reads these changes as empty commits. A replica that runs such a release
+//! drops the epochs, so they are excluded from the digest.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,18 +13,17 @@ use store::{MessageStore, StoreError};
 use super::{OffsetChange, OffsetTable};
 use crate::state::Change;
 
-/// The position of a loss that has left no message: 0 stands for no loss.
+/// The position recorded for a loss of all messages; 0 means no loss.
 const EMPTY_LOG: u64 = 1;
 
 pub(super) fn loss_change(change: LossChange) -> Change {
     OffsetChange::Commit { commits: Vec::new(), loss: Some(change), starts: Vec::new() }.into()
 }
 
-/// The epochs, shared.
 #[derive(Debug, Default)]
 pub(super) struct SharedLossEpochs {
     state: RwLock<LossEpochs>,
-    /// A copy for pulls, which as a rule need no lock.
+    /// A lock-free copy for the pull path.
     restored_at: AtomicU64,
 }
 
@@ -57,7 +57,7 @@ impl SharedLossEpochs {
     }
 }
 
-/// The end that a queue had at a loss.
+/// The end offset of a queue at the loss at `position`.
 pub(super) fn end_at_loss(
     store: &MessageStore,
     topic: &str,
@@ -68,17 +68,18 @@ pub(super) fn end_at_loss(
 }
 
 impl OffsetTable {
-    /// The change after which the offsets beyond the store's present end are assigned again.
+    /// The change that starts a loss epoch: offsets beyond the store's current end will be reused.
     pub(crate) fn start_epoch(store: &MessageStore) -> Change {
         loss_change(LossChange::Restore { position: store.applied().max(EMPTY_LOG), is_foreign: false })
     }
 
-    /// The same when consumers may come from an unrelated log, and this one ended at `position`. Then no offset beyond a stored one counts.
+    /// Like [`Self::start_epoch`] at `position`, for consumers that may come from an unrelated log. No offset beyond
+    /// the committed one is then trusted.
     pub(crate) fn start_foreign_epoch(position: u64) -> Change {
         loss_change(LossChange::Restore { position: position.max(EMPTY_LOG), is_foreign: true })
     }
 
-    /// Has each queue leave a gap before its next message. Returns the change that tells later leaders.
+    /// Makes each queue skip offsets before its next message. Returns the change that informs later leaders.
     pub(crate) fn leave_gaps(store: &MessageStore) -> Change {
         let position = store.applied();
         store.resume_after_power_cut(position);
@@ -90,18 +91,19 @@ impl OffsetTable {
         self.losses.state.read().power_cut_at()
     }
 
-    /// Where the log ended after the last loss whose offsets are assigned again, until the messages stored since then begin to expire.
+    /// The log's end after the last loss that reuses offsets; `None` once the messages stored since then start to
+    /// expire.
     pub(crate) fn restored_at(&self, store: &MessageStore) -> Option<u64> {
         let position = self.losses.restored_at.load(Ordering::Acquire);
         (position > 0 && position >= store.commit_log_min()).then_some(position)
     }
 
-    /// The same, unless no message has survived that loss.
+    /// Like [`Self::restored_at`], but `None` if no message survived the loss.
     pub(crate) fn restored_up_to(&self, store: &MessageStore) -> Option<u64> {
         self.restored_at(store).filter(|position| *position != EMPTY_LOG)
     }
 
-    /// The offset of a queue's first message after the earliest such loss; 0 if the queue cannot be read.
+    /// The offset of a queue's first message after the earliest retained loss; 0 if the queue cannot be read.
     pub(crate) fn first_since_restore(&self, store: &MessageStore, topic: &str, queue: u32) -> Option<u64> {
         self.restored_at(store)?;
         let position = self.losses.first_missed_loss(None, topic, queue, store.commit_log_min())?;

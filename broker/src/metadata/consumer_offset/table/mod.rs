@@ -1,10 +1,14 @@
-//! The offset of each group in each queue, and the resets that wait for a group's next pull.
+//! The offset of each consumer group in each queue, and the resets pending for a group's next pull.
 //!
-//! Consumers report offsets often, and mostly without waiting for an answer. Such an offset is only noted here. The log collects
-//! the notes and proposes them, a few times a second and before every read that must be the newest. Notes that the log refuses are
-//! noted again. Always true: the last commit wins, forwards or backwards (resets rely on it). While a reset of a queue waits,
-//! commits of that queue are ignored. At most `limit` offsets are kept, and a reserve. A known offset is changed under a read lock, so that
-//! consumers do not wait for each other; a thread that reads the whole table takes the lock again for each group.
+//! Consumers report offsets often and mostly one-way, so these are only buffered. The log proposes the buffer a few
+//! times a second and before every read that must be up to date. Rejected proposals are buffered again.
+//!
+//! Invariants:
+//! - The last commit wins, even if it moves backwards; resets rely on that.
+//! - Commits are ignored while the queue has a pending reset.
+//! - The table holds at most `limit` offsets, plus a reserve.
+//! - Existing offsets are updated under the read lock, so consumers do not block each other. A full scan relocks for
+//!   each group.
 
 mod buffer;
 mod file;
@@ -47,13 +51,11 @@ use crate::state::{
     Change, Digest, Effect, StateError, Table, TableFile, TableId, decode, encode, split_into_changes,
 };
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::ConsumerOffsets;
 
 /// Queue id → offset.
 pub type QueueOffsets = BTreeMap<u32, i64>;
 
-/// One consumer offset.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct OffsetCommit {
     pub(crate) group: String,
@@ -66,13 +68,13 @@ pub(crate) struct OffsetCommit {
 /// One change of the consumer offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum OffsetChange {
-    /// Commits offsets of groups. With [`NONE`] for each, it forgets offsets of one group in one topic.
+    /// Commits offsets. If all are [`NONE`], it removes offsets of one group in one topic.
     Commit {
         commits: Vec<OffsetCommit>,
-        /// It travels here because releases without group versions ignore an unknown field, but not an unknown change.
+        /// A field, because releases without group versions ignore unknown fields but not unknown variants.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         loss: Option<LossChange>,
-        /// These travel here for the same reason.
+        /// A field for compatibility, like `loss`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         starts: Vec<StartChange>,
     },
@@ -86,7 +88,7 @@ pub(crate) enum OffsetChange {
     RemoveTopic { topic: String },
     /// Removes the offsets of a group.
     RemoveGroup { group: String },
-    /// The same as a commit with only this. Logs may contain it; it is no longer written.
+    /// Like a `Commit` with only `loss`. Only read from old logs.
     Loss(LossChange),
 }
 
@@ -106,7 +108,7 @@ fn commit_all(commits: Vec<OffsetCommit>) -> Vec<Change> {
     })
 }
 
-/// The most that a change takes for one offset: the names, and the JSON and the numbers around them.
+/// An upper bound on the encoded size of one commit.
 fn commit_bytes(group: &str, topic: &str) -> usize {
     group.len() + topic.len() + 80
 }
@@ -126,11 +128,11 @@ type OffsetsByGroup = HashMap<Arc<str>, OffsetsByTopic>;
 #[derive(Debug)]
 pub struct OffsetTable {
     groups: RwLock<OffsetsByGroup>,
-    /// Each topic of `groups` with each of its groups. It changes under the write lock of that.
+    /// A `(topic, group)` index of `groups`, updated under its write lock.
     by_topic: Mutex<BTreeSet<(Arc<str>, Arc<str>)>>,
-    /// The number of committed offsets. It is the same on all replicas, and so are the offsets that are refused beyond the limit.
+    /// The number of committed offsets. It is equal on all replicas, so they all reject the same offsets at the limit.
     count: AtomicUsize,
-    /// The number of queues that consumers have named, including those without a committed offset.
+    /// The number of queue slots, including those without a committed offset.
     slot_count: AtomicUsize,
     limit: usize,
     revision: AtomicU64,
@@ -144,13 +146,13 @@ pub struct OffsetTable {
     tombstones: Tombstones,
     readers: Mutex<VerifiedReaders>,
     pub(crate) first_pulls: FirstPulls,
-    /// The queues with noted offsets, in the order of their notes.
+    /// The queues with buffered offsets, oldest first.
     buffered: Mutex<VecDeque<QueueKey>>,
-    /// Notes for the log to collect, here or in a feature.
+    /// Signalled when this table or a `Feature` buffers a change.
     pub(crate) activity: Activity,
     /// On a slave: the offsets that consumers committed here, until the master has them.
     slave_commits: Mutex<BTreeMap<QueueKey, SlaveCommit>>,
-    /// On a slave: whether it has fetched its master's offsets since its start.
+    /// On a slave: whether it has fetched its master's offsets since startup.
     has_copied_master: AtomicBool,
 }
 
@@ -198,7 +200,7 @@ impl OffsetTable {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// How many offsets may be given to groups that have not asked for them. Half of the table is left for commits.
+    /// How many offsets may be seeded for groups that did not request them. Half the table is reserved for commits.
     pub(crate) fn spare_capacity(&self) -> usize {
         (self.limit / 2).saturating_sub(self.len())
     }
@@ -215,7 +217,8 @@ impl OffsetTable {
         queues.map(committed).unwrap_or_default()
     }
 
-    /// The topics in which a consumer group has offsets. Open dead letters are no lag, so their reserved group has none.
+    /// The topics in which a consumer group has offsets. Empty for the reserved dead letters group, whose backlog is
+    /// not lag.
     pub(crate) fn consumed_by(&self, group: &str) -> BTreeSet<String> {
         if group == DEAD_LETTERS_GROUP { BTreeSet::new() } else { self.topics_of(group) }
     }
@@ -226,7 +229,7 @@ impl OffsetTable {
         groups.get(group).into_iter().flat_map(HashMap::keys).map(|topic| topic.to_string()).collect()
     }
 
-    /// The consumer groups that have offsets in a topic. The position of the open dead letters belongs to no consumer.
+    /// The consumer groups that have offsets in a topic, except the reserved dead letters group.
     pub fn groups_of(&self, topic: &str) -> BTreeSet<String> {
         let by_topic = self.by_topic.lock();
         let pairs =
@@ -234,7 +237,7 @@ impl OffsetTable {
         pairs.map(|(_, group)| group.to_string()).filter(|group| group != DEAD_LETTERS_GROUP).collect()
     }
 
-    /// Every offset: `(group, topic)` → queue → offset. Groups are read one after the other.
+    /// Every offset: `(group, topic)` → queue → offset. Not atomic across groups.
     pub fn all(&self) -> BTreeMap<(String, String), QueueOffsets> {
         let mut all = BTreeMap::new();
         for group in self.group_names() {
@@ -294,7 +297,7 @@ impl OffsetTable {
         groups.get(group)?.get(topic)?.get(&queue).map(f)
     }
 
-    /// The queue's name, for the list of queues with a note.
+    /// The queue's key, sharing the table's strings.
     fn queue_key(&self, group: &str, topic: &str, queue: u32) -> Option<QueueKey> {
         let groups = self.groups.read();
         let (group, topics) = groups.get_key_value(group)?;
@@ -302,7 +305,6 @@ impl OffsetTable {
         Some((Arc::clone(group), Arc::clone(topic), queue))
     }
 
-    /// Adds a queue.
     fn add_slot<T>(&self, group: &str, topic: &str, queue: u32, f: impl FnOnce(&QueueOffset) -> T) -> T {
         let mut groups = self.groups.write();
         let topics = groups.entry(group.into());

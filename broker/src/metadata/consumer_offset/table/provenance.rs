@@ -1,7 +1,8 @@
-//! Judges the offsets that consumers name after a loss, by the rules of [`progress::ConsumerOffsetClaim`].
+//! Decides whether an offset that a consumer sends after a data loss refers to the lost log or the current one. The
+//! rules are in [`progress::ConsumerOffsetClaim`].
 //!
-//! The log records which identified broadcasting clients are verified. What a connection has pulled or asked for is in the
-//! leader's memory.
+//! Which identified broadcasting clients are verified is replicated. A connection's pull and query history is only in
+//! the leader's memory.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,11 +18,11 @@ use super::{OffsetTable, QueueKey};
 use crate::request::{Caller, ClientChannel, signed};
 use crate::state::Change;
 
-/// The group in whose name tools look at messages. It keeps no position in a queue. Source: RocketMQ `MixAll.TOOLS_CONSUMER_GROUP`.
+/// The group that tools use to view messages. It stores no offsets. Source: RocketMQ `MixAll.TOOLS_CONSUMER_GROUP`.
 const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
-/// The most queues of connections that are kept. With one more, all are verified again.
+/// The most (connection, queue) entries. Beyond it, all are evicted and verified again.
 const READERS_MAX: usize = 1_000_000;
-/// From this many connections of a group to one queue on, the closed ones are forgotten.
+/// At this many connections per group and queue, the closed ones are evicted.
 const READERS_PER_QUEUE_MAX: usize = 1_024;
 
 /// The sender of a pull or a commit, and its queue.
@@ -43,13 +44,13 @@ impl QueueConsumer<'_> {
     }
 }
 
-/// A connection that has pulled from a queue at an offset of the present log.
+/// A connection that has pulled from a queue at an offset of the current log.
 #[derive(Debug)]
 struct VerifiedReader {
     connection: u64,
     address: SocketAddr,
     channel: Weak<dyn ClientChannel>,
-    /// The offset at which its last response told it to continue.
+    /// The next offset, from the last pull response.
     next: i64,
 }
 
@@ -68,18 +69,19 @@ impl VerifiedReader {
     }
 }
 
-/// What a connection has asked about a queue.
+/// A connection's offset queries about one queue.
 #[derive(Debug, Default)]
 struct OffsetQuery {
-    /// The last offset that it has got for the end, or for a time.
+    /// The last result of a query for the max offset or by timestamp.
     offset: Option<i64>,
-    /// Whether it has asked for its group's offset, and got none. Then it keeps none itself, whether or not a heartbeat has said so.
+    /// Whether it queried its group's offset and got none. That shows, even without a heartbeat, that it stores no
+    /// offsets locally.
     has_no_group_offset: bool,
-    /// By group: where its consumer with offsets of its own was told to continue, until it has.
+    /// By group: the offset to which a consumer with local offsets was rewound, until it pulls from there.
     rewound_to: HashMap<String, i64>,
 }
 
-/// The readers since one loss.
+/// The readers verified since the loss at `restored_at`.
 #[derive(Debug, Default)]
 pub(super) struct VerifiedReaders {
     restored_at: u64,
@@ -91,12 +93,12 @@ pub(super) struct VerifiedReaders {
     rewound: HashMap<(IpAddr, QueueKey), RewoundConsumer>,
 }
 
-/// A consumer that has named offsets of the lost log.
+/// A consumer that has sent offsets of the lost log.
 #[derive(Debug, Default)]
 struct RewoundConsumer {
-    /// The highest of them.
+    /// The highest lost offset that it sent.
     lost_max: i64,
-    /// The connection that has since begun to read without an old commit.
+    /// The connection that has since started to read without a stale commit.
     resumed_by: Option<u64>,
 }
 
@@ -124,7 +126,7 @@ impl VerifiedReaders {
         }
     }
 
-    /// Whether a commit may be one that its consumer has kept from the lost log.
+    /// Whether a commit may be left over from the lost log.
     fn is_old_commit(&self, consumer: QueueConsumer<'_>, commit: i64, history: ConnectionHistory) -> bool {
         self.rewound.get(&consumer.host_and_queue()).is_some_and(|rewound| {
             rewound.resumed_by != Some(consumer.caller.connection_id())
@@ -149,7 +151,7 @@ impl VerifiedReaders {
 }
 
 impl OffsetTable {
-    /// Judges an offset that a consumer pulls from. `membership` is only called after a loss.
+    /// Classifies the offset of a pull. `message_model` is only called after a loss.
     pub(crate) fn provenance(
         &self,
         store: &MessageStore,
@@ -176,7 +178,7 @@ impl OffsetTable {
         Ok(provenance)
     }
 
-    /// Whether a consumer's commit counts. It does not if it may be an offset of the lost log.
+    /// Whether to accept a commit: false if its offset may belong to the lost log.
     pub(crate) fn accepts_commit(
         &self,
         store: &MessageStore,
@@ -196,7 +198,7 @@ impl OffsetTable {
         is_commit: bool,
     ) -> Result<OffsetProvenance, StoreError> {
         let QueueConsumer { group, topic, queue, .. } = consumer;
-        // Tools ask for their offsets each time, and the probe gets each from a send, so they have none of a lost log.
+        // Tools query their offsets each time, and the probe gets each from a send, so none is from a lost log.
         let is_tool = [TOOLS_GROUP, DEAD_LETTERS_GROUP, PROBE_GROUP].contains(&group);
         let Some(restored_at) = self.restored_at(store).filter(|_| !is_tool) else {
             return Ok(OffsetProvenance::Trusted);
@@ -216,7 +218,7 @@ impl OffsetTable {
             }
         };
         let is_foreign = self.losses.has_foreign_offsets(store.commit_log_min());
-        // A group that has neither committed nor asked for an offset in this log has read none of it.
+        // A group that has neither committed nor queried an offset in this log has read none of it.
         let is_new_reader = matches!(history, ConnectionHistory::Empty)
             && !matches!(claim.message_model, GroupMessageModel::Broadcasting(_));
         let provenance = claim.classify(history, || match claim.committed() {
@@ -230,10 +232,10 @@ impl OffsetTable {
         Ok(provenance)
     }
 
-    /// Records and returns the response to a client that asks for the end of a queue, or for a time, where the queue has `offset`.
+    /// Records a max-offset or by-timestamp query whose result is `offset`, and returns the offset to respond with.
     ///
-    /// A client that was moved back and has not continued gets no later offset than that of the move: a broadcasting consumer of
-    /// Java 4.9 forgets it, and asks where to begin.
+    /// For a rewound client that has not resumed, the result is capped at the rewind target: a Java 4.9 broadcasting
+    /// consumer drops that offset and queries where to start.
     pub(crate) fn record_offset_query(
         &self,
         store: &MessageStore,
@@ -242,7 +244,7 @@ impl OffsetTable {
         queue: u32,
         offset: i64,
     ) -> i64 {
-        // No epoch begins before offset 0, and a request may name any topic.
+        // Offset 0 is valid in every epoch, and a request may name any topic.
         let Some(restored_at) = self.restored_at(store).filter(|_| offset > 0) else { return offset };
         let mut readers = self.readers(restored_at);
         let query = readers.query_entry(caller, topic, queue);
@@ -251,8 +253,8 @@ impl OffsetTable {
         offset
     }
 
-    /// Records that a client has asked for its group's offset, or commits no more than it pulls from. Unless it reads the queue already,
-    /// it has no old commit then.
+    /// Records that a client queried its group's offset, or commits no more than it pulls from. Unless it already reads
+    /// the queue, it then holds no stale commit.
     pub(crate) fn record_start(&self, store: &MessageStore, consumer: QueueConsumer<'_>) {
         let Some(restored_at) = self.restored_at(store) else { return };
         let mut all = self.readers(restored_at);
@@ -264,7 +266,7 @@ impl OffsetTable {
         }
     }
 
-    /// Records that a client has asked for the offset of a group that has none in this queue. It may have been lost with the log.
+    /// Records that a client queried an offset that its group does not have, possibly because it was lost with the log.
     pub(crate) fn record_missing(&self, store: &MessageStore, caller: &Caller, topic: &str, queue: u32) {
         let Some(restored_at) = self.restored_at(store).filter(|_| store.max_offset(topic, queue) > 0) else {
             return;
@@ -272,7 +274,8 @@ impl OffsetTable {
         self.readers(restored_at).query_entry(caller, topic, queue).has_no_group_offset = true;
     }
 
-    /// Records the owner of a pull's [`OffsetProvenance::Unrecorded`] offset. Returns the change that has to be in force first, if any.
+    /// Records the owner of a pull's [`OffsetProvenance::Unrecorded`] offset. Returns the change that must be applied
+    /// first, if any.
     pub(crate) fn record_owner(
         &self,
         consumer: QueueConsumer<'_>,

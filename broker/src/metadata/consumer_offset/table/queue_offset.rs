@@ -1,21 +1,20 @@
-//! One queue of a group: the offset that the log has committed, and the last one that the group's consumers reported.
+//! A group's slot for one queue: the committed offset, and the last one that its consumers reported.
 //!
-//! Always true: the offset that consumers reported last gets into the log last, even if the log refuses some of them.
+//! Invariant: the offset reported last is committed last, even if the log rejects some proposals.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-/// Stands for "no offset".
+/// Means "no offset".
 pub(super) const NONE: i64 = i64::MIN;
 
-/// One queue of a group.
 #[derive(Debug)]
 pub(super) struct QueueOffset {
     committed: AtomicI64,
-    /// The offset that consumers reported last to this leader: noted, on its way to the log, or committed.
+    /// The offset last reported to this leader: buffered, in flight, or committed.
     reported: AtomicI64,
-    /// Whether `reported` is noted, and not on its way to the log yet.
+    /// Whether `reported` has yet to be proposed.
     is_buffered: AtomicBool,
-    /// Whether `committed` has changed since it was taken for the disk.
+    /// Whether `committed` has changed since the last save.
     is_unsaved: AtomicBool,
 }
 
@@ -29,46 +28,44 @@ impl QueueOffset {
         }
     }
 
-    /// Notes an offset; returns whether the queue must be added to the list of queues with a note.
+    /// Buffers an offset; returns whether the queue must be added to the flush list.
     pub(super) fn buffer(&self, offset: i64) -> bool {
         let reported = self.reported.load(Ordering::Acquire);
-        // Consumers repeat offsets. But a repeated older offset may replace a newer one that is on its way to the log.
+        // Skip repeats, unless the repeated offset must override a newer one in flight.
         let is_known = self.committed.load(Ordering::Relaxed) == offset
             && (reported == NONE || reported == offset)
             && !self.is_buffered.load(Ordering::Acquire);
         if is_known {
             return false;
         }
-        // The order matters: a thread that takes the note in between either takes this offset, or finds the queue in the list
-        // again.
+        // Store before setting the flag: a concurrent flush either takes this offset or finds the queue listed again.
         self.reported.store(offset, Ordering::Release);
         !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
-    /// The same only if there is no other offset.
+    /// Like [`Self::buffer`], but only if the slot has no offset.
     pub(super) fn buffer_if_absent(&self, offset: i64) -> bool {
         self.committed() == NONE
             && self.reported.compare_exchange(NONE, offset, Ordering::AcqRel, Ordering::Acquire).is_ok()
             && !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
-    /// Takes the note for the log; [`NONE`] if it was dropped.
+    /// Takes the buffered offset; [`NONE`] if it was discarded.
     pub(super) fn take_buffered(&self) -> i64 {
         self.is_buffered.swap(false, Ordering::AcqRel);
         self.reported.load(Ordering::Acquire)
     }
 
-    /// Notes a refused offset again; false when consumers reported another offset since, or the note was dropped.
+    /// Buffers a rejected offset again; false if it has since been superseded or discarded.
     pub(super) fn rebuffer(&self, offset: i64) -> bool {
         self.reported.load(Ordering::Acquire) == offset && !self.is_buffered.swap(true, Ordering::AcqRel)
     }
 
-    /// Drops the reported offset.
     pub(super) fn clear_reported(&self) {
         self.reported.store(NONE, Ordering::Release);
     }
 
-    /// The same including the note, because the list of queues with a note was cleared.
+    /// Drops the reported offset and the flag, after the flush list was cleared.
     pub(super) fn clear_buffered(&self) {
         self.is_buffered.store(false, Ordering::Release);
         self.clear_reported();
@@ -84,7 +81,7 @@ impl QueueOffset {
         self.is_unsaved.store(true, Ordering::Release);
     }
 
-    /// Takes the committed offset for the disk, if it has changed since the last call.
+    /// Takes the committed offset for saving, if it has changed since the last call.
     pub(super) fn take_unsaved(&self) -> Option<i64> {
         let is_unsaved =
             self.is_unsaved.load(Ordering::Relaxed) && self.is_unsaved.swap(false, Ordering::AcqRel);

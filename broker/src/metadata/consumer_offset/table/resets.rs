@@ -1,4 +1,4 @@
-//! The waiting resets as a part of the offset table.
+//! The offset table's pending resets.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -7,7 +7,6 @@ use progress::{PendingResets, ResetAction};
 
 use super::{OffsetTable, QueueOffsets};
 
-/// The resets, shared.
 #[derive(Debug, Default)]
 pub(super) struct SharedResets {
     resets: Mutex<PendingResets>,
@@ -37,7 +36,7 @@ impl OffsetTable {
         self.resets.if_any(|resets| resets.pending_offset(group, topic, queue))
     }
 
-    /// What a pull at this offset does about a reset; `None` if none waits.
+    /// How a pull at this offset handles the pending reset, if there is one.
     pub(crate) fn reset_action(
         &self,
         group: &str,

@@ -1,8 +1,9 @@
-//! The offsets that consumers have committed at a slave, until its master has them.
+//! Offsets that consumers committed at a slave, held until they are forwarded to the master.
 //!
-//! Always true: the master only gets offsets that are ahead of its own. Those of an earlier run may be days old, so they count only
-//! if the master's offset is above 0 and has not changed: otherwise the group may have been reset, or its topic recreated. An offset
-//! that does not count becomes 0 at a master that has none: without any, the group would begin at the end of the queue.
+//! Invariant: only offsets ahead of the master's are forwarded. Those from before a restart may be days old, so they
+//! are valid only if the master's offset is above 0 and unchanged: otherwise the group may have been reset, or its
+//! topic recreated. If the master has no offset, an invalid one is sent as 0, so that the group does not start at the
+//! end of the queue.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Acquire;
@@ -13,17 +14,17 @@ use store::MessageStore;
 
 use super::{OffsetTable, QueueConsumer, QueueKey};
 
-/// Stands for "no offset" in the file.
+/// Means "no offset" in the file.
 const NO_OFFSET: i64 = -1;
-/// The field in which a slave names the last message before an offset, by its position in the log. RocketMQ ignores it.
+/// The field in which a slave sends the log position of the message before an offset. RocketMQ ignores it.
 const LAST_CONSUMED: &str = "lastConsumedPhysicalOffset";
 
-/// One queue of a group.
+/// A group's unforwarded commit in one queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SlaveCommit {
     /// The master's offset, as the slave knew it before the first commit.
     pub(super) base: i64,
-    /// The last commit of this run. That of an earlier run is the table's offset.
+    /// The last commit since startup. An earlier one is only in the offset table.
     offset: Option<i64>,
     /// The position of the message before `offset`.
     last_consumed: Option<u64>,
@@ -47,7 +48,7 @@ impl OffsetTable {
         self.has_copied_master.load(Acquire)
     }
 
-    /// Notes an offset on a slave, which keeps it for its master.
+    /// Buffers an offset on a slave, and records it for forwarding to the master.
     pub(crate) fn buffer_at_slave(
         &self,
         store: &MessageStore,
@@ -69,8 +70,8 @@ impl OffsetTable {
         *commit = SlaveCommit { offset: Some(offset), last_consumed, ..*commit };
     }
 
-    /// Called on a master: the offset to take from a request, which may be a slave's. If the slave's queue had other messages, its
-    /// topic was deleted since, and the offset would skip messages of the new one.
+    /// On a master: the offset to commit for a request, which may come from a slave. If the slave's queue held other
+    /// messages, the topic was recreated, and the slave's offset would skip new messages.
     pub(crate) fn offset_to_accept(
         &self,
         store: &MessageStore,
@@ -85,7 +86,7 @@ impl OffsetTable {
         self.get(group, topic, queue).is_none().then_some(0)
     }
 
-    /// Called on a master, which may have been a slave. Returns whether it had commits that its master never got.
+    /// Drops the unforwarded commits of a master that was a slave. Returns whether there were any.
     pub(crate) fn clear_slave_commits(&self) -> bool {
         let had_any = !std::mem::take(&mut *self.slave_commits.lock()).is_empty();
         if had_any {
@@ -94,7 +95,8 @@ impl OffsetTable {
         had_any
     }
 
-    /// The requests for a master that has these offsets, and may have lost messages that consumers read here.
+    /// The requests that forward commits to the master. `has_lost_messages` means that it may have lost messages that
+    /// consumers read here.
     pub(super) fn commits_for_master(
         &self,
         master_offset: impl Fn(&QueueKey) -> Option<i64>,
@@ -112,7 +114,8 @@ impl OffsetTable {
             commit.last_consumed = commit.last_consumed.filter(|_| valid_offset.is_some());
             let Some(commit_offset) = commit.offset else { return false };
             if (commit.base, current) == (NO_OFFSET, NO_OFFSET) && new_groups.insert(group.clone()) {
-                // The group may have begun at this slave. This request creates it at the master, which else refuses its offsets.
+                // The group may have started at this slave. Create it at the master, which would otherwise reject its
+                // offsets.
                 let header = GetSubscriptionGroupConfigRequestHeader { group: (&**group).into() };
                 requests
                     .push(RemotingCommand::request_with(RequestCode::GetSubscriptionGroupConfig, &header));
@@ -130,7 +133,7 @@ impl OffsetTable {
         requests
     }
 
-    /// The master has answered one of these requests.
+    /// Removes a commit once the master has responded to the request that forwarded it.
     pub(super) fn remove_slave_commit(&self, request: &RemotingCommand) {
         let Ok(header) = request.header::<UpdateConsumerOffsetRequestHeader>() else { return };
         let (group, topic) = (header.consumer_group.as_str(), header.topic.as_str());

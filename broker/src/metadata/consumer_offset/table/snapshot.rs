@@ -20,7 +20,7 @@ pub(super) struct OffsetSnapshot {
     pub(super) starts: GroupStarts,
 }
 
-/// The same for serialization, without a copy of the names for each queue.
+/// The borrowed form of [`OffsetSnapshot`], which avoids copying the names for each queue.
 #[derive(Serialize)]
 pub(super) struct OffsetSnapshotRef<'a> {
     #[serde(serialize_with = "serialize_commits")]

@@ -1,7 +1,7 @@
-//! Where and when consumer groups have started on their topics (docs/design/consumers.md#initial-offsets).
+//! Where and when consumer groups started on their topics (docs/design/consumers.md#initial-offsets).
 //!
-//! These changes travel in commits without offsets, which every release can apply. A replica that runs 0.11.0 drops them, so they are no
-//! part of the digest.
+//! These changes are encoded in empty commits, which every release can apply. A 0.11.0 replica drops them, so they are
+//! excluded from the digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use store::MessageStore;
 use super::{OffsetChange, OffsetTable, commit_bytes};
 use crate::state::{Change, split_into_changes};
 
-/// A time in which a broker name had no leader, so that it may have missed the start of a group.
+/// A period in which a broker name had no leader, and so may have missed the start of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Outage {
-    /// Where the log ended when the name returned.
+    /// The end of the log when the outage ended.
     pub(crate) position: u64,
     /// The store time of the last message before that position. The outage started no earlier.
     pub(crate) last_message_ms: i64,
@@ -32,7 +32,7 @@ pub(crate) struct GroupStart {
 /// A change of the [`GroupStarts`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StartChange {
-    /// A group has started. An earlier start of the group stays in force.
+    /// A group has started. An earlier start of the group takes precedence.
     Started { group: String, topic: String, start: GroupStart },
     /// An operator has deleted the group's offsets in the topic.
     Removed { group: String, topic: String },
@@ -58,7 +58,7 @@ impl StartChange {
 pub(super) struct GroupStarts {
     /// By group and topic.
     groups: BTreeMap<String, BTreeMap<String, GroupStart>>,
-    /// The earliest outage after which this name has not caught up with the other names.
+    /// The earliest outage after which this broker has not caught up with the other broker names.
     outage: Option<Outage>,
 }
 
@@ -94,7 +94,7 @@ impl OffsetTable {
         self.starts.write().last_outage = Some(outage);
     }
 
-    /// The earliest outage during which a group may have started elsewhere without this name's knowledge.
+    /// The earliest outage during which this broker may have missed a group's start.
     pub(crate) fn outage(&self) -> Option<Outage> {
         let starts = self.starts.read();
         starts.replicated.outage.into_iter().chain(starts.last_outage).min()

@@ -1,4 +1,4 @@
-//! The promises of the table of consumer offsets.
+//! Tests of the consumer offset table.
 
 use super::buffer::FLUSH_BATCH_MAX;
 use super::*;
@@ -7,7 +7,7 @@ fn apply(table: &OffsetTable, change: OffsetChange) {
     table.apply(&Change::from(change).bytes).unwrap();
 }
 
-/// Notes an offset and applies the note, as the log does.
+/// Buffers an offset and applies the flush, as the log does.
 fn commit(table: &OffsetTable, group: &str, topic: &str, queue: u32, offset: i64) {
     table.buffer(group, topic, queue, offset);
     for change in table.take_buffered(|_| true) {
@@ -56,7 +56,7 @@ fn only_the_newest_buffered_offset_of_each_queue_is_proposed_and_only_once() {
     );
 }
 
-/// Ends proposed entries as a leader's log does: they are committed or refused in the order of their proposal.
+/// Commits or rejects proposals in order, as a leader's log does.
 fn finish_proposals(table: &OffsetTable, proposed: Vec<Change>, is_committed: bool) {
     for change in proposed {
         match is_committed {
@@ -68,8 +68,7 @@ fn finish_proposals(table: &OffsetTable, proposed: Vec<Change>, is_committed: bo
 
 #[test]
 fn a_refused_offset_is_buffered_again_and_overwrites_no_newer_one() {
-    // The offsets that a group reports one after the other. Each is on its way to the log when the next is reported, and some are
-    // refused.
+    // A group's successive offsets. Each is in flight when the next is reported, and some are rejected.
     for reported in [[5, 7, 9], [5, 7, 5], [9, 7, 5], [5, 5, 7]] {
         for refused in 0..8 {
             let offsets = OffsetTable::new(10);

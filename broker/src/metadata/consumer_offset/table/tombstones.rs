@@ -1,10 +1,10 @@
-//! Forgets a consumer group's offsets in one topic.
+//! Deletes a consumer group's offsets in one topic.
 //!
-//! The log gets commits of [`NONE`], after which a replica of any release has the same offsets and the same digest. A slave takes an
-//! offset that its master lacks for a lost one, so a master also lists what it has forgotten: each as a reset without queues,
-//! which earlier releases ignore.
+//! The deletion is logged as commits of [`NONE`], which give replicas of any release the same offsets and digest. A
+//! slave treats an offset missing from its master as lost, so the master also lists tombstones. Each is encoded as a
+//! reset without queues, which earlier releases ignore.
 //!
-//! Always true: that list has only topics in which their group has no offset.
+//! Invariant: a tombstone is listed only while its group has no offset in the topic.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,19 +19,19 @@ use crate::state::Change;
 /// Pairs of a group and a topic.
 pub(super) type Tombstones = Mutex<BTreeSet<(String, String)>>;
 
-/// Whether an encoded change forgets offsets. Commits are many and large, and need not be parsed for this.
+/// Whether an encoded change deletes offsets. Avoids parsing, because commits are many and large.
 pub(super) fn is_offset_removal(change: &[u8]) -> bool {
     const { assert!(NONE == -9_223_372_036_854_775_808) };
     change.ends_with(b":-9223372036854775808}]}}")
 }
 
 impl OffsetTable {
-    /// The changes after which a group has neither an offset nor a waiting reset in a topic.
+    /// The changes that delete a group's offsets and pending resets in a topic.
     pub(crate) fn removal_changes(&self, group: &str, topic: &str) -> Vec<Change> {
         let (mut changes, mut commits) = (Vec::new(), Vec::new());
         for queue in self.queue_offsets(group, topic).into_keys() {
             let (group, topic) = (group.to_owned(), topic.to_owned());
-            // A commit is ignored while a reset waits.
+            // A commit is ignored while a reset is pending.
             if self.pending_reset(&group, &topic, queue).is_some() {
                 changes.push(
                     OffsetChange::TakeReset { group: group.clone(), topic: topic.clone(), queue }.into(),
@@ -47,7 +47,7 @@ impl OffsetTable {
         changes
     }
 
-    /// Applies one of these changes.
+    /// Applies a commit from [`Self::removal_changes`].
     pub(super) fn remove_offsets(&self, commits: &[OffsetCommit]) {
         for OffsetCommit { group, topic, queue, .. } in commits {
             if self.get(group, topic, *queue).is_some() && self.pending_reset(group, topic, *queue).is_none()
@@ -63,14 +63,14 @@ impl OffsetTable {
         self.request_full_save();
     }
 
-    /// The list for the file and for slaves.
+    /// The tombstones for the file and for slaves.
     pub(super) fn tombstones(&self) -> Vec<((String, String), QueueOffsets)> {
         let mut tombstones = self.tombstones.lock();
         tombstones.retain(|(group, topic)| self.queue_offsets(group, topic).is_empty());
         tombstones.iter().map(|pair| (pair.clone(), QueueOffsets::new())).collect()
     }
 
-    /// Takes the list of the file or of the master, as keys. The offsets that consumers have committed at this slave since then stay.
+    /// Loads the tombstone keys from the file or the master. Offsets since committed at this slave are kept.
     pub(super) fn load_tombstones<'a>(&self, keys: impl Iterator<Item = &'a str>) {
         let pairs = keys.filter_map(split_key);
         let listed = BTreeSet::from_iter(pairs.map(|(topic, group)| (group.to_owned(), topic.to_owned())));
@@ -95,7 +95,7 @@ mod tests {
         changes.iter().for_each(|change| drop(table.apply(&change.bytes).unwrap()));
     }
 
-    /// `G` has offsets in `Kept` and in `Dropped`, where a reset waits.
+    /// `G` has offsets in `Kept` and in `Dropped`, which has a pending reset.
     fn table() -> OffsetTable {
         let table = OffsetTable::new(10);
         let reset =

@@ -1,7 +1,7 @@
-//! CHANGE_TIERED_STORAGE: an operator's commands. Each returns what it would do, and does it only if the request says so.
+//! CHANGE_TIERED_STORAGE: operator commands. Each returns its plan, and executes it only if the request sets `apply`.
 //!
-//! A command may take long, so `mqadmin` repeats its request until it has ended. One runs at a time, beside one copy of a deleted topic:
-//! that may wait for uploads which only another command lets go on.
+//! A command may take long, so `mqadmin` polls by repeating its request. One command runs at a time. A copy of a
+//! deleted topic runs alongside, because it may wait for uploads that only another command can unblock.
 
 mod undelete;
 
@@ -24,7 +24,7 @@ use crate::error::BrokerError;
 use crate::request::{HandlerResult, Request, success};
 use crate::state::encode;
 
-/// Tools give up after 5 s.
+/// Tools time out after 5 s.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most lines about topics in a response.
 const TOPICS_MAX: usize = 1_000;
@@ -34,7 +34,7 @@ pub(super) struct TieredCommands {
     leader: Arc<AsyncMutex<TieredLeader>>,
     /// The last command, by the id of its requests. Dropping it abandons the command.
     running: Mutex<Option<(u64, CommandFuture)>>,
-    /// The same for the last copy.
+    /// The last `copyDeleted` command, like `running`.
     copying: Mutex<Option<(u64, CommandFuture)>>,
 }
 
@@ -76,7 +76,7 @@ impl TieredCommands {
         Self { service: Arc::clone(service), leader, running: Mutex::default(), copying: Mutex::default() }
     }
 
-    /// The leader's loop. Commands come between its steps.
+    /// The leader's loop. Commands run between its steps.
     pub(super) fn run_leader(&self) -> impl Future<Output = ()> + Send + use<> {
         TieredLeader::run(Arc::clone(&self.service), Arc::clone(&self.leader))
     }
@@ -93,7 +93,7 @@ impl TieredCommands {
         Ok(leader)
     }
 
-    /// The retention in force, and [its time](TieredLeader::retention_time).
+    /// The effective retention, and [its clock](TieredLeader::retention_time).
     async fn effective_retention(&self) -> Result<(TieredRetention, (i64, i64)), UploadError> {
         self.lock_prepared_leader().await.map(|leader| (leader.retention().clone(), leader.retention_time()))
     }
@@ -128,7 +128,7 @@ impl TieredCommands {
         Ok(running.insert((id, executor.run(run).boxed().shared())).1.clone())
     }
 
-    /// Puts the retention of the settings into force, and the time of the clock.
+    /// Applies the configured retention even if it is shorter, and confirms a clock jump.
     async fn shorten(&self, should_apply: bool) -> Result<TieredChange, UploadError> {
         let (service, (current, (_, ahead_hours))) = (&self.service, self.effective_retention().await?);
         let now_ms = service.parts.feature.runtime.unix_ms();
@@ -179,7 +179,7 @@ impl TieredCommands {
     }
 }
 
-/// Says for each topic how many messages lie between the beginnings of its queues and other ones.
+/// Describes for each topic how many messages lie between the current and the target starts of its queues.
 fn describe_by_topic(verb: &str, current: &QueueSpans, target: &QueueSpans) -> Vec<String> {
     let mut lines = Vec::new();
     for (topic, spans) in target.iter().take(TOPICS_MAX) {

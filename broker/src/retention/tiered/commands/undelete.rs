@@ -1,7 +1,7 @@
-//! Brings removed messages back.
+//! Restores messages that were removed from tiered storage.
 //!
-//! Expired messages return to their offsets. Those of a deleted topic are appended to the next topic of its name, as copies: the local
-//! log and the slaves may still have later messages at the offsets behind them.
+//! Expired messages return to their offsets. Those of a deleted topic are copied into the recreated topic, because the
+//! local log and the slaves may still have messages at the offsets after them.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use crate::retention::tiered::service::{TICK, TieredParts};
 
 /// The most objects in one entry of the log.
 const OBJECT_BATCH_MAX: usize = 1_024;
-/// The most copies that wait for the log.
+/// The most copies in flight.
 const COPY_BATCH_MAX: usize = 256;
-/// Copies wait while so many segments are not uploaded.
+/// Copying pauses while this many segments await upload.
 const UPLOAD_LAG_SEGMENTS_MAX: u64 = 3;
 
 impl TieredCommands {
-    /// Lets the queues of one topic, or of all, begin as early as the bucket and the retention allow.
+    /// Moves the start of one topic's queues, or of all, as far back as the bucket and the retention allow.
     pub(super) async fn undelete(
         &self,
         topic: &str,
@@ -60,7 +60,7 @@ impl TieredCommands {
             );
         }
         if should_apply {
-            // A review must not go on with what it has settled, nor rely on a catalog that was saved without these objects.
+            // Discard the expiry scan's results, and the catalog saved without these objects.
             (leader.expiry_scan, leader.grace_saved, leader.to_rewrite) = (None, None, Vec::new());
             for chunk in chosen.chunks(OBJECT_BATCH_MAX) {
                 let at = service.reader().catalog().revision;
@@ -129,7 +129,8 @@ impl TieredCommands {
         Ok(change)
     }
 
-    /// A topic may be larger than the disk, and copying is faster than uploading. Producers must not be refused for that.
+    /// Throttles copying so that sends are not refused: a topic may be larger than the disk, and copying outruns
+    /// uploading.
     async fn wait_for_space(&self, topic: &str) -> Result<(), UploadError> {
         let TieredParts { feature, store, log, topics, .. } = &self.service.parts;
         while log.is_leader() {

@@ -1,8 +1,9 @@
-//! The time by which messages expire in the bucket, and by which grace periods end.
+//! The retention clock, by which objects expire and grace periods end.
 //!
-//! Always true: one machine's clock can hold deletions back, but not bring them forward by more than a day. This time follows the clock
-//! backwards. After a longer step forwards it continues by the monotonic clock, until the clock returns or an operator confirms it. The
-//! catalog records it, so that a restart is a step like any other. Several replicas have the time of their majority instead.
+//! Invariant: one machine's wall clock can delay deletions, but not advance them by more than a day. The retention
+//! clock follows the wall clock backwards. After a longer forward jump it runs on the monotonic clock, until the wall
+//! clock returns or an operator confirms it. The catalog records it, so that a restart counts as a jump too. A group of
+//! several replicas uses its majority's time instead.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,13 +16,13 @@ use crate::retention::tiered::error::UploadError;
 use crate::retention::tiered::table;
 
 const HOUR_MS: i64 = 3_600_000;
-/// The longest step forwards that needs no confirmation.
+/// The longest forward jump that needs no confirmation.
 const STEP_MAX_MS: i64 = 24 * HOUR_MS;
-/// The catalog's time is off by less than this.
+/// The catalog's time is updated when it is off by this much.
 const RECORD_INTERVAL_MS: u64 = HOUR_MS as u64;
 
 impl TieredLeader {
-    /// The time, and by how many hours the clock is ahead of it.
+    /// The retention clock, and how many hours the wall clock is ahead of it.
     pub(in crate::retention::tiered) fn retention_time(&self) -> (i64, i64) {
         let clock_ms = self.parts().feature.runtime.unix_ms();
         let extrapolated = self.last_time.map(|(ms, at)| ms.saturating_add(at.elapsed().as_millis() as i64));
@@ -50,7 +51,7 @@ impl TieredLeader {
         let _retried_by_next_step = self.set_time(now_ms).await;
     }
 
-    /// Continues from this time.
+    /// Sets the retention clock.
     pub(in crate::retention::tiered) async fn set_time(&mut self, ms: i64) -> Result<(), UploadError> {
         self.last_time = Some((ms, Instant::now()));
         let is_due = {

@@ -1,7 +1,7 @@
-//! The leader's retention in the object store.
+//! Expires objects in the bucket, on the leader.
 //!
-//! Always true: nothing expires that the local log still has, or would have on a disk that had never been crowded. An object leaves
-//! the catalog only after a catalog that names it was saved for the grace period.
+//! Invariant: nothing expires that the local log still has, or would have without disk pressure. An object leaves the
+//! catalog only after a catalog that lists it was saved for the grace period.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::request::signed;
 use crate::retention::tiered::error::UploadError;
 
 const HOUR_MS: u64 = 3_600_000;
-/// A new leader's first review, and that after a failed one, comes after this time at the latest.
+/// The longest delay before a new leader's first expiry scan, or after a failed one.
 const SCAN_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// A saved catalog serves the removals of so long.
+/// How long a catalog saved for the grace period is reused for further removals.
 const SAVED_CATALOG_TTL: Duration = Duration::from_secs(60);
 /// The most objects that wait for a rewrite.
 const TO_REWRITE_MAX: usize = 1_024;
 
-/// A collection of garbage. It lists the bucket, so it runs beside the uploads. Dropping it abandons it.
+/// A garbage collection. It lists the bucket, so it runs concurrently with uploads. Dropping it cancels it.
 pub(super) type GcTask = Shared<BoxFuture<'static, Result<Arc<GarbageCollector>, TieredError>>>;
 
 impl TieredLeader {
@@ -48,7 +48,7 @@ impl TieredLeader {
             outcome.map(|collector| self.collector = collector).err().map(UploadError::from);
     }
 
-    /// Begins or resumes a review, and logs what has expired.
+    /// Starts or resumes an expiry scan, and commits what has expired.
     pub(in crate::retention::tiered) async fn expire(&mut self) -> Result<(), UploadError> {
         if !std::mem::take(&mut self.is_scanning) {
             self.last_scan_at = Instant::now();
@@ -65,7 +65,8 @@ impl TieredLeader {
         result.and(unreadable.map_or(Ok(()), |error| Err(error.into())))
     }
 
-    /// What a review of the objects before `end` goes by. A crowded disk deletes its copies early, which must shorten no message's life.
+    /// The parameters for scanning the objects before `end`. Disk pressure deletes local copies early, which must not
+    /// shorten any message's retention.
     async fn expiry_params_with_disk(&self, end: u64) -> Result<ExpiryParams, UploadError> {
         let (store, feature) = (Arc::clone(&self.parts().store), &self.parts().feature);
         let before = feature.runtime.run_blocking(move || store.tiered_retain_from()).await?.min(end);
@@ -75,7 +76,7 @@ impl TieredLeader {
         Ok(params)
     }
 
-    /// Reports the unread messages before these new beginnings of queues.
+    /// Reports the unread messages before these new queue starts.
     async fn report_unread(&self, queues: QueueSpans) {
         let (store, retention_pin) =
             (Arc::clone(&self.parts().store), Arc::clone(&self.parts().retention_pin));
@@ -109,7 +110,7 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Has these objects stay for the grace period, although they are about to leave the catalog.
+    /// Retains these objects for the grace period after they leave the catalog.
     pub(super) async fn start_grace_period(&mut self, leaving: &[SegmentObject]) -> Result<(), UploadError> {
         let is_saved = |(at, revision): (Instant, u64)| {
             at.elapsed() < SAVED_CATALOG_TTL && leaving.iter().all(|object| object.revision < revision)
@@ -126,7 +127,7 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Has the objects of a manifest stay for the grace period.
+    /// Retains a manifest's objects for the grace period.
     pub(super) async fn save_for_grace(&self, manifest: TieredManifest) -> Result<(), UploadError> {
         if self.retention().grace_hours == 0 {
             return Ok(());

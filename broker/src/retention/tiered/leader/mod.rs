@@ -1,7 +1,8 @@
-//! The leader's work: it has each finished segment uploaded, checks the object, and chooses it with an entry of the log.
+//! The leader's part of tiered storage: it gets each finished segment uploaded, verifies the object, and commits it to
+//! the catalog with a log entry.
 //!
-//! Always true: an object is chosen only after it was read back, and after the queues of a second replica, if another made it, have
-//! agreed with its directory. No replica deletes a segment before that entry.
+//! Invariant: an object is committed only after it was read back and, if a follower created it, its directory matches
+//! the leader's queues. No replica deletes a segment before that entry.
 
 pub(super) mod clock;
 mod expiry;
@@ -39,42 +40,42 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The most queues or topics in one entry of the log.
 const ENTRY_ROWS_MAX: usize = 2_000;
 
-/// What a leader remembers.
+/// The leader's in-memory state for one term.
 pub(super) struct TieredLeader {
     pub(super) service: Arc<TieredService>,
     published: Option<PublishedManifest>,
-    /// Whether it has found the prefix to be its own.
+    /// Whether ownership of the prefix is confirmed.
     has_claimed: bool,
-    /// The last manifest of an earlier owner that it has saved.
+    /// The last manifest of a previous owner that was saved for the grace period.
     retired: Option<ManifestName>,
-    /// The retention in force, and the settings that it has followed.
+    /// The effective retention, and the version of the settings applied to it.
     pub(super) retention: Option<TieredRetention>,
     settings: Option<SettingsVersion>,
-    /// The time that the retention goes by, and when it had that value.
+    /// The retention clock, and when it had that value.
     last_time: Option<(i64, Instant)>,
     /// The running or the latest search of the bucket for expired messages.
     pub(super) expiry_scan: Option<ExpiryScan>,
-    /// Whether the review's next step is due at once.
+    /// Whether the expiry scan's next step is due at once.
     is_scanning: bool,
-    /// When it last looked for expired messages, or began to lead.
+    /// When the last expiry scan, or else the term, started.
     last_scan_at: Instant,
-    /// How that has ended; `None` before the first review.
+    /// The last expiry scan's result; `None` before the first.
     scan_result: Option<Result<(), UploadError>>,
-    /// What reviews have found worth rewriting.
+    /// The objects that expiry scans found worth rewriting.
     pub(super) to_rewrite: Vec<SegmentObject>,
     /// The local segments before this position may have to be uploaded again.
     refill_before: u64,
-    /// When it last saved the catalog for the grace period, and at which revision.
+    /// When the catalog was last saved for the grace period, and at which revision.
     pub(super) grace_saved: Option<(Instant, u64)>,
     gc_task: Option<GcTask>,
-    /// What the last collection has found, and why a deletion has failed since it began.
+    /// The state of the last garbage collection, and any deletion failure since it started.
     collector: Arc<GarbageCollector>,
     deletion_failure: Option<UploadError>,
-    /// The term in which it has learned all this.
+    /// The term to which this state belongs.
     term: Option<u64>,
     /// Recent ends of the finished segments, each with the time when it was first seen.
     recent_ends: VecDeque<(Instant, u64)>,
-    /// Counts the failures of followers, so that the next one is asked first.
+    /// Advances on each failed upload, to rotate through the followers.
     next_follower: usize,
 }
 
@@ -121,7 +122,7 @@ impl TieredLeader {
         }
     }
 
-    /// Forgets what another leader may have changed since. Returns whether this broker leads, with uploads enabled.
+    /// Resets the state if the term has changed. Returns whether this broker leads, with uploads enabled.
     fn refresh_leadership(&mut self) -> bool {
         let TieredParts { feature, log, .. } = &self.service.parts;
         let term = match *log.leadership().borrow() {
@@ -156,7 +157,7 @@ impl TieredLeader {
         if self.refresh_leadership() { Ok(()) } else { Err(LogError::NotLeader { leader: None }.into()) }
     }
 
-    /// What comes before every change of the bucket.
+    /// Confirms leadership and prefix ownership. Precedes every change to the bucket.
     pub(super) async fn prepare(&mut self) -> Result<(), UploadError> {
         self.confirm_leadership().await?;
         self.claim_prefix().await
@@ -174,7 +175,7 @@ impl TieredLeader {
             return Ok(false);
         }
         self.prepare().await?;
-        // A bucket that is full takes no manifest before something is deleted.
+        // Expire first: a full bucket accepts no manifest until something is deleted.
         if self.is_scan_due() {
             self.scan_result = Some(self.expire().await);
         }
@@ -191,7 +192,7 @@ impl TieredLeader {
             }
             published => published?,
         }
-        // No upload counts before it was read back.
+        // Uploads must be read back, so first check that reads work.
         if let Some(published) = self.published.filter(|_| is_failing) {
             published.name.check_readable(self.service.objects()?).await?;
         }
@@ -217,7 +218,7 @@ impl TieredLeader {
         self.publish().await.map(|()| true)
     }
 
-    /// The end of the finished segments that no power cut can take back.
+    /// The end of the finished segments that would survive a power cut.
     fn durable_end(&mut self) -> u64 {
         let TieredParts { feature, store, log, .. } = &self.service.parts;
         let (config, end, now) = (feature.config.get(), finished_end(store, store.applied()), Instant::now());
@@ -238,7 +239,7 @@ impl TieredLeader {
         self.recent_ends.front().filter(|first| is_synced(first)).map_or(0, |(_, end)| *end)
     }
 
-    /// Has the object of the next segment made, and chooses it.
+    /// Uploads the next segment, and commits its object.
     async fn upload(&mut self, segment: u64) -> Result<(), UploadError> {
         let (object, summaries) = self.create_object(segment, true).await?;
         let (at, end) = (object.revision, self.service.reader().catalog().end);
@@ -254,7 +255,7 @@ impl TieredLeader {
         self.commit_object(object).await
     }
 
-    /// Has an object rewritten without what has expired.
+    /// Rewrites an object without its expired messages.
     async fn rewrite(&mut self, old: SegmentObject) -> Result<(), UploadError> {
         if self.object_for_segment(old.segment).await? != Some(old) {
             return Ok(());
@@ -264,11 +265,11 @@ impl TieredLeader {
         self.commit_object(object).await
     }
 
-    /// Makes the object of an uploaded segment again from the log, and chooses it.
+    /// Recreates an uploaded segment's object from the log, and commits it.
     async fn reupload(&mut self, segment: u64) -> Result<SegmentObject, UploadError> {
         let mut object = self.service.upload_locally(self.new_job(segment), true).await?;
         if let Some(old) = self.object_for_segment(segment).await? {
-            // It stays a version of the old one, although a topic may have been deleted since.
+            // Keep the old object's time range, although a topic may have been deleted since.
             (object.first_ms, object.last_ms) = (old.first_ms, old.last_ms);
             self.start_grace_period(&[old]).await?;
         }
@@ -285,7 +286,7 @@ impl TieredLeader {
         UploadJob { segment, revision, attempt: self.parts().feature.runtime.random() }
     }
 
-    /// Has a follower make an object, or else makes it here. Returns it with its directory.
+    /// Creates an object on a follower, or else locally. Returns it with its directory.
     async fn create_object(
         &mut self,
         segment: u64,
@@ -345,8 +346,8 @@ impl TieredLeader {
             .collect())
     }
 
-    /// Checks that an object has all that this broker's queues have in its segment. Returns the rows of these queues: any other is of a
-    /// topic that was deleted meanwhile.
+    /// Checks that an object has all local messages of its segment. Returns the summaries of the local queues: any
+    /// other belongs to a topic deleted meanwhile.
     async fn verify_object(
         &self,
         object: &SegmentObject,
@@ -408,7 +409,7 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Takes the catalog from one revision to a later one.
+    /// Commits an edit that advances the catalog from revision `at` to `revision`.
     pub(super) async fn commit(&self, at: u64, revision: u64, edit: ListEdit) -> Result<(), UploadError> {
         let (runtime, list) =
             (&self.parts().feature.runtime, self.service.reader().catalog().objects.clone());
@@ -420,5 +421,5 @@ impl TieredLeader {
     }
 }
 
-/// The rows of an object, by topic and queue id.
+/// An object's directory, by topic and queue id.
 type QueueSummaries = BTreeMap<(Arc<str>, u32), QueueSummary>;

@@ -1,8 +1,9 @@
-//! The leader makes sure that the bucket's prefix is its own, and keeps a manifest there.
+//! Verifies that this store owns its key prefix in the bucket, and publishes a manifest there.
 //!
-//! Always true: the prefix belongs to the identity in the name of its newest manifest. Nothing is uploaded or deleted while that is
-//! another one, or while that manifest has messages that this store lacks: deletions would take those for garbage. Only an operator
-//! gives them up, with a command or by putting a backup in the place of the store, and they stay for the grace period then.
+//! Invariant: the prefix belongs to the identity in the name of its newest manifest. Nothing is uploaded or deleted
+//! while that identity is foreign, or while that manifest has messages missing from this store, which would be
+//! collected as garbage. Only an operator can abandon them, with a command or by restoring a backup, and they then stay
+//! for the grace period.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,25 +25,24 @@ use crate::state::{Table, TableId};
 /// Changes of topics, groups and offsets reach the bucket after this time, and a second later for each `MANIFEST_BYTES_PER_SECOND` of the manifest.
 const MANIFEST_INTERVAL: Duration = Duration::from_secs(5);
 const MANIFEST_BYTES_PER_SECOND: usize = 100_000;
-/// So many manifests are kept.
 const MANIFESTS_RETAINED: usize = 3;
-/// A take-over skips so many revisions, so that a manifest which the old owner is writing does not become the newest.
+/// A take-over skips this many revisions, so that a manifest which the old owner is writing does not become the newest.
 const REVISIONS_SKIPPED: u64 = 1_024;
 
 /// The manifest that this leader wrote last.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PublishedManifest {
     pub(super) name: ManifestName,
-    /// The sum of the changes of its tables.
+    /// The sum of the manifest tables' revisions.
     table_revisions: u64,
-    /// When it is written again if only these have changed.
+    /// When it is rewritten if only tables have changed.
     due: Instant,
     /// Whether the retention has changed since.
     pub(super) is_outdated: bool,
 }
 
 impl TieredLeader {
-    /// Checks that this catalog may change the prefix, takes an empty one, and settles the retention.
+    /// Checks that this catalog may change the prefix, claims an empty one, and determines the retention.
     pub(super) async fn claim_prefix(&mut self) -> Result<(), UploadError> {
         let service = Arc::clone(&self.service);
         let (objects, origin) = (service.objects()?, &service.parts.feature.origin);
@@ -88,7 +88,7 @@ impl TieredLeader {
         self.delete_manifests(&names, own.identity).await
     }
 
-    /// Makes sure that the entry of a copy at another site has taken effect, and survives a crash.
+    /// Durably releases the prefix, for a store copy at another site.
     async fn release_prefix(&self) -> Result<(), UploadError> {
         let changes = self.parts().feature.bootstrap_changes();
         if !changes.is_empty() {
@@ -122,12 +122,12 @@ impl TieredLeader {
                 manifest => return Ok(Some(manifest?)),
             }
         }
-        // If several fail, it is the reads that do.
+        // If several are unreadable, the reads are at fault.
         failure.filter(|_| names.len() > 1).map_or(Ok(None), |error| Err(error.into()))
     }
 
-    /// The manifest that counts in place of a damaged newest one, whose writer has stopped before it could repeat the write. There is
-    /// none unless this catalog has every object that the damaged one may have added.
+    /// The fallback for a corrupt newest manifest whose writer stopped before retrying. Fails unless this catalog has
+    /// every object that the corrupt one may have added.
     async fn fallback_manifest(
         &self,
         names: &[ManifestName],
@@ -166,9 +166,9 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Goes on behind a manifest, if this catalog never had it: a power cut took the last entries of the log, a slave has become the
-    /// master, or a backup has replaced the store. Unless it is that, the segments of the manifest's further objects must be here, and
-    /// are uploaded again.
+    /// Advances the catalog past a manifest that it never had: a power cut lost the last log entries, a slave was
+    /// promoted, or a backup replaced the store. Except for a backup, the segments of the manifest's extra objects must
+    /// be local, and are uploaded again.
     async fn catch_up_with_manifest(
         &mut self,
         manifest: TieredManifest,
@@ -238,7 +238,7 @@ impl TieredLeader {
                 plan.notes.push(format!("this broker owns {location} already"));
                 return Ok(plan);
             }
-            // An empty store would give up everything.
+            // An empty store would abandon every object.
             Err(ForeignPrefix { .. } | ReadOnly { .. } | SecondWriter { .. } | StoreBehind { .. })
                 if service.reader().catalog().revision > 0 => {}
             Err(error) => return Err(error),
@@ -346,7 +346,8 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// After `error` in place of a manifest: if its name is taken, writes it under the next one. A locked bucket overwrites nothing.
+    /// Handles `error` from a manifest write: if the name is taken, writes under the next one. A locked bucket rejects
+    /// overwrites.
     pub(super) async fn publish_under_next_name(&mut self, error: UploadError) -> Result<(), UploadError> {
         let name = ManifestName::for_catalog(&self.service.reader().catalog());
         name.check_readable(self.service.objects()?).await.map_err(|_| error)?;
@@ -359,7 +360,7 @@ impl TieredLeader {
 fn table_files(tables: &[Arc<dyn Table>]) -> BTreeMap<String, String> {
     let file_of = |table: &Arc<dyn Table>| {
         let file = table.file()?;
-        // Taking the text of lite groups would begin their journal again.
+        // `text()` would restart the lite groups' journal.
         let text = if table.id() == TableId::Lite { table.snapshot() } else { file.text() };
         (!text.is_empty()).then(|| (file.name().to_owned(), String::from_utf8_lossy(&text).into_owned()))
     };

@@ -1,7 +1,9 @@
-//! Uploads local segments again whose messages have expired in the bucket, although the retention in force keeps them. Release 0.3.0
-//! lets messages expire there that the log still has, and a promoted slave may have more of the log than its master had.
+//! Re-uploads local segments whose messages expired in the bucket, although the effective retention keeps them. Release
+//! 0.3.0 expires messages there that the log still has, and a promoted slave may have more of the log than its master
+//! had.
 //!
-//! Always true: it goes from the newest segment to the oldest, so a queue's span grows only over messages that the objects have.
+//! Invariant: segments are processed from newest to oldest, so a queue's span grows only over messages that the objects
+//! have.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ impl TieredLeader {
         self.refill_before > 0
     }
 
-    /// Deals with one segment.
+    /// Refills one segment.
     pub(super) async fn refill(&mut self) -> Result<(), UploadError> {
         let (store, spans) = (Arc::clone(&self.parts().store), self.spans_to_refill()?);
         let end = spans.values().map(|span| span.since).max().unwrap_or(0).min(self.refill_before);
@@ -48,7 +50,7 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// The spans that begin behind a local message which is within the retention.
+    /// The spans that start after a local message which is within the retention.
     fn spans_to_refill(&self) -> Result<HashMap<(Arc<str>, u32), QueueSpan>, UploadError> {
         let (store, now_ms) = (&self.parts().store, self.retention_time().0);
         let (start, all) = (store.commit_log_min(), self.service.reader().catalog().queues.clone());

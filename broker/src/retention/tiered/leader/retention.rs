@@ -1,6 +1,6 @@
-//! The retention in force. The catalog has it. A catalog from below group version 5 gets it from the manifest.
+//! The effective retention, which the catalog stores. A catalog from before group version 5 gets it from the manifest.
 //!
-//! Always true: settings only lengthen it, whichever replica leads. It gets shorter only through an operator's command.
+//! Invariant: settings only lengthen it, whichever replica leads. Only an operator's command shortens it.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::retention::tiered::error::UploadError;
 use crate::retention::tiered::table;
 
 impl TieredLeader {
-    /// Raises the retention to another one, in memory.
+    /// Raises the retention to at least `minimum`, in memory.
     pub(super) fn raise_retention(&mut self, minimum: &TieredRetention) {
         let catalog = self.service.reader().catalog();
         let current = self.retention.take().or_else(|| catalog.retention.clone()).unwrap_or_default();
@@ -21,18 +21,19 @@ impl TieredLeader {
         self.settings = None;
     }
 
-    /// The retention in force, once the prefix is claimed.
+    /// The effective retention, once the prefix is claimed.
     pub(in crate::retention::tiered) fn retention(&self) -> &TieredRetention {
         self.retention.as_ref().expect("it follows the settings before anything else")
     }
 
-    /// Whether the log has to learn of a change of the keys, or has no retention yet. A change of topics makes a manifest due.
+    /// Whether the retention settings have changed, or the catalog has no retention yet. Topic changes make a manifest
+    /// due instead.
     pub(super) fn is_retention_due(&self) -> bool {
         self.settings.is_none_or(|applied| applied.keys != self.service.settings_version().keys)
             || self.service.reader().catalog().retention.is_none()
     }
 
-    /// Lengthens the retention as far as the settings ask for that, and records it.
+    /// Lengthens the retention to the configured one, and records it.
     pub(super) async fn apply_settings(&mut self) -> Result<(), UploadError> {
         let settings = self.service.settings_version();
         if self.settings == Some(settings) && !self.is_retention_due() {
@@ -51,7 +52,7 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Puts a retention into force that may be shorter.
+    /// Applies a retention that may be shorter.
     pub(in crate::retention::tiered) async fn shorten(
         &mut self,
         retention: &TieredRetention,

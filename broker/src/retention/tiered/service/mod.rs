@@ -1,4 +1,4 @@
-//! Starts the background work of tiered storage, and has what its parts share.
+//! Starts the background tasks of tiered storage, and holds their shared state.
 
 pub(super) mod uploads;
 
@@ -29,16 +29,16 @@ use uploads::RunningUpload;
 
 /// How often the loops look for work while the log or the catalog changes.
 pub(super) const TICK: Duration = Duration::from_millis(100);
-/// The same while neither does.
+/// The polling interval while neither the log nor the catalog changes.
 const IDLE_TICK: Duration = Duration::from_secs(1);
-/// The same while no bucket is configured.
+/// The polling interval while no bucket is configured.
 const UNCONFIGURED_TICK: Duration = Duration::from_secs(10);
 /// The pause after the local copies of indexes could not be made, or an object not be read.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The objects of so many segments are read before retention learns of it.
+/// How many segments' objects are verified before retention is told.
 const SEGMENT_BATCH_MAX: u64 = 64;
 
-/// What tiered storage needs.
+/// The dependencies of [`TieredService`].
 pub(crate) struct TieredParts {
     pub(crate) feature: Arc<TieredFeature>,
     pub(crate) store: Arc<MessageStore>,
@@ -52,7 +52,7 @@ pub(crate) struct TieredParts {
     pub(crate) own_address: String,
 }
 
-/// Changes whenever the settings that ask for a retention do: the two keys, and the table of topics.
+/// Changes whenever the configured retention may have: the two keys, or the topic table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct SettingsVersion {
     pub(super) keys: RetentionKeys,
@@ -78,12 +78,12 @@ pub(crate) struct TieredService {
     pub(super) parts: TieredParts,
     /// The upload that this follower makes for its leader.
     running_upload: Mutex<Option<RunningUpload>>,
-    /// An object that the bucket lacks, and whose segment is here.
+    /// An object missing from the bucket, whose segment is still local.
     pub(super) lost_object: Mutex<Option<SegmentObject>>,
 }
 
 impl TieredService {
-    /// Returns its requests.
+    /// Returns the request handlers.
     pub(crate) fn start(parts: TieredParts, tasks: &Tasks) -> Vec<HandlerSpec> {
         let service =
             Arc::new(Self { parts, running_upload: Mutex::default(), lost_object: Mutex::default() });
@@ -132,7 +132,7 @@ impl TieredService {
         self.reader().bucket().map(|(objects, _)| objects).ok_or(UploadError::Unconfigured)
     }
 
-    /// Makes the catalog survive a crash, and lets retention delete what it has.
+    /// Persists the catalog, and lets retention delete the segments that it lists.
     pub(super) async fn save(&self) -> Result<(), UploadError> {
         let (log, end) = (Arc::clone(&self.parts.log), self.reader().catalog().end);
         self.parts.feature.runtime.run_blocking(move || log.write_tables(&[TABLE])).await?;
@@ -166,7 +166,7 @@ impl TieredService {
         feature.runtime.grid().sleep(tick).await;
     }
 
-    /// On every broker: saves each new catalog, notes for how long a segment waits, and frees unused memory.
+    /// On every broker: saves each new catalog, tracks the upload lag, and frees unused memory.
     async fn watch_catalog(self: Arc<Self>) {
         let (TieredParts { feature, store, .. }, mut saved_end, mut last_state) = (&self.parts, 0, None);
         for ticks in (0..10).cycle() {
@@ -195,7 +195,7 @@ impl TieredService {
         }
     }
 
-    /// A store that follows another broker has its catalog from there, whatever it is a copy of.
+    /// A follower or slave gets its catalog from its leader, so it no longer counts as a copy.
     fn update_origin(&self) {
         let TieredParts { feature, log, .. } = &self.parts;
         if matches!(
@@ -211,8 +211,8 @@ impl TieredService {
         }
     }
 
-    /// On every broker: reads the object of each segment that it has. Retention keeps the segment until then, because the uploader's
-    /// way to the bucket says nothing about this broker's.
+    /// On every broker: reads the object of each local segment. Retention keeps the segment until then, because the
+    /// uploader's access to the bucket does not prove this broker's.
     async fn verify_objects(self: Arc<Self>) {
         let (TieredParts { feature, store, .. }, reader, mut last_state) = (&self.parts, self.reader(), None);
         loop {
@@ -278,7 +278,7 @@ impl TieredService {
         }
     }
 
-    /// The retention that this broker's settings ask for.
+    /// The retention that this broker's settings request.
     pub(super) fn desired_retention(&self) -> TieredRetention {
         let keys = &self.parts.feature.config.get().tiered;
         let (hours, topics) = (keys.retention_hours(), self.parts.topics.read());
@@ -293,7 +293,7 @@ impl TieredService {
         }
     }
 
-    /// What a review under this retention goes by.
+    /// The parameters of an expiry scan under this retention.
     pub(super) fn expiry_params(
         &self,
         retention: &TieredRetention,

@@ -1,7 +1,7 @@
-//! Has an object made: by a follower, which has the same segment and serves no clients, or else here.
+//! Uploads a segment: preferably on a follower, which has the same segment and serves no clients, or else locally.
 //!
-//! The leader repeats UPLOAD_SEGMENT until the follower responds with the object. The follower draws the object's name itself, so no
-//! request can make it overwrite another.
+//! The leader polls with UPLOAD_SEGMENT until the follower responds with the object. The follower picks the object's
+//! random name itself, so no request can make it overwrite another.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,10 +26,10 @@ use crate::state::{decode, encode};
 /// A follower responds after this time at the latest, and waits as long for entries that the leader has applied.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A follower that transfers no byte for so long is given up.
+/// An upload on a follower is abandoned after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An object to make: that of a segment, or a smaller one in place of the one that it has.
+/// An object to create: a segment's first one, or a smaller replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::retention::tiered) struct UploadJob {
     pub(in crate::retention::tiered) segment: u64,
@@ -41,13 +41,13 @@ pub(in crate::retention::tiered) struct UploadJob {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum UploadProgress {
-    /// The follower has transferred so many bytes since its start.
+    /// The bytes that the follower has transferred since its start.
     Running(u64),
     Done(SegmentObject),
     Failed(String),
 }
 
-/// A follower's last job. Dropping it abandons the job.
+/// A follower's last job. Dropping it cancels the job.
 pub(in crate::retention::tiered) type RunningUpload =
     (UploadJob, Shared<BoxFuture<'static, Result<SegmentObject, UploadError>>>);
 
@@ -81,7 +81,8 @@ pub(in crate::retention::tiered) async fn serve(
 }
 
 impl TieredService {
-    /// Makes an object on this broker. That of an uploaded segment is made of its predecessor, unless it `is_of_log`.
+    /// Creates an object on this broker. For an uploaded segment it rewrites the existing object, unless `from_log` is
+    /// set.
     pub(in crate::retention::tiered) async fn upload_locally(
         &self,
         job: UploadJob,
@@ -114,11 +115,11 @@ impl TieredService {
             tiered::upload(objects, store, runtime, SegmentObject::new(segment..end, revision, id), has_keys)
                 .await?
         };
-        // A replica that was rebuilt meanwhile may have shown half of a queue.
+        // A replica that was rebuilt meanwhile may have read an incomplete queue.
         if is_ready() { Ok(object) } else { Err(UploadError::NotReady) }
     }
 
-    /// Has the follower at this address make an object.
+    /// Has the follower at this address create an object.
     pub(in crate::retention::tiered) async fn upload_on_follower(
         &self,
         address: &str,

@@ -1,6 +1,6 @@
 //! Decides which slaves a master serves (docs/adr/0110-peers-prove-the-password.md).
 //!
-//! Always true: with users on, a slave gets no byte of the log and acknowledges none before it is admitted.
+//! Invariant: with authentication on, a slave neither receives nor acknowledges log bytes before it is admitted.
 
 use std::io::Result;
 use std::net::{IpAddr, SocketAddr};
@@ -16,14 +16,14 @@ use super::proof::{self, SlaveProof};
 use super::slave_hosts::SlaveHosts;
 use crate::LogOwner;
 
-/// How long a slave that offers no proof may take for a signed request. Slaves fetch their master's tables every 10 s, and give up
-/// a silent connection after 20 s.
+/// How long to wait for a signed request from a slave that offers no proof. Slaves fetch their master's tables every 10
+/// s, and drop an idle connection after 20 s.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(15);
 
 const UNSIGNED_MESSAGE: &str = "a slave has proved no password, and has signed no request from this address: set its \
     innerClientAuthenticationCredentials, or add the address to haTrustedSlaves";
 
-/// The checks of one master.
+/// Authenticates a master's slaves.
 pub(super) struct SlaveAdmission {
     pub(super) config: Arc<Config>,
     pub(super) hosts: Arc<SlaveHosts>,
@@ -32,7 +32,7 @@ pub(super) struct SlaveAdmission {
 }
 
 impl SlaveAdmission {
-    /// Whether a slave is served that has offered a proof.
+    /// Challenges a slave that has offered a proof. Returns whether it is admitted.
     pub(super) async fn admits_by_proof(
         &self,
         reader: &mut ReadHalf,
@@ -55,7 +55,7 @@ impl SlaveAdmission {
         Ok(is_admitted)
     }
 
-    /// Whether a slave is served that speaks only RocketMQ's protocol.
+    /// Admits or refuses, by its host, a slave that speaks only RocketMQ's protocol.
     pub(super) async fn admits_by_host(&self, from: SocketAddr) -> bool {
         let host = from.ip().to_canonical();
         let is_admitted = self.check(&SlaveProof::default(), host) == Ok(true)

@@ -1,7 +1,6 @@
-//! The connected slaves and their acknowledgements: a pure table.
+//! The connected slaves and their acknowledged positions. No I/O.
 //!
-//! The position that counts for SYNC_MASTER is the furthest that any slave has acknowledged, as in RocketMQ 4.x
-//! (`push2SlaveMaxOffset`):
+//! SYNC_MASTER uses the highest position that any slave has acknowledged, as RocketMQ 4.x does (`push2SlaveMaxOffset`):
 //! the documentation promises one more copy, not all.
 
 use parking_lot::Mutex;
@@ -46,14 +45,12 @@ impl ConnectedSlaves {
         self.table.lock().insert(id, progress);
     }
 
-    /// Notes an acknowledgement.
     pub(crate) fn acknowledge(&self, id: u64, acknowledged: u64) {
         if let Some(slave) = self.table.lock().get_mut(&id) {
             slave.acknowledged = acknowledged;
         }
     }
 
-    /// Notes bytes that were sent to a slave.
     pub(crate) fn record_sent(&self, id: u64, bytes: u64, transfer_from: u64) {
         if let Some(slave) = self.table.lock().get_mut(&id) {
             slave.sent_bytes += bytes;
@@ -61,7 +58,6 @@ impl ConnectedSlaves {
         }
     }
 
-    /// Removes a slave that disconnected.
     pub(crate) fn remove(&self, id: u64) {
         self.table.lock().remove(&id);
     }
@@ -74,7 +70,6 @@ impl ConnectedSlaves {
         }
     }
 
-    /// How many slaves are connected.
     pub(crate) fn count(&self) -> usize {
         self.table.lock().len()
     }
@@ -107,7 +102,7 @@ impl ConnectedSlaves {
 }
 
 impl SlaveProgress {
-    /// Whether it lags little enough to be waited for.
+    /// Whether the slave lags by less than `gap_max` bytes.
     pub fn is_in_sync(&self, end: u64, gap_max: u64) -> bool {
         end.saturating_sub(self.acknowledged) < gap_max
     }

@@ -1,6 +1,6 @@
-//! How many slaves may have a copy of a master's log: those that are connected, and those that were a short while ago.
+//! Counts the slaves that may have a copy of a master's log: those connected now or recently.
 //!
-//! The number is kept in a file, because a master that starts serves consumers before its slaves have connected again.
+//! The count is persisted, because a restarted master serves consumers before its slaves reconnect.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use disk::{DiskError, read_file, replace_file};
 use store_dir::OwnedStore;
 
-/// A slave counts for so long after it has disconnected, or after the master's start. That covers the restart of a machine.
+/// How long a slave still counts after it disconnects, or after the master starts. Covers a reboot.
 pub(super) const DISCONNECTED_TTL: Duration = Duration::from_secs(30 * 60);
 
 const FILE: &str = "slaves";
@@ -25,7 +25,7 @@ impl ExpectedSlaves {
         Self { last_seen: vec![now; count] }
     }
 
-    /// Notes how many slaves are connected now, and returns how many are expected.
+    /// Records how many slaves are connected, and returns how many are expected.
     pub(super) fn update(&mut self, connected: usize, now: Instant) -> usize {
         self.last_seen.resize(connected.max(self.last_seen.len()), now);
         self.last_seen[..connected].fill(now);
@@ -34,7 +34,7 @@ impl ExpectedSlaves {
     }
 }
 
-/// How many slaves the last master on this store expected. A damaged file counts as one slave.
+/// How many slaves the last master on this store expected. A corrupt file counts as one slave.
 pub(in crate::local) fn load_slave_count(directory: &OwnedStore) -> usize {
     let parse = |bytes: Vec<u8>| String::from_utf8(bytes).ok()?.trim().parse::<u8>().ok();
     match read_file(&**directory.disk(), &path(directory)) {

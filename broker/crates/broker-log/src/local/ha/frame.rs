@@ -1,5 +1,5 @@
-//! The two messages of RocketMQ's HA protocol (`DefaultHAClient`, `DefaultHAConnection`): a slave sends eight bytes, its end of
-//! the log; the master sends the offset and the size of what follows. A size of zero is a heartbeat.
+//! The two frames of RocketMQ's HA protocol (`DefaultHAClient`, `DefaultHAConnection`). A slave sends a report: its log
+//! end, in eight bytes. The master sends a transfer: offset, size and log bytes. Size zero is a heartbeat.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -10,7 +10,6 @@ pub(super) const REPORT_BYTES: usize = 8;
 /// The largest accepted body. A Java slave's read buffer holds 4 MiB, so no master sends more.
 pub(super) const BODY_BYTES_MAX: u32 = 4 << 20;
 
-/// The head of what a master sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TransferHeader {
     /// Physical offset of the body's first byte.
@@ -40,7 +39,7 @@ pub(super) struct OversizedTransfer {
     bytes: u32,
 }
 
-/// Takes one whole transfer off the front of `buffer`, or nothing yet.
+/// Removes the first transfer from `buffer`, if it is complete.
 pub(super) fn take_transfer(
     buffer: &mut BytesMut,
 ) -> Result<Option<(TransferHeader, Bytes)>, OversizedTransfer> {

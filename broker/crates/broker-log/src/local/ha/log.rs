@@ -1,4 +1,4 @@
-//! The commit log as replication sees it, so that its tests need no disk; and the store as such a log.
+//! [`HaLog`] abstracts the commit log, so that replication can be tested without a disk.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -10,15 +10,16 @@ pub type HaAppendCallback = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
 /// A commit log that a master reads and a slave appends to.
 pub trait HaLog: Send + Sync + 'static {
-    /// The position of the first byte that is still kept.
+    /// The position of the first retained byte.
     fn start(&self) -> u64;
-    /// From here on the log waits for its upload to tiered storage.
+    /// The first position not yet uploaded to tiered storage.
     fn not_uploaded_from(&self) -> u64 {
         u64::MAX
     }
     /// One past the last written byte.
     fn end(&self) -> u64;
-    /// One past the last byte that is as safe as the flush mode promises. Only bytes before it are streamed and acknowledged.
+    /// One past the last byte that is as durable as the flush mode requires. Only bytes before it are streamed and
+    /// acknowledged.
     fn readable(&self) -> u64;
     /// Whether the log is known to end after a whole record.
     fn ends_at_record_boundary(&self) -> bool;
@@ -26,7 +27,7 @@ pub trait HaLog: Send + Sync + 'static {
     fn segment_bytes(&self) -> u64;
     /// Readable bytes from `position`, at most `bytes_max`, not beyond the file they begin in.
     fn read(&self, position: u64, bytes_max: usize) -> Result<Bytes, StoreError>;
-    /// Reports each move of the readable end.
+    /// Watches [`Self::readable`].
     fn watch_readable(&self) -> watch::Receiver<u64>;
     /// Appends a master's bytes verbatim, back to back; on an empty log `position` may be the start of any file.
     fn append(&self, position: u64, parts: Vec<Bytes>, done: HaAppendCallback) -> Result<(), StoreError>;

@@ -1,13 +1,12 @@
-//! Whether a slave's log is the beginning of a master's log.
+//! Checks that a slave's log is a prefix of its master's, which the HA protocol does not do.
 //!
-//! The HA protocol does not say. A master that lost its tail (ASYNC_FLUSH and a power cut) and continued writing looks like any
-//! other as soon as its log is the longer one, and with messages of one size even its records begin where ours do. So the slave
-//! requests the master's message at the position of its own last one, with the request that clients use (33), and compares. Every
-//! message carries its position and its time, so logs that diverged anywhere differ there. A master that does not answer the
-//! request is followed unchecked.
+//! A master that lost its tail (ASYNC_FLUSH and a power cut) and kept writing looks normal once its log is the longer
+//! one. With messages of equal size, even the record boundaries match. So the slave fetches the master's message at the
+//! position of its own last message (client request 33), and compares the two. Every message carries its position and
+//! store time, so diverged logs differ there. If the master does not respond, the slave follows it unchecked.
 //!
-//! Nor does the protocol say which broker sends the log, and a wrong `brokerIP2` leads to another one. So the slave asks its master
-//! in the same way for the first bytes that each connection brings.
+//! The protocol does not identify the sender either, and a wrong `brokerIP2` leads to another broker. So the slave also
+//! verifies the first bytes of each connection with its master.
 
 use bytes::Bytes;
 use protocol::body::{Body, KVTable};
@@ -22,10 +21,10 @@ use std::time::Duration;
 use store::MessageStore;
 use tokio::sync::watch;
 
-/// How long the answer may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long name servers may take to report the master's address for clients: a slave with `haMasterAddress` connects sooner.
+/// How long to wait for the master's client address from the name servers. A slave with `haMasterAddress` connects
+/// before it has that.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Our last message differs from the master's message at the same position.
@@ -35,16 +34,15 @@ pub(crate) struct LogsDiverged {
     position: u64,
 }
 
-/// What a broker says about a position of its log.
+/// A broker's response to a request for the message at a position.
 pub(super) enum MessageLookup {
     Found(Bytes),
     /// No readable message begins there.
     NotFound,
-    /// It does not serve this request, or not to this broker.
+    /// The broker does not support the request, or denies access.
     Refused,
 }
 
-/// Compares logs.
 pub(crate) struct LogMatchCheck {
     store: Arc<MessageStore>,
     client: RemotingClient,
@@ -66,13 +64,14 @@ impl LogMatchCheck {
         Self { store: Arc::clone(store), client, address, has_name_servers, runtime }
     }
 
-    /// Refuses a master that has another message at the position of our last one. True when the master has shown the same message.
+    /// Fails if the master has a different message at the position of our last one. Returns true if it confirmed the
+    /// same message.
     pub(crate) async fn check(&self) -> Result<bool, LogsDiverged> {
         let Some(master) = master_address(&self.address, self.has_name_servers).await else {
             return Ok(false);
         };
         let Some((position, local)) = self.last_message().await else { return Ok(false) };
-        // If it has no message there, its transfer shows the difference.
+        // If the master has no message there, its transfers will reveal the mismatch.
         let Some(MessageLookup::Found(remote)) = message_at(&self.client, &master, position).await else {
             tracing::info!(master, position, "the master does not show this slave's last message");
             return Ok(false);
@@ -110,7 +109,8 @@ impl LogMatchCheck {
         if log_range(&self.client, &master).await.is_some_and(|log| !log.contains(&position)) {
             return Some(true);
         }
-        // A master also sends fillers, damaged messages, and those that it has yet to dispatch. It then has the message before.
+        // A master also sends fillers, corrupt messages and undispatched messages. In those cases it has the previous
+        // message.
         let is_intact = MessageView::parse(bytes).is_ok_and(|message| message.verify_crc().is_ok());
         let Some((last, _)) = self.last_message().await.filter(|_| is_intact) else { return Some(false) };
         Some(matches!(message_at(&self.client, &master, last).await?, MessageLookup::NotFound))
@@ -147,17 +147,17 @@ pub(super) async fn log_range(client: &RemotingClient, master: &str) -> Option<R
     Some(offset("commitLogMinOffset").unwrap_or(0)..offset("commitLogMaxOffset")?)
 }
 
-/// Whether two messages at the same position show that their logs have parted.
+/// Whether two messages at the same position prove that their logs have diverged.
 pub(super) fn have_diverged(local: &[u8], remote: &[u8]) -> bool {
     compare(local, remote) == RecordComparison::Different
 }
 
-/// What two messages at the same position say about their logs.
+/// The result of comparing two logs' messages at the same position.
 #[derive(Debug, PartialEq, Eq)]
 enum RecordComparison {
-    /// It is one message, whatever a disk has damaged in it.
+    /// The same message, even if one copy is corrupt.
     Same,
-    /// One of them is damaged, so they cannot be compared.
+    /// One message is corrupt, so they cannot be compared.
     Corrupt,
     Different,
 }
@@ -181,7 +181,7 @@ fn compare(local: &[u8], remote: &[u8]) -> RecordComparison {
     }
 }
 
-/// The master's address for clients, as soon as it is known. Without name servers that is now or never.
+/// Waits for the master's client address. Returns at once if there are no name servers.
 async fn master_address(address: &watch::Receiver<Option<String>>, has_name_servers: bool) -> Option<String> {
     let mut address = address.clone();
     let timeout = if has_name_servers { ADDRESS_TIMEOUT } else { Duration::ZERO };

@@ -24,12 +24,12 @@ const SLAVES_MAX: usize = 64;
 /// The most transfers in one write.
 const TRANSFERS_PER_WRITE: usize = 32;
 
-/// The limits that a master observes.
+/// A master's replication settings.
 #[derive(Clone, Copy, Debug)]
 pub struct HaMasterConfig {
-    /// Longest silence towards a slave (`haSendHeartbeatInterval`).
+    /// The heartbeat interval of an idle connection (`haSendHeartbeatInterval`).
     pub heartbeat: Duration,
-    /// Longest silence of a slave (`haHousekeepingInterval`).
+    /// When an unresponsive slave is disconnected (`haHousekeepingInterval`).
     pub idle_timeout: Duration,
     /// Most bytes of one transfer (`haTransferBatchSize`).
     pub transfer_bytes: usize,
@@ -102,8 +102,8 @@ impl HaMaster {
             tracing::error!(%from, reported, begin, "a slave needs messages that retention has deleted: empty its store");
             return Ok(());
         }
-        // Source: RocketMQ 5.3.3 `DefaultHAConnection.WriteSocketService`: an empty slave gets the last file.
-        // With tiered storage it also gets all that is not uploaded: as a master it will have to upload that.
+        // Source: RocketMQ 5.3.3 `DefaultHAConnection.WriteSocketService`: an empty slave gets the last file. With
+        // tiered storage it also gets everything not yet uploaded, which it must upload if promoted.
         let start = if reported == 0 {
             (end - end % self.log.segment_bytes()).min(self.log.not_uploaded_from().max(begin))
         } else {
@@ -141,7 +141,7 @@ impl HaMaster {
         tokio::time::timeout(self.config.idle_timeout, handshake).await?
     }
 
-    /// Reads reports until the slave leaves or falls silent.
+    /// Reads reports until the slave disconnects or times out.
     async fn read_reports(&self, id: u64, mut reader: ReadHalf) -> std::io::Result<()> {
         let mut input = BytesMut::with_capacity(4096);
         while let Some(reported) = self.read_report(&mut reader, &mut input).await? {
@@ -188,7 +188,7 @@ impl HaMaster {
         }
     }
 
-    /// The next transfers, heads and bodies in turn. Advances `next` past them.
+    /// The next transfers, as alternating headers and bodies. Advances `next` past them.
     fn next_transfers(&self, next: &mut u64) -> Result<Vec<Bytes>, store::StoreError> {
         let end = self.log.readable();
         let mut parts = Vec::new();

@@ -1,7 +1,8 @@
-//! The ends of the master's queues, which a slave fetches once from each master.
+//! Fetches the master's queue end offsets, once per master.
 //!
-//! A new slave copies the log from the master's newest file on. Queues whose messages lie before it are empty here, and would
-//! begin at offset 0 again if this slave became the master: consumers that have passed those offsets would miss the new messages.
+//! A new slave copies the log from the master's newest file on. Queues with only older messages are empty here, and
+//! would restart at offset 0 if this slave were promoted. Consumers with higher offsets would then miss the new
+//! messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +15,6 @@ use remoting::RemotingClient;
 use runtime::Runtime;
 use store::MessageStore;
 
-/// How long one answer may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One slave's view of its master's queues.
@@ -25,11 +25,10 @@ pub(super) struct MasterQueueEnds {
     pending: Option<(String, VecDeque<String>)>,
 }
 
-/// Why a question has no result.
 enum FetchError {
     /// The master does not know the topic: it was deleted since.
     TopicDeleted,
-    /// The master did not answer, or cannot now. The question stays open.
+    /// The master is unresponsive or busy. The request will be retried.
     Unavailable,
 }
 
@@ -38,7 +37,7 @@ impl MasterQueueEnds {
         Self { store: Arc::clone(store), runtime: runtime.clone(), pending: None }
     }
 
-    /// Asks each master once for each topic. A question that a master leaves open is asked again the next time, after the others.
+    /// Queries each master once per topic. A failed topic is retried on the next call, after the others.
     pub(super) async fn sync(&mut self, client: &RemotingClient, master: &str) {
         if self.pending.as_ref().is_none_or(|(known_master, _)| known_master != master) {
             let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);

@@ -1,8 +1,8 @@
-//! A slave's reports to its master of where its log ends. The thread that stored the bytes writes the report itself: waking a task
-//! for eight bytes would cost more than the bytes, and the sends of a SYNC_MASTER wait for them.
+//! Reports a slave's log end to its master. The thread that stored the bytes writes the report itself: waking a task
+//! would cost more than the eight bytes, and SYNC_MASTER sends wait for them.
 //!
-//! Always true: reports are written whole and in order, and never go back. An unchanged end is not reported again until the
-//! heartbeat is due. The task writes what the socket does not accept at once.
+//! Invariant: reports are written whole and in order, and never decrease. An unchanged end is repeated only as a
+//! heartbeat. The task writes whatever the socket does not accept at once.
 
 use std::io::{Error, ErrorKind, Result};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) struct OffsetReporter {
     outgoing: Mutex<ReportBuffer>,
     /// Wakes the task when a report is left for it.
     has_unsent: Notify,
-    /// Signals that the log took bytes, so it may have room for more.
+    /// Signals that an append completed, so the log may accept more.
     log_progress: Notify,
 }
 
@@ -74,7 +74,7 @@ impl OffsetReporter {
         self.log_progress.notify_one();
     }
 
-    /// Waits until the log took bytes of this connection since the last call, for `timeout_max` at most.
+    /// Waits, at most `timeout_max`, until an append of this connection has completed since the last call.
     pub(crate) async fn wait_for_log_progress(&self, timeout_max: Duration) {
         let _ = tokio::time::timeout(timeout_max, self.log_progress.notified()).await;
     }
@@ -100,8 +100,7 @@ impl OffsetReporter {
         }
     }
 
-    /// Writes what the socket accepts now; false when something is left. A further report follows when the end is new, or when one
-    /// is due anyway.
+    /// Writes without blocking; returns false if bytes remain. Starts a new report if the end has moved or `is_due`.
     fn write(&self, outgoing: &mut ReportBuffer, is_due: bool) -> Result<bool> {
         let mut is_due = is_due;
         loop {
@@ -176,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn the_task_reports_the_newest_end_to_a_master_that_does_not_read() {
         let (mut master, reporter) = pair().await;
-        // More than two sockets hold, so that many of these find no room and the last bytes of one are stuck.
+        // Overflows both socket buffers, so that many writes would block and one report is partly written.
         let ends = 2_000_000;
         for end in 8..ends {
             reporter.on_appended(Ok(end));

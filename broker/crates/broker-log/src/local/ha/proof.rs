@@ -1,8 +1,8 @@
-//! Our addition to RocketMQ's HA protocol, with which a slave proves its password on the connection itself.
+//! Our extension of RocketMQ's HA protocol: challenge-response authentication of a slave.
 //!
-//! The slave writes the report -1 together with its first real one. Masters of RocketMQ use only the last report that they
-//! have read, and begin to send their log. Our master sends a challenge in the place of its first head, reads the slave's user and
-//! signature, and responds with one byte.
+//! The slave sends the report -1 together with its first real report. A RocketMQ master uses only the last report that
+//! it has read, and starts streaming. Our master sends a challenge instead of its first transfer header, reads the
+//! slave's user and signature, and responds with one byte.
 
 use std::io::{Error, ErrorKind, Result};
 
@@ -15,7 +15,7 @@ use super::frame::{HEADER_BYTES, REPORT_BYTES};
 
 /// The report that offers a proof. For RocketMQ's master, -1 means that the slave has not reported yet.
 pub(super) const OFFER: [u8; REPORT_BYTES] = [0xff; REPORT_BYTES];
-/// How a challenge begins, and no position does. Eight random bytes follow.
+/// The prefix of a challenge, which no position has. Eight random bytes follow.
 const CHALLENGE: [u8; 4] = [0xff; 4];
 
 const REFUSED_MESSAGE: &str = "the master does not accept this slave's innerClientAuthenticationCredentials: set them as in the master's file, \
@@ -30,7 +30,7 @@ pub(super) struct SlaveProof {
     pub(super) mac: [u8; 20],
 }
 
-/// The slave's side. Returns the head with which a master begins that wants no proof.
+/// The slave's side. If the master sends no challenge, returns its first transfer header.
 pub(super) async fn offer(
     reader: &mut ReadHalf,
     writer: &mut WriteHalf,
@@ -66,7 +66,7 @@ pub(super) async fn challenge(
     Ok(SlaveProof { user: String::from_utf8_lossy(&user).into_owned(), text, mac })
 }
 
-/// Tells the slave whether it is served.
+/// Tells the slave whether it is admitted.
 pub(super) async fn send_result(writer: &mut WriteHalf, is_admitted: bool) -> Result<()> {
     writer.write_u8(is_admitted.into()).await
 }

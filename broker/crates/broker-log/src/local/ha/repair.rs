@@ -1,9 +1,10 @@
-//! Repairs the damaged records of a master's log from its slaves (docs/design/storage.md#corruption-and-its-repair).
+//! Repairs corrupt records in a master's log from its slaves (docs/design/storage.md#corruption-and-its-repair).
 //!
-//! The master finds its slaves at the name servers, and asks them as a client does (request 33). So a slave may be RocketMQ's.
+//! The master finds its slaves through the name servers, and fetches with a client request (33), so RocketMQ slaves
+//! work too.
 //!
-//! Always true: while the master expects a slave, readers skip a damaged record only after every slave has responded without an intact
-//! copy.
+//! Invariant: while the master expects a slave, readers skip a corrupt record only after every slave has responded
+//! without an intact copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,13 +23,13 @@ use super::expected_slaves::{DISCONNECTED_TTL, ExpectedSlaves, save_slave_count}
 use super::log_match_check::{MessageLookup, REQUEST_TIMEOUT, message_at};
 use crate::local::LocalLog;
 
-/// How often the master counts its slaves, and takes the requests of readers.
+/// How often the master counts its slaves and polls for repair requests.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The slaves must lack a record for so long: one of them may be about to make it visible.
+/// How long all slaves must report a record missing: one may be about to make it visible.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two errors about waiting readers, and the pause after a repair that the disk has failed.
+/// The interval between error logs about blocked readers, and the backoff after a disk error in a repair.
 const ERROR_BACKOFF: Duration = Duration::from_secs(10);
-/// One repair takes so many bytes of neighbouring records. It copies their whole segment.
+/// The most bytes of adjacent records in one repair. Each repair copies their whole segment.
 const REPAIRED_BYTES_MAX: u64 = 64 << 20;
 
 /// The task of a master that repairs its log.
@@ -36,9 +37,9 @@ pub(super) struct SlaveRepairTask {
     log: Arc<LocalLog>,
     connected: Arc<ConnectedSlaves>,
     slave_client: RemotingClient,
-    /// They are no members of the cluster, and may have other certificates or none.
+    /// A separate client: name servers are not cluster members, and may have other certificates or none.
     name_server_client: RemotingClient,
-    /// Since when all slaves have lacked the record at each position.
+    /// By position: since when all slaves have reported the record missing.
     missing_since: BTreeMap<u64, Instant>,
     /// When the master last logged that readers wait.
     logged_at: Option<Instant>,
@@ -119,8 +120,8 @@ impl SlaveRepairTask {
         Ok(())
     }
 
-    /// Replaces the damaged record at a position, and the damaged ones right after it. Returns where the last of them ends, or `None`
-    /// if no slave has sent the first.
+    /// Replaces the run of corrupt records that starts at `position`. Returns the end of the repaired part, or `None`
+    /// if no slave sent the first record.
     async fn repair(&self, position: u64, sources: &mut RepairSources) -> Result<Option<u64>, StoreError> {
         let mut corrupt_range = self.with_store(move |store| store.corrupt_range_at(position)).await?;
         let mut copies = Vec::new();
@@ -145,7 +146,8 @@ impl SlaveRepairTask {
         Ok(Some(corrupt_range.start))
     }
 
-    /// An intact copy of the first record of a damaged part. A slave that fails is not asked again in this round.
+    /// Fetches an intact copy of the first record in the range. A slave that fails is skipped for the rest of the
+    /// round.
     async fn fetch(
         &self,
         corrupt_range: &Range<u64>,
@@ -177,7 +179,7 @@ impl SlaveRepairTask {
         Ok(None)
     }
 
-    /// Decides about a record that no slave has sent.
+    /// Decides whether readers keep waiting for a record that no slave has sent.
     fn wait_or_give_up(&mut self, position: u64, sources: &RepairSources, expected: usize) {
         let now = self.log.runtime.now();
         let responding: BTreeSet<i64> = sources.responding.iter().map(|(id, _)| *id).collect();

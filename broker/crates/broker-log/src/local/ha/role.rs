@@ -8,19 +8,14 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// Master or slave.
 #[derive(Debug)]
 pub(crate) enum HaRole {
-    /// It accepts slaves.
     Master(MasterRole),
-    /// It follows a master.
     Slave(SlaveRole),
 }
 
-/// A master.
 #[derive(Debug)]
 pub(crate) struct MasterRole {
-    /// The connected slaves.
     pub(super) slaves: Arc<ConnectedSlaves>,
     /// The hosts from which slaves have signed requests.
     pub(in crate::local) hosts: Arc<SlaveHosts>,
@@ -42,7 +37,6 @@ pub struct SlaveRole {
 }
 
 impl HaRole {
-    /// The role that the configuration gives.
     pub(crate) fn from_config(config: &Config) -> Self {
         if config.is_slave() {
             Self::Slave(SlaveRole::new(config.store.ha_master_address.trim()))
@@ -67,7 +61,7 @@ impl SlaveRole {
         }
     }
 
-    /// Takes the master's addresses from a name server's answer. Empty ones are ignored: the master may be back before any
+    /// Sets the master's addresses from a name server's response. Ignores empty ones: the master may be back before any
     /// consumer notices.
     pub fn set_master_addresses(&self, address: &str, ha_address: &str) {
         set_if_not_empty(&self.address, address);
@@ -86,12 +80,12 @@ impl SlaveRole {
         self.status.refused()
     }
 
-    /// When and why its last connection to the master, or attempt at one, failed.
+    /// When and why the last connection or connection attempt to the master failed.
     pub fn last_failure(&self) -> Option<(Instant, String)> {
         self.status.last_failure.lock().clone()
     }
 
-    /// Why it cannot copy a table of the master whose log it copies.
+    /// Why a table cannot be copied from the connected master.
     pub fn table_error(&self) -> Option<String> {
         self.status.table_error.lock().clone().filter(|_| self.status.is_connected())
     }

@@ -24,24 +24,24 @@ use super::log_match_check::LogMatchCheck;
 use super::offset_reporter::OffsetReporter;
 use super::proof;
 
-/// Room for the bytes of one read.
+/// The size of the read buffer.
 const READ_BYTES: usize = 256 * 1024;
 
-/// The slave tries a busy log again after this time, even without a notification: an earlier connection may keep it busy, and this
-/// one is not notified of that work's end.
+/// When to retry a busy log without a notification. An earlier connection's appends may keep it busy, and their
+/// completion does not notify this connection.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The wait after a connection has led to another broker. That one counts this slave as its own while it is connected.
+/// The backoff after connecting to the wrong broker, which counts this slave as its own while connected.
 const WRONG_BROKER_BACKOFF: Duration = Duration::from_secs(10);
 const WRONG_BROKER_MESSAGE: &str = "this address sends a log that is not the master's: correct brokerIP2 and haListenPort in the master's \
     file, or haMasterAddress in this one. If this slave has copied that log before, empty its store";
 
-/// The limits that a slave observes.
+/// A slave's replication settings.
 #[derive(Clone, Copy, Debug)]
 pub struct HaSlaveConfig {
-    /// Longest silence towards the master (`haSendHeartbeatInterval`).
+    /// The heartbeat interval of an idle connection (`haSendHeartbeatInterval`).
     pub heartbeat: Duration,
-    /// Longest silence of the master (`haHousekeepingInterval`).
+    /// When an unresponsive master is disconnected (`haHousekeepingInterval`).
     pub idle_timeout: Duration,
     /// Wait before the next try after a failure. RocketMQ waits 5 s.
     pub retry: Duration,
@@ -56,7 +56,7 @@ pub struct SlaveStatus {
     sampled: AtomicU64,
     bytes_per_second: AtomicU64,
     master: Mutex<String>,
-    /// How often this slave refused a master because its own log is not the beginning of the master's log.
+    /// How often this slave refused a master because its log is not a prefix of the master's.
     refused: AtomicU64,
     /// When and why the last connection, or attempt at one, failed.
     pub(super) last_failure: Mutex<Option<(Instant, String)>>,
@@ -104,7 +104,7 @@ impl SlaveStatus {
         *self.last_read.lock()
     }
 
-    /// Notes the time of a report.
+    /// Records the time of a report.
     pub(crate) fn record_write(&self, at: Instant) {
         *self.last_write.lock() = Some(at);
     }
@@ -124,12 +124,13 @@ pub(super) struct HaSlave {
     pub(super) config: HaSlaveConfig,
     pub(super) status: Arc<SlaveStatus>,
     pub(super) log_match: LogMatchCheck,
-    /// Whether `log_match` certainly asks the broker that this slave follows: both addresses came from the name servers.
+    /// Whether `log_match` is sure to query the broker that this slave follows, because both addresses came from the
+    /// name servers.
     pub(super) checks_same_master: bool,
     /// Whether the last log that was checked came from another broker than the master.
     pub(super) is_wrong_broker: AtomicBool,
     pub(super) on_disconnected: OnDisconnected,
-    /// What this slave proves to its master.
+    /// The credentials for the master's challenge.
     pub(super) credentials: Option<Credentials>,
     pub(super) network: Network,
     pub(super) clock: Arc<dyn Clock>,
@@ -142,7 +143,7 @@ impl HaSlave {
     }
 
     async fn run(&self, master: &mut watch::Receiver<Option<String>>) {
-        // One log line for a master that stays away, however many connections fail.
+        // Log an outage of the master once, however many connections fail.
         let mut logged = String::new();
         loop {
             let Some(address) = master.borrow_and_update().clone() else {
@@ -212,7 +213,8 @@ impl HaSlave {
         }
     }
 
-    /// Refuses bytes of another broker's log. Returns false if the master does not respond; its last response holds then.
+    /// Fails if the bytes come from another broker's log. If the master does not respond, the previous result applies,
+    /// and `Ok(false)` means unchecked.
     async fn check_sender(&self, position: u64, bytes: &[u8]) -> std::io::Result<bool> {
         let is_foreign = self.log_match.is_foreign(position, bytes).await;
         if let Some(is_foreign) = is_foreign {
@@ -225,7 +227,7 @@ impl HaSlave {
         Ok(is_foreign.is_some())
     }
 
-    /// Repeats that check until the master responds, while the slave copies. Returns only a refusal.
+    /// Repeats `check_sender` alongside replication until the master responds. Returns only on a refusal.
     async fn check_when_possible(&self, unchecked: oneshot::Receiver<(u64, Bytes)>) -> std::io::Result<()> {
         if let Ok((position, bytes)) = unchecked.await {
             while !self.check_sender(position, &bytes).await? {
@@ -235,7 +237,8 @@ impl HaSlave {
         std::future::pending().await
     }
 
-    /// Waits until everything that was received before is as safe as the flush mode promises: the first report acknowledges it.
+    /// Waits until everything received is as durable as the flush mode requires, because the first report acknowledges
+    /// it.
     async fn wait_until_flushed(&self) {
         let mut readable = self.log.watch_readable();
         while self.log.readable() < self.log.end() {
@@ -245,8 +248,8 @@ impl HaSlave {
         }
     }
 
-    /// Appends what the master sends. If our log is known to be the beginning of the master's, the next record may be a damaged
-    /// one, and is stored as it is.
+    /// Appends what the master sends. If our log is known to be a prefix of the master's, even a corrupt first record
+    /// is stored as is.
     async fn receive(
         &self,
         mut reader: ReadHalf,
@@ -256,7 +259,7 @@ impl HaSlave {
         reporter: &Arc<OffsetReporter>,
         check_later: oneshot::Sender<(u64, Bytes)>,
     ) -> std::io::Result<()> {
-        // A master can only be asked about the position of a record.
+        // The master can only look up a record boundary.
         let mut first_check = self.log.ends_at_record_boundary().then_some(check_later);
         let mut is_first = !(logs_match && self.checks_same_master) && self.log.ends_at_record_boundary();
         loop {
@@ -271,7 +274,7 @@ impl HaSlave {
             *self.status.last_read.lock() = Some(self.clock.now());
             let mut bodies = Vec::new();
             let taken = take_bodies(&mut input, &mut next, &mut is_first, &mut bodies);
-            // The sound transfers before a broken one are kept.
+            // Append the valid transfers that precede an invalid one.
             let bytes: usize = bodies.iter().map(Bytes::len).sum();
             if let Some(first) = bodies.first() {
                 let position = next - bytes as u64;
@@ -288,7 +291,7 @@ impl HaSlave {
     }
 }
 
-/// Hands bytes to the log. When the log is busy, waits until it may have room again.
+/// Appends bytes to the log, retrying while it is busy.
 async fn append(
     log: &dyn HaLog,
     position: u64,
@@ -346,8 +349,8 @@ fn take_bodies(
 /// it.
 const PHYSICAL_OFFSET_AT: usize = 28;
 
-/// Whether these bytes begin with a whole record. The protocol does not identify the log; but at the end of ours, a log of
-/// another origin is usually in the middle of a record.
+/// Whether these bytes start at a record boundary. The protocol does not identify the log, but a foreign log is usually
+/// in mid-record where ours ends.
 fn starts_with_record(position: u64, body: &[u8]) -> bool {
     match record_head(body) {
         RecordHead::Message { .. } => match body.get(PHYSICAL_OFFSET_AT..PHYSICAL_OFFSET_AT + 8) {
@@ -355,7 +358,7 @@ fn starts_with_record(position: u64, body: &[u8]) -> bool {
             None => true,
         },
         RecordHead::Filler { .. } => true,
-        // Fewer bytes than a head decide nothing. A restored log begins with a spacer.
+        // An incomplete record header is inconclusive. A restored log starts with a spacer.
         RecordHead::Unknown { .. } | RecordHead::End => body.len() < 8 || body[..8] == store::SPACER[..8],
     }
 }

@@ -1,7 +1,7 @@
-//! The hosts from which a slave has recently signed a request. RocketMQ's HA protocol has no authentication, so that is all that a
-//! master can know of a slave that speaks only this protocol.
+//! The hosts from which a slave has recently signed a request. RocketMQ's HA protocol has no authentication, so a
+//! master admits RocketMQ slaves by host.
 //!
-//! The hosts are kept in a file: a master that has restarted would otherwise wait for the slave's next request.
+//! The hosts are persisted, so that a restarted master need not wait for a slave's next request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,9 +14,9 @@ use runtime::Runtime;
 use store_dir::OwnedStore;
 use tokio::sync::watch;
 
-/// A signature counts for so long. RocketMQ 5 fetches its master's tables once a minute.
+/// How long a signature admits its host. RocketMQ 5 fetches its master's tables once a minute.
 const TRUST_TTL: Duration = Duration::from_secs(5 * 60);
-/// How often hosts are forgotten, and the shortest time between two writes.
+/// How often expired hosts are evicted, and the minimum interval between writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const FILE: &str = "slave_hosts";
@@ -35,7 +35,7 @@ impl SlaveHosts {
         }
     }
 
-    /// Returns as soon as this host is one of them.
+    /// Waits until this host has a valid signature.
     pub(super) async fn wait_for_signature(&self, host: IpAddr) {
         let mut hosts = self.signed.subscribe();
         let _the_sender_is_alive = hosts.wait_for(|hosts| hosts.contains_key(&host)).await;
@@ -50,7 +50,7 @@ impl SlaveHosts {
         }
     }
 
-    /// Forgets the hosts that no longer sign, and keeps the others in the file. Never returns.
+    /// Evicts expired hosts, and persists the others. Never returns.
     pub(super) async fn run_saver(self: Arc<Self>, directory: Arc<OwnedStore>, runtime: Runtime) {
         let hosts = Arc::clone(&self);
         let path = directory.facts().root.join(FILE);

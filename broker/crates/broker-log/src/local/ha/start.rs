@@ -28,7 +28,6 @@ use crate::local::LocalLog;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a SYNC_MASTER checks whether its slaves have fallen behind, while its log grows. Otherwise it does so once a second.
 const GAP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Rates are per second.
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Binds the port for slaves, unless this broker is one. A configured port must be free; the default is `port` + 1, or any free
@@ -127,7 +126,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
     let sampled = Arc::clone(&role.status);
     tasks.spawn_periodic("rate of the master", SECOND, move || sampled.sample());
     let owner = Arc::clone(&local.owner);
-    // The answer to a registration has the master's current address.
+    // Register again: the response has the master's current address.
     let on_disconnected = Arc::new(move || owner.topics_changed());
     let log_match = LogMatchCheck::new(
         &local.store,

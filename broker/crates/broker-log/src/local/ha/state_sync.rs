@@ -1,12 +1,11 @@
-//! A slave's copy of its master's tables: every table that RocketMQ has a file for, and some of our own.
+//! Copies the master's tables to a slave: every table that RocketMQ has a file for, and some of our own.
 //!
-//! The slave fetches them at once when the master becomes known, and every 10 s after. Each table is a request of its own, so that
-//! a master that refuses one still gives the others. Fetched tables are also written to the files, so that a slave that is
-//! restarted as a master has them. Source: RocketMQ `SlaveSynchronize`. Offsets that consumers committed at the slave while
-//! the master was away go the other way first.
+//! The slave fetches them when the master becomes known, and then every 10 s. Each table has its own request, so one
+//! refusal does not block the others. The tables are persisted for a restart as master. Source: RocketMQ
+//! `SlaveSynchronize`. Offsets committed at the slave while the master was down are first pushed to the master.
 //!
-//! Always true: a table that refers to messages, such as the progress of delayed ones, is adopted once the slave has the master's
-//! log up to that moment. Otherwise a slave that takes over would skip messages that it never received.
+//! Invariant: a table that refers to messages, such as the delay progress, is adopted only once the slave has the
+//! master's log as of the fetch. Otherwise a promoted slave would skip messages that it never received.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,11 +27,11 @@ use crate::state::{TableFile, TableId};
 
 /// Source: RocketMQ 4.9.7 `BrokerController.handleSlaveSynchronize`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay before a master that did not answer is asked again.
+/// The delay after an incomplete round.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a slave checks whether its log has reached the position that a table needs.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long one answer may take. Source: RocketMQ `BrokerOuterAPI.getAllTopicConfig`.
+/// Source: RocketMQ `BrokerOuterAPI.getAllTopicConfig`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 const REFUSED_MESSAGE: &str = "the master refuses this slave a table, which would be missing after a takeover: set \
@@ -51,7 +50,7 @@ impl Handler for RejectAllHandler {
     }
 }
 
-/// Tables of the master that refer to its log.
+/// Fetched tables that wait for this slave's log to catch up.
 struct PendingTables {
     master: String,
     /// The tables refer only to messages before this position.
@@ -67,7 +66,7 @@ pub(super) struct StateSync {
     log: Arc<LocalLog>,
     client: RemotingClient,
     status: Arc<SlaveStatus>,
-    /// Whether the master lacked messages of this slave in the last round.
+    /// Whether the master was missing messages of this slave in the last round.
     master_had_lost_messages: AtomicBool,
 }
 
@@ -87,7 +86,7 @@ impl StateSync {
     }
 
     async fn run(self, mut address: watch::Receiver<Option<String>>, shutdown: Shutdown) {
-        // A master that is away for hours is logged once, not every second.
+        // Log an outage of the master once, not every second.
         let mut was_complete = true;
         let mut fetched = None;
         let mut queue_ends = MasterQueueEnds::new(&self.log.store, &self.log.runtime);
@@ -113,8 +112,8 @@ impl StateSync {
         }
     }
 
-    /// Fetches every table. Returns false when one is missing, which is logged if `is_news`. Tables that refer to the log are put
-    /// into `fetched`, unless older ones still wait there.
+    /// Fetches every table. Returns false if one is missing, and logs that if `should_log`. Tables that refer to the
+    /// log go into `fetched`, unless older ones are still pending there.
     async fn fetch_all(
         &self,
         master: Option<&str>,
@@ -123,7 +122,7 @@ impl StateSync {
         queue_ends: &mut MasterQueueEnds,
     ) -> bool {
         let Some(master) = master else { return true };
-        // The offsets of a master that another one has replaced are outdated, and refer to a log that this slave no longer copies.
+        // Pending offsets from a previous master refer to a log that this slave no longer copies.
         if fetched.as_ref().is_some_and(|fetched| fetched.master != master) {
             *fetched = None;
         }
@@ -143,7 +142,8 @@ impl StateSync {
         let (mut is_complete, mut tables) = (true, Vec::new());
         for table in self.log.files.synced_tables() {
             is_complete &= self.push_local_changes(master, table, has_lost_messages, fetched).await.is_ok();
-            // A master that returns on an empty disk must not wipe the only copy of its tables. It still revokes access.
+            // A master that returns with an empty disk must not wipe the only copy of its tables. Its access
+            // revocations still apply.
             let keeps_local = has_lost_messages && !matches!(table.id, TableId::Users | TableId::Policies);
             if keeps_local || (table.depends_on_log && fetched.is_some()) {
                 continue;
@@ -156,7 +156,8 @@ impl StateSync {
             }
         }
         if !tables.is_empty() {
-            // The end is fetched after the tables, so they cannot refer to messages beyond it. Without one they do not wait.
+            // The log end is fetched after the tables, so they cannot refer beyond it. If it is unavailable, adopt them
+            // at once.
             let until = log_range(&self.client, master).await.map_or(0, |log| log.end);
             *fetched = Some(PendingTables { master: master.to_owned(), until, tables });
         }
@@ -182,7 +183,7 @@ impl StateSync {
         }
     }
 
-    /// Gives the master what clients have changed in this table here. A text that was fetched before is outdated then.
+    /// Pushes clients' local changes of this table to the master, and discards the then outdated `fetched`.
     async fn push_local_changes(
         &self,
         master: &str,
@@ -227,7 +228,8 @@ impl StateSync {
         Ok(())
     }
 
-    /// Whether the master lacks this slave's last message. It then assigns offsets again that consumers have passed here.
+    /// Whether the master is missing this slave's last message. If so, it will reuse offsets that consumers have
+    /// already read here.
     async fn has_lost_messages(&self, master: &str) -> Result<bool, TableUnavailable> {
         let store = Arc::clone(&self.log.store);
         let last = self.log.runtime.run_blocking(move || store.last_message()).await;
@@ -251,7 +253,7 @@ impl StateSync {
         std::future::pending().await
     }
 
-    /// The text of a table; `None` when the table is optional and the master lacks it.
+    /// Fetches a serialized table; `None` if it is optional and the master does not serve it.
     async fn fetch(
         &self,
         master: &str,
@@ -260,7 +262,8 @@ impl StateSync {
     ) -> Result<Option<Bytes>, TableUnavailable> {
         let SyncedTable { code, is_optional, .. } = table;
         let mut request = RemotingCommand::request(code).with_ext(trireme_fields::PROVES_PASSWORD, "true");
-        // Only the master can move the waiting messages that keep this log. One that does not know the field ignores it.
+        // Only the master can move the pending messages that pin this log. A master that does not know the field
+        // ignores it.
         if let Some(before) =
             self.log.store.pinned_before().filter(|_| code == RequestCode::GetAllDelayOffset)
         {
@@ -292,7 +295,7 @@ impl StateSync {
         }
     }
 
-    /// The last answer, with the bodies of all pages. A table may be larger than a frame.
+    /// Returns the last response, with the bodies of all pages joined. A table may be larger than a frame.
     async fn call_for_all_pages(
         &self,
         master: &str,

@@ -1,8 +1,8 @@
-//! What the sends of a SYNC_MASTER wait for: one watermark for all of them, and whether there is a slave to wait for at all.
+//! Tells the store of a SYNC_MASTER how far the log is replicated, and whether any slave is in sync.
 //!
-//! Always true: the store learns the mode first and the watermark after it, so that no send of a new mode is answered with the
-//! position of an old slave. Called when a slave connects, disconnects or acknowledges, and periodically, because a slave that
-//! falls behind sends nothing.
+//! Invariant: the mode is set before the watermark, so that no send under a new mode is acknowledged with an old
+//! slave's position. Both are refreshed when a slave connects, disconnects or acknowledges, and periodically, because a
+//! lagging slave sends nothing.
 
 use super::connected_slaves::ConnectedSlaves;
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use remoting::write_batching;
 use std::sync::Arc;
 use store::{MessageStore, ReplicationMode};
 
-/// The waits of one SYNC_MASTER.
+/// The replication state that the sends of a SYNC_MASTER wait on.
 #[derive(Debug)]
 pub struct SyncMasterWatermark {
     store: Arc<MessageStore>,
@@ -50,7 +50,8 @@ impl SyncMasterWatermark {
             }
         }
         if current_mode == ReplicationMode::Awaited {
-            // This completes sends of many connections. This thread writes their answers instead of waking each connection's task.
+            // This completes sends of many connections. Write their responses on this thread instead of waking each
+            // connection's task.
             write_batching::run(|| self.store.on_replicated(self.slaves.replicated_to(self.slaves_needed)));
         }
     }

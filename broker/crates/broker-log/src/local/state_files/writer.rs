@@ -1,4 +1,4 @@
-//! The thread that applies waiting changes, and saves each table when its period is over.
+//! The thread that applies pending changes, and saves each table at its flush interval.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,6 @@ use super::{EffectTargets, StateFilesInner};
 /// The delay before a failed write of a file is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The thread that writes.
 pub(super) struct StateFileWriter {
     pub(super) inner: Arc<StateFilesInner>,
     pub(super) effects: EffectTargets,

@@ -1,27 +1,26 @@
-//! Up to where the leader had certainly answered its clients when it was lost.
+//! Estimates, on a follower, how much of the log the leader has acknowledged to producers.
 //!
-//! A leader answers a message when it is committed, and tells its followers that it is. So a follower knows of the oldest committed
-//! messages that they are answered, and of the newest that they may not be. A leader with slow disks may also have answered that the
-//! outcome is unknown, seconds before the commit. The log grows little then, so its last bytes count too.
+//! A leader can crash between a commit and its ack, so the newest committed messages may be unacknowledged. A leader
+//! with slow disks may also have responded "outcome unknown" seconds before the commit. The log grows little then, so
+//! its last bytes count as unacknowledged too.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A living leader answers a message within this time after its followers know that it is committed.
+/// A live leader acknowledges a message within this time after its followers learn of the commit.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(250);
 /// A follower notices within this time that its leader is lost.
 const LEADER_LOSS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The entries within so many of the last bytes count as unanswered, however old they are.
+/// This many bytes at the log's end count as unacknowledged, however old they are.
 const IN_DOUBT_BYTES: u64 = 256 << 10;
-/// The time between two marks.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The progress of the log under a leader.
+/// Recent commit positions, from which [`Self::position`] is estimated.
 #[derive(Debug)]
 pub(super) struct AckWatermark {
-    /// When everything below these positions was committed: the last one, those of `ACK_DELAY_MAX` before it, and one more.
+    /// Times and commit positions: those within `ACK_DELAY_MAX` of the newest sample, and one older.
     samples: VecDeque<(Instant, u64)>,
-    /// The positions of the later marks within `IN_DOUBT_BYTES` of the last one.
+    /// The sampled positions within `IN_DOUBT_BYTES` of the newest.
     tail_positions: VecDeque<u64>,
     /// When a leader was last known.
     leader_seen_at: Instant,
@@ -37,7 +36,7 @@ impl AckWatermark {
         }
     }
 
-    /// Notes up to where the log is committed, while there is a leader.
+    /// Records the commit position. Called only while there is a leader.
     pub(super) fn record_commit(&mut self, committed: u64, now: Instant) {
         self.leader_seen_at = now;
         let Some((since, last)) = self.samples.back().copied() else { return };
@@ -54,7 +53,7 @@ impl AckWatermark {
         }
     }
 
-    /// Messages behind this position may have no answer.
+    /// Messages after this position may be unacknowledged.
     pub(super) fn position(&self) -> u64 {
         let ends = (self.samples.front(), self.samples.back());
         let (Some((_, first)), Some((since, last))) = ends else { return 0 };
@@ -78,7 +77,7 @@ mod tests {
         for step in 1..=100 {
             watermark.record_commit(step * IN_DOUBT_BYTES, at(20 * step));
         }
-        // The last mark is of 2,000 ms.
+        // The last sample is at 2,000 ms.
         assert_eq!(watermark.position(), 87 * IN_DOUBT_BYTES);
         watermark.record_commit(100 * IN_DOUBT_BYTES, at(2_900));
         assert_eq!(watermark.position(), 87 * IN_DOUBT_BYTES, "the leader may have been lost at once");

@@ -1,4 +1,4 @@
-//! What a replica keeps about the proposals that it makes as a leader.
+//! A leader's state for its proposals.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,14 +13,13 @@ use super::ack_watermark::AckWatermark;
 use super::in_flight::InFlightPuts;
 use crate::OnApplied;
 
-/// The state of `appending`.
 pub(in crate::raft) struct AppendState {
     /// Messages whose outcome is not known yet.
     pub(in crate::raft) in_flight: Arc<InFlightPuts>,
-    /// The reads that wait for a confirmation of the leadership while the log cannot commit. `read_fence` takes them.
+    /// Reads that wait for `read_fence` to confirm leadership while the log cannot commit.
     pub(super) unconfirmed_reads: Mutex<Vec<OnApplied>>,
     pub(super) read_arrived: Notify,
-    /// Locked while noted changes are taken and proposed, so that an older note never overtakes a newer one.
+    /// Held while buffered changes are taken and proposed, to keep them in order.
     pub(super) flush_lock: Mutex<()>,
     /// Submits the proposals of a network thread's tick.
     submit_at_tick_end: DeferredWork,
@@ -42,8 +41,8 @@ impl AppendState {
         }
     }
 
-    /// Has the queued proposals submitted. Those that have arrived together share an entry: woken at once, the log's thread would
-    /// give the first one its own.
+    /// Submits the queued proposals at the end of the event loop tick, so that they share an entry. Woken at once, the
+    /// log's thread would append the first one alone.
     pub(in crate::raft) fn submit_queued(&self) {
         if !event_loop_tick::defer(&self.submit_at_tick_end) {
             (self.submit_at_tick_end)();
@@ -55,13 +54,13 @@ impl AppendState {
         self.ack_watermark.lock().record_commit(position, now);
     }
 
-    /// Messages after this position may have got no answer from the last leader.
+    /// The last leader may not have acknowledged the messages after this position.
     pub(in crate::raft) fn first_unacknowledged(&self, store: &MessageStore) -> u64 {
         let watermark = self.ack_watermark.lock().position();
         if watermark > self.opened_at {
             return watermark;
         }
-        // This replica saw no leader answer since it started: what its last run left counts. Only such a leader has to read for that.
+        // No commit was seen since startup, so estimate from the log of the last run. Only this case reads the log.
         store.unacknowledged_before(watermark).unwrap_or_else(|error| {
             tracing::warn!(%error, "deduplication is incomplete; retried sends may be stored twice");
             watermark

@@ -1,7 +1,7 @@
-//! Proposes what consumers report without waiting for an answer, such as offsets.
+//! Proposes buffered changes: consumer offsets and the like, for which no client waits.
 //!
-//! Notes are split into entries of limited size. Always true: notes that the log refuses, or may or may not have, are noted again.
-//! A note is proposed in the term in which it was made, and in no later one.
+//! They are split into entries of limited size. Invariant: a change that is refused, or whose outcome is unknown, is
+//! buffered again. A change is proposed only in the term in which it was buffered.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,7 @@ use crate::raft::applying::applier::Applier;
 use crate::state::{Change, encode_changes, group_into_entries};
 use crate::{BUFFERED_BATCHES_MAX, Leadership, LogError, OnApplied};
 
-/// One entry with notes.
+/// The ticket of one entry of buffered changes.
 struct BufferedTicket {
     applier: Arc<Applier>,
     changes: Vec<Change>,
@@ -39,10 +39,10 @@ impl Ticket for BufferedTicket {
 }
 
 impl RaftReplica {
-    /// Proposes the oldest notes.
+    /// Proposes the oldest buffered changes.
     pub(in crate::raft) fn propose_buffered(&self) {
         let _flush_guard = self.append_state.flush_lock.lock();
-        // Read before the notes are taken: notes of an older term are already dropped by now.
+        // Read the term before taking the changes: those of an older term are already dropped by now.
         let Leadership::Leader { term } = self.leader_state.current() else { return };
         let first_error = Arc::default();
         for changes in group_into_entries(self.owner.take_buffered_changes()) {
@@ -50,8 +50,8 @@ impl RaftReplica {
         }
     }
 
-    /// Proposes all notes, and calls `done` when everything that was proposed before is in force. The last notes share the entry
-    /// of the fence.
+    /// Proposes all buffered changes, and calls `done` once every earlier proposal is applied. The last batch doubles
+    /// as the fence entry.
     pub(in crate::raft) fn propose_buffered_with_fence(&self, done: OnApplied) {
         let _flush_guard = self.append_state.flush_lock.lock();
         let Leadership::Leader { term } = self.leader_state.current() else {

@@ -1,7 +1,9 @@
-//! The queue offset of its half message, which the commit of a transaction carries as a property (docs/design/storage.md#a-replica).
+//! Strips the half message's queue offset from a transaction's commit record where it is not needed
+//! (docs/design/storage.md#a-replica).
 //!
-//! A replica needs the offset if it lacks the half message's segment. Only the append decides whether the commit lies in another
-//! segment, so every commit is proposed with the property. Consumers would see it, so the leader removes it where it is needless.
+//! A replica needs that property if it is missing the half message's segment. Whether the commit lands in another
+//! segment is known only at the append, so every commit is proposed with it. Consumers would see it, so the leader
+//! removes it where it can.
 
 use std::ops::Range;
 
@@ -29,7 +31,7 @@ pub(in crate::raft) fn remove_if_half_in_range(records: &mut BytesMut, positions
     records.truncate(new_len);
 }
 
-/// The bytes of the last such property. An earlier one came with the half message.
+/// The byte range of the property's last occurrence. An earlier one came with the half message.
 fn find_property(properties: &str) -> Option<Range<usize>> {
     let mut end = properties.len();
     for property in properties.split_inclusive(PROPERTY_SEPARATOR).rev() {

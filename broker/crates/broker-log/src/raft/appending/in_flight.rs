@@ -1,8 +1,8 @@
-//! Puts whose outcome is not known yet, and their answer when that takes too long.
+//! Tracks in-flight puts, and times them out.
 //!
-//! A leader that is cut off from its group keeps what it has appended, and learns the outcome only when it is back. Always true:
-//! each put is answered once, with its outcome, or with `LogError::Unknown` when that takes too long. Who wants the late outcome
-//! gets it then, or `LogError::Unknown` when this replica no longer leads.
+//! A partitioned leader learns the outcome of its appends only when it reconnects. Invariant: each put gets exactly one
+//! response: its outcome, or `LogError::Unknown` on a timeout. A callback for the late outcome gets that later, or
+//! `LogError::Unknown` once this replica no longer leads.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use store::PutResult;
 
 use crate::{LogError, OnAppended, UnknownCause};
 
-/// How long a put waits for its majority. Source: DLedger's `maxWaitAckMs`, 2,500; clients give up after 3 s.
+/// How long a put waits for a quorum. Source: DLedger's `maxWaitAckMs`, 2,500; clients time out after 3 s.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The waiting puts, oldest first.
@@ -21,22 +21,22 @@ pub(in crate::raft) struct InFlightPuts {
     queue: Mutex<PutQueue>,
 }
 
-/// Numbers rise by one and puts end nearly in order, so a put's place follows from its number.
+/// Ids are consecutive and puts complete nearly in order, so a put's id gives its slot.
 #[derive(Default)]
 struct PutQueue {
-    /// The number of the first place.
+    /// The id of the first slot.
     first_id: u64,
-    /// An empty place belongs to a put that ended before an older one. The first place is never empty.
+    /// `None` for a put that completed before an older one. The first slot is never `None`.
     puts: VecDeque<Option<(Instant, OnAppended)>>,
     /// Puts that took too long, until their outcome is known.
     overdue: HashMap<u64, OverduePut>,
 }
 
-/// A put whose client was answered without its outcome.
+/// A put that has timed out.
 enum OverduePut {
-    /// The client is being answered.
+    /// `on_timeout` is running.
     Responding,
-    /// The outcome came meanwhile.
+    /// The outcome arrived while `on_timeout` was running.
     Completed(Result<PutResult, LogError>),
     /// The receiver of the late outcome.
     AwaitingOutcome(OnAppended),
@@ -67,7 +67,7 @@ impl PutQueue {
         Some((id, done))
     }
 
-    /// The receiver of a put's outcome, unless it is overdue and gets the outcome later.
+    /// Takes the callback of a put. If `on_timeout` is still running, stores the outcome instead.
     fn complete(&mut self, id: u64, outcome: &Result<PutResult, LogError>) -> Option<OnAppended> {
         if let Some(done) = self.remove(id) {
             return Some(done);
@@ -89,7 +89,7 @@ impl std::fmt::Debug for InFlightPuts {
 }
 
 impl InFlightPuts {
-    /// Adds a put; `end` takes the returned number.
+    /// Adds a put, and returns its id for `complete`.
     pub(in crate::raft) fn register(&self, done: OnAppended, now: Instant) -> u64 {
         self.queue.lock().add(now + COMMIT_TIMEOUT, done)
     }
@@ -107,7 +107,7 @@ impl InFlightPuts {
         self.queue.lock().puts.is_empty()
     }
 
-    /// Answers all puts: their outcome is unknown, and stays so.
+    /// Fails all puts with an unknown outcome, including overdue ones.
     pub(in crate::raft) fn fail_all(&self, now: Instant) {
         self.expire(now + COMMIT_TIMEOUT, UnknownCause::LeadershipLost);
         let overdue: Vec<u64> = self.queue.lock().overdue.keys().copied().collect();
@@ -116,7 +116,7 @@ impl InFlightPuts {
             .for_each(|id| self.complete(id, Err(LogError::Unknown(UnknownCause::LeadershipLost))));
     }
 
-    /// Answers the puts whose deadline has passed.
+    /// Times out the puts whose deadline has passed.
     pub(in crate::raft) fn expire(&self, now: Instant, cause: UnknownCause) {
         let mut expired = Vec::new();
         {

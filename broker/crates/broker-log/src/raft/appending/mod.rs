@@ -1,4 +1,4 @@
-//! How a leader puts messages and changes into the log, and answers them.
+//! The leader's write path: proposes messages and changes, and acknowledges them.
 
 mod ack_watermark;
 pub(super) mod append_state;

@@ -1,7 +1,8 @@
-//! The fence before a read. While full disks keep every entry from committing, the leader asks the voters for their terms instead, so
-//! that consumers can still start and drain (docs/design/replication.md#reads-at-the-leader).
+//! The fence before a read. While full disks block all commits, the leader confirms its leadership by polling the
+//! voters' terms instead, so that consumers can still start and drain (docs/design/replication.md#reads-at-the-leader).
 //!
-//! Always true: the voters are asked after the read has arrived, and each response belongs to its own question. No clock is involved.
+//! Invariant: the poll starts after the read arrives, and each response is matched to its request. No clock is
+//! involved.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ async fn confirm_leadership(replica: &RaftReplica) -> bool {
     let Leadership::Leader { term } = replica.leader_state.current() else { return false };
     let voters = replica.log.committed_voters();
     if voters != replica.member_ids(|member| member.is_voter) {
-        // During a change of the members, a majority of these is no quorum.
+        // During a membership change, a majority of these voters is not a quorum.
         return false;
     }
     let is_in_term = |&node: &u64| async move {

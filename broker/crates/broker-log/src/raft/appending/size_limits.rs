@@ -1,7 +1,7 @@
-//! How large the messages of a Raft group may be (docs/design/replication.md#batching).
+//! The size limits for messages in a Raft group (docs/design/replication.md#batching).
 //!
-//! Always true: the leader proposes no entry that a member would refuse. A body of more than 5 MiB is accepted only if every copy of
-//! its message, such as a retry, fits into an entry too.
+//! Invariant: the leader proposes no entry that a member would refuse. A body of more than 5 MiB is accepted only if
+//! every copy of its message, such as a retry, fits into an entry too.
 
 use protocol::frame::FRAME_BYTES_MAX;
 use protocol::properties::PROPERTIES_BYTES_MAX;

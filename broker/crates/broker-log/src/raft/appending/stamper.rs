@@ -1,7 +1,7 @@
-//! Completes messages while the leader appends them: queue offset, physical offset, store time.
+//! Fills in queue offset, physical offset and store time as the leader appends messages.
 //!
-//! Always true: one thread assigns offsets, in the order of the log, from tables in which everything before the leader's own term
-//! is applied. So no assigned offset ever has to be taken back.
+//! Invariant: one thread assigns offsets, in log order, after all entries of earlier terms are applied. So no assigned
+//! offset ever has to be revoked.
 
 use std::any::Any;
 use std::ops::Range;
@@ -31,13 +31,13 @@ pub(in crate::raft) struct PutTicket {
     physical_offsets: SmallVec<u64, 1>,
     in_flight: Arc<InFlightPuts>,
     put_id: u64,
-    /// Counts the outcome, with the bytes and the time.
+    /// For the put metrics, like `bytes` and `started_at`.
     store: Arc<MessageStore>,
     bytes: usize,
     started_at: Instant,
 }
 
-/// The proposal for these messages. `None` when the bytes are no records; the put is then answered already.
+/// Builds the proposal for these messages. If the records are malformed, fails the put and returns `None`.
 pub(in crate::raft) fn make_proposal(
     append: MessageAppend,
     in_flight: &Arc<InFlightPuts>,
@@ -155,8 +155,8 @@ impl QueueStamper {
 
 impl Stamper for QueueStamper {
     fn stamp(&mut self, _term: u64, position: u64, timestamp: u64, batch: &mut ProposalBatch) {
-        // Proposals are accepted only once the blank entry of our term is applied, and with it everything before. Only then do the
-        // queues end where the log says; when the blank entry was appended, they did not yet.
+        // Proposals are accepted only once our term's blank entry is applied. Only then are the queue ends up to date;
+        // in `reset` they were not yet.
         if std::mem::take(&mut self.is_stale) && !planted(Bug::QueueOffsetReused) {
             self.store.clear_assigned_offsets();
         }

@@ -1,7 +1,7 @@
-//! Applies committed entries: messages become visible, tables change, and waiting requests are answered.
+//! Applies committed entries: messages become visible, tables change, and pending requests complete.
 //!
-//! Every replica does the same in the order of the log. Always true: the log is durable before `raftState`, and
-//! `raftState` before the store's checkpoint, so neither is ever ahead of what it is derived from.
+//! Invariant: the log is durable before `raftState`, and `raftState` before the store's checkpoint, so neither is ever
+//! ahead of what it is derived from.
 
 mod suspension;
 
@@ -28,7 +28,7 @@ use crate::state::{Change, Effect, FrozenTables, ShadowedTables, StateError, Tab
 /// Sends that were in flight when their topic was deleted follow within this many entries. They have the offsets of the old queues.
 const IN_FLIGHT_MAX: u64 = 64;
 
-/// Topics that were deleted a moment ago, each with the index before which sends to it may still come.
+/// Recently deleted topics, each with the index before which in-flight sends may still appear.
 #[derive(Debug, Default)]
 struct RecentDeletions(BTreeMap<String, u64>);
 
@@ -38,7 +38,7 @@ impl RecentDeletions {
         self.0.insert(topic.to_owned(), index + IN_FLIGHT_MAX);
     }
 
-    /// Whether a healthy replica can see this fit at the entry `index`.
+    /// Whether a healthy replica can get this dispatch result at entry `index`.
     fn explains(&self, fit: &DispatchResult, index: u64) -> bool {
         let is_in_flight = |topic: &Arc<str>| self.0.get(&**topic).is_some_and(|until| index < *until);
         match fit {
@@ -67,7 +67,7 @@ pub(in crate::raft) struct Applier {
     saved_bytes: AtomicUsize,
     deletions: Mutex<RecentDeletions>,
     pub(in crate::raft) integrity: IntegrityTracker,
-    /// Held while the log hands an entry over, before `applied`.
+    /// Held while the log delivers an entry. Lock order: before `applied`.
     suspension: Mutex<Suspension>,
     /// Held while another replica's state replaces this one's.
     replacing: Mutex<()>,
@@ -105,12 +105,12 @@ impl Applier {
         }))
     }
 
-    /// The entry behind which a start continues.
+    /// The last applied entry, after which the log resumes at startup.
     pub(in crate::raft) fn applied_index(&self) -> Option<u64> {
         self.applied.lock().and_then(|point| point.index)
     }
 
-    /// The position behind which a start continues.
+    /// The log position of the last save, where a restart resumes.
     pub(in crate::raft) fn saved_position(&self) -> u64 {
         self.durable.lock().point.map_or(0, |point| point.position)
     }
@@ -122,7 +122,7 @@ impl Applier {
         if *self.applied.lock() == durable.point { Ok(()) } else { self.save_to(&mut durable) }
     }
 
-    /// The same, and leaves no journal: an earlier release reads only the file.
+    /// Like `save`, but leaves no journal: an earlier release reads only the file.
     pub(in crate::raft) fn save_full(&self) -> Result<(), SinkError> {
         self.check_intact()?;
         let mut durable = self.durable.lock();
@@ -137,12 +137,14 @@ impl Applier {
     }
 
     fn save_to(&self, durable: &mut DurableState) -> Result<(), SinkError> {
+        // Capture the queue ends and the tables under `applied`, so that both are at the same entry.
         let (moment, applied) = self.store.snapshot_ends(|| self.applied.lock());
         let Some(point) = *applied else { return Ok(()) };
         self.check_intact()?;
         let tables = self.tables.freeze_to_save(durable.file.journal.remaining_capacity());
+        // Encode and write without the lock, so that entries are applied meanwhile.
         drop(applied);
-        // The next save does not get the changes of this one again.
+        // The changes are already taken, so after a failure the next save must be a full one.
         self.write(durable, point, moment, tables).inspect_err(|_| durable.file.journal.close())
     }
 
@@ -175,12 +177,12 @@ impl Applier {
         self.saved_bytes.load(Relaxed)
     }
 
-    /// Updates the copies of the tables, so that their backlog does not grow between two saves.
+    /// Updates the tables' shadow copies, so that their backlog does not grow between saves.
     pub(in crate::raft) fn catch_up_copies(&self) -> Result<(), SinkError> {
         Ok(self.tables.catch_up()?)
     }
 
-    /// Returns whether all of the entry is in force.
+    /// Returns whether the entry was applied in full.
     fn apply(&self, entry: &AppliedEntry) -> Result<bool, SinkError> {
         let mut applied = self.applied.lock();
         self.diverge_on_panic(|| self.apply_to(&mut applied, entry))
@@ -214,12 +216,13 @@ impl Applier {
                     }
                 }
                 is_digest_due = effects.contains(&Effect::DigestDue);
-                // First, so that no checkpoint of the position before this entry has its effects.
+                // Advance the store first, so that no checkpoint from before this entry includes its effects.
                 self.store.skip_to(end);
                 self.apply_effects(effects, is_new_to_the_store);
             }
             EntryKind::Records | EntryKind::Blank | EntryKind::Membership => self.store.skip_to(end),
         }
+        // Either the entry or the local state is wrong. The next digest comparison decides which.
         if fit != DispatchResult::Continues && !self.deletions.lock().explains(&fit, index) {
             self.store.skip_to(end);
             self.integrity.mark_in_doubt(index);
@@ -248,12 +251,12 @@ impl Applier {
         }
     }
 
-    /// Notes these changes again: the log refused them, or their outcome is unknown.
+    /// Buffers these changes again: the log refused them, or their outcome is unknown.
     pub(in crate::raft) fn rebuffer(&self, changes: &[Change]) {
         self.tables.rebuffer(changes);
     }
 
-    /// Shows consumers what the log holds, committed or not: a fault that only a test injects.
+    /// Fault injection for tests: exposes uncommitted messages to consumers.
     pub(in crate::raft) fn apply_uncommitted(&self, end: u64) {
         let _applied = self.applied.lock();
         if let Err(error) =
@@ -263,15 +266,15 @@ impl Applier {
         }
     }
 
-    /// Changes the tables of this replica alone: a fault that only a test injects.
+    /// Fault injection for tests: changes the tables of this replica alone.
     pub(in crate::raft) fn apply_unreplicated(&self, changes: &[Change]) {
         if let Err(error) = self.tables.apply_unreplicated(changes) {
             tracing::debug!(%error, "not all of it could be changed");
         }
     }
 
-    /// Replaces tables and queues by a snapshot. After a crash before the next save, the start finds no saved tables, and begins
-    /// with the log's snapshot.
+    /// Replaces tables and queues with a snapshot. After a crash before the next save, startup finds no saved tables,
+    /// and uses the log's snapshot.
     fn restore(&self, restore: &SnapshotRestore<'_>) -> Result<(), SinkError> {
         record_branch(Rare::SnapshotInstall);
         tracing::info!(index = restore.last.index, first = restore.first_position, "installing snapshot");
@@ -296,7 +299,7 @@ impl std::fmt::Debug for Applier {
     }
 }
 
-/// The applier as the log calls it.
+/// Adapts [`Applier`] to [`ApplySink`].
 pub(in crate::raft) struct ApplierSink {
     applier: Arc<Applier>,
 }
@@ -309,7 +312,7 @@ impl ApplierSink {
 
 impl ApplySink for ApplierSink {
     fn apply(&mut self, entry: AppliedEntry, completions: Completions) -> Result<(), SinkError> {
-        // Completions that are dropped answer that the outcome is unknown.
+        // Dropped completions report an unknown outcome.
         if self.applier.apply_unless_suspended(&entry)? {
             write_batching::run(|| completions.complete());
         }

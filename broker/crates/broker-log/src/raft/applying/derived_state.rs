@@ -1,8 +1,8 @@
-//! Brings tables and consume queues to one position of the log: at startup, and when a snapshot replaces them.
+//! Brings tables and consume queues to the same log position, at startup and when a snapshot is installed.
 //!
-//! The saved tables are the commit point (docs/design/storage.md#a-replica). Queues that are behind them catch up from the log. Queues that are ahead of
-//! them, or whose files are lost, are rebuilt. Always true: a replica applies its next entry to exactly the state that every other
-//! replica had before that entry.
+//! The saved tables are the commit point (docs/design/storage.md#a-replica). Queues that lag them catch up from the
+//! log. Queues that are ahead, or whose files are lost, are rebuilt. Invariant: every replica applies a given entry to
+//! exactly the same state.
 
 use disk::{Bug, Rare, Segments, planted, record_branch};
 use raft_log::{RecoveredLog, SinkError, SnapshotRestore};
@@ -34,8 +34,8 @@ pub(in crate::raft) struct DerivedState<'a> {
 }
 
 impl DerivedState<'_> {
-    /// Recovers the state of a store that was just opened, and returns its position; `None` before the first entry. `log` is absent
-    /// for a log in the first format, whose replay passes over what the queues have already.
+    /// Recovers the state of a store that was just opened, and returns its position; `None` before the first entry.
+    /// `log` is absent for a log in the first format, whose replay skips what the queues already have.
     pub(in crate::raft) fn recover(
         &self,
         loaded: Option<&LoadedState>,
@@ -44,8 +44,8 @@ impl DerivedState<'_> {
         let (store, log_start) = (self.store, self.segments.start());
         let snapshot = log.and_then(RecoveredLog::snapshot).filter(|_| !planted(Bug::TablesOutliveLog));
         let classic_end = log.and_then(RecoveredLog::classic_end);
-        // The log does not reach the saved tables while a snapshot replaces it, or when it has lost its end. Without a snapshot only
-        // the saved tables have those of a classic store.
+        // The saved tables can lie outside the log during a snapshot install, or after it lost its tail. Without a
+        // snapshot, they are the only copy of a classic store's tables.
         let is_replaceable = snapshot.is_some() || classic_end.is_none();
         let log_end = log.filter(|_| is_replaceable).map_or(u64::MAX, RecoveredLog::end);
         let in_log = log_start..=log_end.min(self.segments.end());
@@ -53,6 +53,7 @@ impl DerivedState<'_> {
             .filter(|loaded| in_log.contains(&loaded.last().position) || planted(Bug::TablesOutliveLog));
         let point = loaded.map(|loaded| AppliedPoint::from(loaded.last()));
         let position = point.map(|point| point.position).or(classic_end).unwrap_or(log_start);
+        // Queues cannot be rolled back to the saved tables, so those that are ahead are rebuilt.
         let is_ahead = store.applied() > position && log.is_some() && !planted(Bug::SnapshotAhead);
         if is_ahead {
             record_branch(Rare::QueuesAheadOfTables);
@@ -60,10 +61,12 @@ impl DerivedState<'_> {
             tracing::warn!(queues, tables = position, "the queues are ahead of the tables; rebuilding them");
         }
         match snapshot.filter(|_| is_ahead || point.is_none() || store.applied() <= log_start) {
+            // The saved tables are missing or older than the snapshot.
             Some(snapshot) if point.is_none() || position < snapshot.next_position => {
                 record_branch(Rare::StartFromSnapshot);
                 return self.install(&snapshot, log).map(Some);
             }
+            // The saved tables are usable; only the queues start again from the snapshot.
             Some(snapshot) => {
                 self.rebuild_queues(&snapshot, snapshot::queue_ends(snapshot.state)?, log)?;
             }
@@ -97,7 +100,7 @@ impl DerivedState<'_> {
         Ok(AppliedPoint { index: Some(snapshot.last.index), position: snapshot.next_position })
     }
 
-    /// Rebuilds the queues up to a snapshot, which also knows those whose messages have expired.
+    /// Rebuilds the queues up to a snapshot, which also has the ends of fully expired queues.
     fn rebuild_queues(
         &self,
         snapshot: &SnapshotRestore<'_>,

@@ -1,4 +1,4 @@
-//! Saves the tables from time to time.
+//! Saves the tables periodically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use crate::raft::RaftReplica;
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Saving takes at most this fraction of the time (1/20): large tables are saved less often.
 const SAVE_TIME_FACTOR: u32 = 20;
-/// A save that only waits for a busy disk may take a third of the time, beyond this pause: a restart applies the messages since the last
-/// save again.
+/// Caps the delay when a save is slow only because the disk is busy, unless saving would exceed a third of the time. A
+/// restart replays everything since the last save.
 const SAVE_DELAY_MAX: Duration = Duration::from_secs(3);
 const BUSY_DISK_FACTOR: u32 = 3;
 /// The bytes of tables that are encoded in a twentieth of a second.

@@ -11,9 +11,8 @@ use store::{ConsumeQueue, LightEnds, MessageStore};
 
 use crate::state::{Digest, FrozenTables, ShadowedTables, StateError, encode};
 
-/// The version of this format.
 const FORMAT_VERSION: u8 = 1;
-/// That of a snapshot with light queues.
+/// The format version of a snapshot with light queues.
 const FORMAT_WITH_LIGHT: u8 = 2;
 
 /// Topic → queue → the offset of its next message.
@@ -74,7 +73,8 @@ impl FrozenSnapshot {
     }
 }
 
-/// Version 1, length of the ends 4, the ends, the tables. With light queues, their length 4 and their ends come before the tables.
+/// Layout, with sizes in bytes: version 1, length of the ends 4, the ends, the tables. With light queues, their length
+/// 4 and their ends precede the tables.
 pub(in crate::raft) fn encode_snapshot(
     tables: FrozenTables,
     ends: SnapshotEnds,

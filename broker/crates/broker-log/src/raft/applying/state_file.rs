@@ -1,9 +1,9 @@
-//! The tables of a replica on its own disk, with the index of the last entry that they contain. A classic store that becomes a
-//! replica saves its tables here before anything else: they contain no entry yet.
+//! `raftState`: a replica's saved tables, with the index of their last entry. A classic store that becomes a replica
+//! first saves its tables here, without an index.
 //!
-//! Always true: the tables are saved only after the log is durable up to their entry. A replica that starts loads them, brings its
-//! consume queues to the same entry, and continues after it. The file is replaced whole. A save of large tables appends their changes
-//! to its journal instead, behind the same header as the file has (docs/design/replication.md#saving-the-tables).
+//! Invariant: the tables are saved only after the log is durable up to their entry. At startup a replica loads them,
+//! brings its consume queues to the same entry, and resumes after it. The file is replaced whole. For large tables, a
+//! save appends the changes to a journal instead, with the same header (docs/design/replication.md#saving-the-tables).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,8 +89,8 @@ impl StateFile {
         self.disk.sync_dir(root).map_err(|error| DiskError::io("sync", root, error))
     }
 
-    /// Saves the tables after the entry `index`, which ends at `position`. `put_tables` appends them to its buffer, so that large ones
-    /// are in memory once. It may put changes only if the journal has room.
+    /// Saves the tables as of entry `index`, which ends at `position`. `put_tables` encodes into the write buffer, to
+    /// avoid a copy. It may encode only the changes if the journal has capacity.
     pub(crate) fn save(
         &mut self,
         index: Option<u64>,

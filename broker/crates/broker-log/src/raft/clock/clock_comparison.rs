@@ -1,6 +1,7 @@
-//! Replicas compare their wall clocks, and one that differs uses the time of the majority (docs/design/retention.md#deletion-in-a-raft-group).
+//! Replicas compare their wall clocks, and a skewed one uses the majority's time
+//! (docs/design/retention.md#deletion-in-a-raft-group).
 //!
-//! Always true: a replica begins to serve as the leader only after a comparison since its start.
+//! Invariant: a replica serves as leader only after a comparison since its start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,18 +18,18 @@ use super::group_clock::{SKEW_MAX_MS, UNKNOWN};
 use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
 
-/// An answer that took longer tells too little about a clock.
+/// Slower responses are too imprecise, and are ignored.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_MAX_MS as u64);
-/// The time between two comparisons, and the same while this clock is wrong or has not been compared.
+/// The time between comparisons. `UNCONFIRMED_INTERVAL` applies while this clock is skewed or not yet compared.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon a replica asks again whose first comparison may hold up its group.
+/// The retry delay of the first comparison, which may be holding up the group.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The time of a group: the median of its voters' clocks; `None` unless a majority of them is known.
+/// The group's time: the median of the voters' clocks; `None` unless a quorum of them is known.
 ///
-/// The time of the last message stands in for each unknown clock. So of two clocks that differ the earlier one counts, with which no
-/// message comes early, unless it shows a time that has passed.
+/// The last message's time substitutes for each unknown clock. So of two differing clocks the earlier one wins, which
+/// delivers no message early, unless it is behind the last message.
 fn group_time(mut clocks: Vec<i64>, voters: usize, last_message_ms: i64) -> Option<i64> {
     if !Quorum::for_voters(voters).is_met_by(clocks.len()) {
         return None;
@@ -72,7 +73,8 @@ pub(in crate::raft) async fn run_clock_comparison(replica: Arc<RaftReplica>) {
     }
 }
 
-/// Asks the other voters for their clocks. `origins` has the last answer of each, which counts while that voter is down.
+/// Polls the other voters' clocks. `origins` caches the last response of each, which still counts while that voter is
+/// down.
 async fn compare(replica: &RaftReplica, origins: &mut BTreeMap<u64, i64>) {
     let (clock, voters) = (&replica.clock, replica.member_ids(|member| member.is_voter));
     origins.retain(|node, _| voters.contains(node));

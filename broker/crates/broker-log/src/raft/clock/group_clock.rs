@@ -1,6 +1,6 @@
 //! The wall clock of a replica, which `clock_comparison` corrects (docs/design/retention.md#deletion-in-a-raft-group).
 //!
-//! Always true: the broker's time follows a jump of its machine's clock only after a comparison has confirmed the jump.
+//! Invariant: the broker's time follows a jump of the machine's clock only after a comparison has confirmed it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -18,7 +18,7 @@ pub(in crate::raft) const UNKNOWN: i64 = i64::MIN;
 pub struct GroupClock {
     pub(super) machine: Arc<dyn Clock>,
     started_at: Instant,
-    /// The group's time at `began`. The monotonic clock carries it from one comparison to the next.
+    /// The group's time at `started_at`. The monotonic clock advances it between comparisons.
     pub(super) origin_ms: AtomicI64,
     pub(super) uncertainty_ms: AtomicU64,
     pub(in crate::raft) is_compared: watch::Sender<bool>,
@@ -49,7 +49,7 @@ impl GroupClock {
         if ahead_ms.saturating_abs() < SKEW_MAX_MS { 0 } else { ahead_ms }
     }
 
-    /// What a clock showed at `began`, if it shows `unix_ms` at `at`.
+    /// What a clock showed at `started_at`, if it shows `unix_ms` at `at`.
     pub(in crate::raft) fn origin_of(&self, unix_ms: i64, at: Instant) -> i64 {
         let elapsed = at.saturating_duration_since(self.started_at);
         unix_ms.saturating_sub(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))

@@ -1,7 +1,7 @@
 //! The tasks that compare this replica's state with that of the other voters.
 //!
-//! All replicas take a digest after the first entry of a term, and after each entry with a replica's address. The leader announces
-//! its address again whenever a comparison is due, so that the log needs no entry that an earlier release cannot read.
+//! All replicas take a digest after the first entry of a term, and after each address announcement. The leader triggers
+//! a comparison by announcing its address again, so that no entry kind is needed that an earlier release cannot read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,23 +20,21 @@ use crate::raft::integrity::evaluation::{
 };
 use crate::raft::integrity::tracker::{IntegrityInner, IntegrityState};
 
-/// The time between two comparisons.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-/// The least time between two comparisons that replicas ask for, and between two questions about one.
+/// The minimum interval between requested comparisons, and between polls within one.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a comparison waits for a voter that is down or behind.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How soon an unchecked replica asks for a comparison again.
 const POINT_REQUEST_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest pause before a rebuild, for a replica that differs again after each one.
+/// The longest backoff before a rebuild, for a replica that keeps diverging.
 const REBUILD_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// What answers the other replicas' questions about this one's state.
+/// The handler of other replicas' comparison requests.
 pub(in crate::raft) fn handler(replica: &RaftReplica) -> Arc<dyn raft_log::QueryHandler> {
     Arc::new(ComparisonHandler { applier: Arc::clone(&replica.applier), runtime: replica.runtime.clone() })
 }
 
-/// Starts the tasks.
 pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     tasks.spawn_until_stopped("raft digest points", run_point_proposer(Arc::clone(replica)));
     tasks.spawn_until_stopped("raft digest requests", run_point_requester(Arc::clone(replica)));
@@ -58,7 +56,7 @@ async fn run_point_proposer(replica: Arc<RaftReplica>) {
     }
 }
 
-/// An unchecked or disputed replica does not wait for the next period.
+/// Requests a comparison early while this replica is unchecked or disputed.
 async fn run_point_requester(replica: Arc<RaftReplica>) {
     let integrity = &replica.applier.integrity;
     let mut state = integrity.subscribe();
@@ -67,7 +65,7 @@ async fn run_point_requester(replica: Arc<RaftReplica>) {
             && !state.is_comparing
     };
     while state.wait_for(is_waiting).await.is_ok() {
-        // The first entry of a term may be on its way.
+        // The first entry of a term, which triggers a digest anyway, may be in flight.
         tokio::time::sleep(RETRY_DELAY).await;
         let leader = replica.log.status().borrow().leader;
         match leader.filter(|_| is_waiting(&state.borrow())) {
@@ -114,7 +112,7 @@ async fn run_digest_comparison(replica: Arc<RaftReplica>) {
     }
 }
 
-/// Compares the state at one point, and acts on the verdict.
+/// Compares the state at one point, and acts on the result.
 async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
     let (integrity, index, hashed) = (&replica.applier.integrity, point.index, Arc::clone(point));
     let own = match replica.runtime.run_blocking(move || hashed.report()).await {
@@ -154,7 +152,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
     }
 }
 
-/// Asks the other voters until their answers allow a verdict, or never will.
+/// Polls the other voters until their responses allow a decision, or never will.
 async fn poll_voters(replica: &RaftReplica, index: u64, own: &DigestReport) -> Option<ComparisonResult> {
     let deadline = tokio::time::Instant::now() + VOTER_TIMEOUT;
     loop {
@@ -189,7 +187,7 @@ async fn poll_voters(replica: &RaftReplica, index: u64, own: &DigestReport) -> O
 impl RaftReplica {
     fn stop_serving(&self) {
         self.applier.suspend();
-        // Waiting pulls are answered, and go to the leader when they come again.
+        // Releases the held pulls, whose retries go to the leader.
         self.owner.leadership_changed();
     }
 }

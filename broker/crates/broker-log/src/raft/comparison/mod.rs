@@ -1,7 +1,8 @@
-//! Replicas compare digests of their queue ends and tables, and one that differs rebuilds itself (docs/design/storage.md#replicas-compare-derived-state).
+//! Replicas compare digests of their queue ends and tables, and a diverged one rebuilds itself
+//! (docs/design/storage.md#replicas-compare-derived-state).
 //!
-//! Always true: a replica begins to serve as the leader only after a comparison since its start, and one that differs serves nothing.
-//! It continues to store the log and to vote, so that the group keeps its majority.
+//! Invariant: a replica serves as leader only after a comparison since its start. A diverged replica serves nothing,
+//! but still stores the log and votes, so that the group keeps its quorum.
 
 mod compare;
 mod rebuild;

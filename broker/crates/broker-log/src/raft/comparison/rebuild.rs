@@ -9,14 +9,14 @@ use super::rpc::fetch_state;
 use crate::raft::RaftReplica;
 use crate::raft::integrity::tracker::IntegrityState;
 
-/// The pause after an attempt that found no replica with a state to give.
+/// The delay after no replica could provide a state.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after a rebuild that failed: it may have read the whole log.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long this replica's log may take to reach the state that it got.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Begins after `pause`, and returns when the state is replaced.
+/// Starts after `delay`, and returns once the state is replaced.
 pub(super) async fn rebuild(replica: &Arc<RaftReplica>, delay: Duration) {
     tokio::time::sleep(delay).await;
     // A leader's snapshot replaces the state, too.

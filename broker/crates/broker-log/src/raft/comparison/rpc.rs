@@ -1,4 +1,4 @@
-//! What replicas ask each other about their states, and the answers.
+//! The requests and responses with which replicas compare their states.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,19 @@ use crate::state::encode;
 
 /// The version of what digests cover. Replicas with different ones do not compare.
 const DIGEST_VERSION: u32 = 2;
-/// How long a question waits for an entry that is not applied here yet.
+/// How long a digest request waits for its entry to be applied here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a replica may take for a digest or a snapshot of large tables.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum ComparisonRequest {
-    /// The answer is an [`DigestResponse`].
+    /// The response is a [`DigestResponse`].
     Digest { version: u32, index: u64 },
-    /// Asks the leader for an entry at which all replicas take a digest. The answer is empty.
+    /// Asks the leader for an entry at which all replicas take a digest. The response is empty.
     Point,
-    /// The answer is an index, in 8 bytes, and the snapshot after that entry; empty from a replica that may not be right itself.
+    /// The response is an 8-byte index and the snapshot at that entry; empty unless the replica is known to be
+    /// consistent.
     State,
 }
 
@@ -64,7 +65,6 @@ async fn send_request(log: &RaftLog, node: u64, request: &ComparisonRequest) -> 
     log.query_member(node, encode(request), REQUEST_TIMEOUT).await
 }
 
-/// Answers the other replicas.
 #[derive(Debug)]
 pub(super) struct ComparisonHandler {
     pub(super) applier: Arc<Applier>,

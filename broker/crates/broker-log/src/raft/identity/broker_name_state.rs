@@ -1,5 +1,5 @@
-//! What each name server has last said of this replica's broker name, and how far a leader has prepared its identity.
-//! `name_servers` and `group_identity` draw the conclusions.
+//! The name servers' latest records of this replica's broker name, and a leader's progress in preparing its identity.
+//! The logic is in `name_servers` and `group_identity`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -8,55 +8,53 @@ use parking_lot::Mutex;
 use raft_rules::{KnownGroup, NameServerReport, Standbys};
 use tokio::sync::Notify;
 
-/// The state of `identity`.
 #[derive(Debug)]
 pub(in crate::raft) struct BrokerNameState {
     pub(super) views: Mutex<NameServerViews>,
     pub(super) prepared: Mutex<PreparedIdentity>,
-    /// Wakes the task that follows the role.
+    /// Wakes the task that watches the Raft role.
     pub(super) changed: Notify,
     /// Wakes the task of a leader's term.
     pub(super) offer_changed: Notify,
 }
 
-/// The terms for which a leader has completed its identity.
+/// What a leader has prepared for `term`.
 #[derive(Debug, Default)]
 pub(super) struct PreparedIdentity {
     pub(super) term: u64,
     /// The committed index at the beginning of that term.
     pub(super) start_index: u64,
-    /// The last term in which it has counted a loss.
+    /// The last term in which a data loss was counted in the identity.
     pub(super) loss_term: u64,
-    /// Whether the group has not served since it was founded or restored.
+    /// Whether the group has not served since it was bootstrapped or restored.
     pub(super) is_new: bool,
-    /// While the name passes to this group: the term in which its epoch for that is in force.
+    /// While the broker name passes to this group: the term in which the loss epoch for that was committed.
     pub(super) epoch_term: Option<u64>,
 }
 
-/// The answers of the name servers.
+/// The latest responses, by name server.
 #[derive(Debug)]
 pub(super) struct NameServerViews {
-    /// Those that have not been asked since the start.
+    /// The name servers not yet queried since startup.
     pub(super) awaited: BTreeSet<String>,
     pub(super) known: BTreeMap<String, KnownGroup>,
-    /// What each has last said of a group that an operator has given up.
+    /// Groups that an operator has made the name server forget.
     pub(super) removed: BTreeMap<String, KnownGroup>,
-    /// The standbys that each has named for its known group, while this replica was blank.
+    /// The known group's standbys, as reported while this replica was blank.
     pub(super) standbys: BTreeMap<String, Standbys>,
-    /// Since when each has not answered.
     pub(super) unreachable_since: BTreeMap<String, Instant>,
-    /// What the log was last told.
+    /// The last report passed to the Raft log.
     pub(super) last_report: NameServerReport,
 }
 
 impl NameServerViews {
-    /// The groups that have the name, in the order of their name servers.
+    /// The groups that own the broker name, ordered by name server.
     pub(super) fn groups(&self) -> Vec<KnownGroup> {
         self.known.values().copied().collect()
     }
 }
 
-/// What the log begins with, for these name servers.
+/// The Raft log's initial report for these name servers.
 pub(in crate::raft) fn initial_report(addresses: &[String]) -> NameServerReport {
     if addresses.is_empty() { NameServerReport::Unknown } else { NameServerReport::Pending }
 }
@@ -76,12 +74,12 @@ impl BrokerNameState {
         self.prepared.lock().term > 0
     }
 
-    /// Waits until a name server's answer has changed. Only the task that follows the role calls this.
+    /// Waits until a name server's response changes. Only for the task that watches the Raft role.
     pub(in crate::raft) async fn wait_for_view_change(&self) {
         self.changed.notified().await;
     }
 
-    /// Waits until a name server's answer has changed. Only the task of a leader's term calls this.
+    /// Waits until a name server's response changes. Only for the task of a leader's term.
     pub(in crate::raft) async fn wait_for_offer_change(&self) {
         self.offer_changed.notified().await;
     }

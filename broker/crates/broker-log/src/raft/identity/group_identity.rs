@@ -1,9 +1,9 @@
 //! The id and the generation of the group (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! A leader announces them with its address, in a field that earlier releases ignore. Each replica copies them to a file of its own,
-//! because such a release drops the field from its tables.
+//! A leader announces them with its address, in a field that earlier releases ignore. Each replica also persists them
+//! in a separate file, because such a release drops the field from its tables.
 //!
-//! Always true: a leader serves only after the log has the identity that it reports to the name servers.
+//! Invariant: a leader serves only after the log has the identity that it reports to the name servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ impl RaftReplica {
     /// The identity of this replica's group.
     pub fn group_identity(&self) -> GroupIdentity {
         let (announced, persisted) = (self.addresses.identity(), self.log.persisted_identity());
-        // A first leader may have drawn an id that never reached the log.
+        // A first leader may have generated an id that never reached the log.
         let is_abandoned = persisted.differs_from(announced) && persisted.generation == announced.generation;
         if is_abandoned { announced } else { announced.merge(persisted) }
     }
 
-    /// What this replica says to the name servers; `None` before it belongs to a group.
+    /// This replica's claim to the broker name, for the name servers; `None` before it belongs to a group.
     pub fn claim(&self) -> Option<GroupClaim> {
         let status = self.log.status().borrow().clone();
         // A leader that has lost its majority must not defend the name.
@@ -81,7 +81,7 @@ impl RaftReplica {
         }
     }
 
-    /// Gives a store that was imported or restored on purpose an identity that replaces a lost group of its name.
+    /// Gives a deliberately imported or restored store an identity that supersedes a lost group of the same name.
     pub(in crate::raft) fn adopt_replacement_identity(&self) {
         if self.log.holds_classic_store() {
             let seconds = self.runtime.unix_ms().unsigned_abs() / 1000;
@@ -89,7 +89,8 @@ impl RaftReplica {
         }
     }
 
-    /// Completes the identity of a leader: the first one draws the id, and one that knows of a loss counts it.
+    /// Prepares a leader's identity: the first leader generates the id, and a leader that knows of a data loss counts
+    /// it.
     pub(in crate::raft) fn prepare_identity(&self, status: &Status) {
         let term = status.term;
         if self.name_state.prepared.lock().term != term {
@@ -105,13 +106,13 @@ impl RaftReplica {
         }
     }
 
-    /// Prepares a new leader to serve under a name that another group may have had. That group's consumers may still run, with its
-    /// offsets, as they do after a loss.
+    /// Prepares a new leader to serve under a broker name that another group may have owned. That group's consumers may
+    /// still run with its offsets, as after a data loss.
     fn prepare_name(&self) {
         let (predecessor, is_new) = (self.predecessor(), self.has_never_served());
         self.name_state.prepared.lock().is_new = is_new;
         let is_first_leader = is_new || !self.monitor.has_had_leader();
-        // A restore or an import knows best what it has lost.
+        // A restore or an import records its own data loss.
         if let Some(other) = predecessor.filter(|other| {
             is_first_leader && !other.name_is_unused && !other.is_restored_as(self.group_identity())
         }) {
@@ -131,7 +132,8 @@ impl RaftReplica {
         }
     }
 
-    /// A leader announces itself before it serves. A restored or imported group begins with messages.
+    /// Whether the group has yet to serve. A leader announces itself before serving; a restored or imported group
+    /// starts with messages.
     fn has_never_served(&self) -> bool {
         let is_unused = self.store.last_store_time() == 0 || self.group_identity().restored_in != 0;
         self.is_being_restored() || (self.addresses.is_empty() && is_unused)
@@ -143,7 +145,8 @@ impl RaftReplica {
         }
     }
 
-    /// The identity for a leader that has no id: the one that a member has kept, or else a new one, once every member would keep it.
+    /// Finds an identity for a leader that has no id: one that a member has persisted, or else a new one if all members
+    /// respond.
     async fn discover_identity(&self) -> Option<GroupIdentity> {
         let others = self.member_ids(|member| member.node != self.node_id);
         let replies =

@@ -1,7 +1,8 @@
-//! What a group does after it has lost committed entries: consumers that kept running may hold offsets of lost messages
+//! Handles the loss of committed entries, after which running consumers may hold offsets of lost messages
 //! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Always true: a leader that knows of a loss serves no request before the log has the owner's changes for it.
+//! Invariant: a leader that knows of a loss serves no request before the changes from `LogOwner::reconcile` are
+//! committed.
 
 use std::time::Duration;
 
@@ -13,13 +14,13 @@ use crate::raft::RaftReplica;
 use crate::state::{Change, group_into_entries};
 use crate::{BrokerLog, LogError, RecoveryKind};
 
-/// The changes are a leader's first. After this time with a leader, a follower need not pass the loss on.
+/// A leader reconciles first, so a follower that has had a leader for this long can clear its record of the loss.
 const LOSS_SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// The pause after a change that the log has refused.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl RaftReplica {
-    /// Whether the group has begun from a copy of a store, and the owner's changes for that are not in force yet.
+    /// Whether the group was restored from a copy of a store, and has not yet reconciled its tables.
     pub fn is_being_restored(&self) -> bool {
         let identity = self.group_identity();
         matches!(self.log.loss(), Some(DataLoss::Restore))
@@ -27,7 +28,7 @@ impl RaftReplica {
             && identity.restored_in == identity.generation
     }
 
-    /// Makes the changes for a loss, if there was one. Returns whether there was.
+    /// Commits the reconciling changes after a data loss. Returns whether there was one.
     pub(in crate::raft) async fn record_loss(&self) -> Result<bool, LogError> {
         let Some(loss) = self.log.loss() else { return Ok(false) };
         tracing::warn!(?loss, "the group may have lost messages that consumers have read");
@@ -45,9 +46,10 @@ impl RaftReplica {
         Ok(true)
     }
 
-    /// Begins an epoch for the consumers of another group, once each time that its name is about to pass to this one (docs/design/membership.md#who-owns-a-broker-name).
+    /// Starts a loss epoch for another group's consumers, once each time that its broker name is about to pass to this
+    /// group (docs/design/membership.md#who-owns-a-broker-name).
     pub(in crate::raft) async fn start_epoch_for_name(&self, term: u64) -> Result<(), LogError> {
-        // Stores that return at the same addresses get those consumers before they get the name.
+        // Replicas that return at the same addresses get those consumers before they get the name.
         let has_returned = self.log.loss().is_some()
             && self
                 .predecessor()
@@ -61,7 +63,8 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// Makes changes, however long that takes. The log refuses them while the lease has expired, which can return in the same term.
+    /// Commits changes, without a timeout. Retries on `NotLeader`, because an expired lease can return in the same
+    /// term.
     pub(in crate::raft) async fn commit_with_retry(&self, changes: &[Change]) -> Result<(), LogError> {
         loop {
             let (sender, outcome) = oneshot::channel();
@@ -73,7 +76,7 @@ impl RaftReplica {
         }
     }
 
-    /// Forgets a loss that another replica has responded to.
+    /// Clears the record of a loss that another leader has handled.
     pub(in crate::raft) async fn clear_settled_loss(&self) {
         let is_settled = |since| self.runtime.now().saturating_duration_since(since) >= LOSS_SETTLE_DELAY;
         if self.log.loss().is_some() && self.leader_state.followed_since().is_some_and(is_settled) {

@@ -1,7 +1,8 @@
-//! What the name servers know of this replica's broker name, and what follows from it (docs/design/membership.md#who-owns-a-broker-name).
+//! Tracks what the name servers know of this replica's broker name, and restricts the replica accordingly
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: a replica neither votes nor founds a group before each name server has answered or failed to. A replica with an empty
-//! store founds none while a name server knows of messages under its broker name.
+//! Invariant: a replica neither votes nor bootstraps a group before each name server has responded or failed. An empty
+//! replica does not bootstrap while a name server knows of messages under its broker name.
 
 use std::time::Duration;
 
@@ -11,19 +12,19 @@ use raft_rules::{ClaimObjection, DiagnosisCause, KnownGroup, NameServerReport, S
 use super::broker_name_state::NameServerViews;
 use crate::raft::RaftReplica;
 
-/// A name server that is silent for longer is not just restarting.
+/// A name server that is unreachable for longer is not just restarting.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftReplica {
-    /// Notes which group a name server knows under this broker name, and its standbys.
+    /// Records which group a name server knows under this broker name, and its standbys.
     pub fn record_known_group(&self, name_server: &str, known: Option<KnownGroup>, standbys: Standbys) {
         let mut views = self.name_state.views.lock();
         if self.is_blank() {
-            // A standby that has taken over is no longer named, and still has the messages.
+            // Accumulate: a standby that has taken over is no longer listed, but still has the messages.
             views.standbys.entry(name_server.to_owned()).or_default().extend(standbys);
         }
         views.unreachable_since.remove(name_server);
-        // The replica may have been stopped while the name server forgot.
+        // The replica may have been down when the name server was told to forget the group.
         let has_lost = known.is_some_and(|group| {
             group.is_forgotten
                 && views.removed.insert(name_server.to_owned(), group) != known
@@ -60,7 +61,7 @@ impl RaftReplica {
         }
     }
 
-    /// Notes that a name server does not answer.
+    /// Records that a name server does not respond.
     pub fn record_unreachable_name_server(&self, name_server: &str) {
         let mut views = self.name_state.views.lock();
         views.awaited.remove(name_server);
@@ -84,14 +85,14 @@ impl RaftReplica {
         }
     }
 
-    /// Waits for these name servers as at the start, because a lookup has put them in the place of all earlier ones.
+    /// Waits for these name servers as at startup, because a lookup has replaced all earlier ones.
     pub fn await_name_servers(&self, addresses: &[String]) {
         let mut views = self.name_state.views.lock();
         views.awaited.extend(addresses.iter().cloned());
         self.report_to_log(&mut views);
     }
 
-    /// Drops the answers of the name servers that have left the configuration.
+    /// Drops the responses of name servers that are no longer configured.
     pub fn retain_name_servers(&self, addresses: &[String]) {
         let mut views = self.name_state.views.lock();
         views.awaited.retain(|address| addresses.contains(address));
@@ -103,7 +104,7 @@ impl RaftReplica {
         if !views.awaited.is_empty() {
             return NameServerReport::Pending;
         }
-        // The entries of the known group are no measure for the first candidate of a new one.
+        // The known group's commit point does not apply to the first candidate of a new group.
         if self.is_blank() {
             let has_messages = views.known.values().any(|known| !known.is_empty);
             return if has_messages { NameServerReport::NameTaken } else { NameServerReport::Unknown };
@@ -140,7 +141,7 @@ impl RaftReplica {
         }
     }
 
-    /// Judges the answers again, because the identity may have changed.
+    /// Evaluates the responses again, because the identity may have changed.
     pub(in crate::raft) fn reevaluate_name_servers(&self) {
         self.report_to_log(&mut self.name_state.views.lock());
     }
@@ -161,7 +162,7 @@ impl RaftReplica {
         !self.is_blank() && KnownGroup::rejects_only_this_replica(&known, self.group_identity())
     }
 
-    /// Whether this replica waits to found a second group beside the one that runs under its broker name.
+    /// Whether this replica is waiting to bootstrap a second group while one already runs under its broker name.
     pub fn would_duplicate_running_group(&self) -> bool {
         let is_running = self.name_state.views.lock().known.values().any(|known| known.is_running);
         let diagnosis = self.monitor.last_waiting_view().and_then(|view| diagnose(&view));
@@ -170,7 +171,7 @@ impl RaftReplica {
             && diagnosis.is_some_and(|diagnosis| diagnosis.cause == DiagnosisCause::NotBootstrapped)
     }
 
-    /// The name server that keeps this replica from the routes, from serving, voting or founding a group, and why.
+    /// The name server that blocks this replica from the routes, or from serving, voting or bootstrapping, and why.
     pub(in crate::raft) fn objection(&self) -> Option<(String, ClaimObjection)> {
         let status = self.log.status().borrow().clone();
         let views = self.name_state.views.lock();

@@ -22,7 +22,7 @@ enum LazyEndsDigest {
 }
 
 impl DigestPoint {
-    /// No entry may be applied meanwhile.
+    /// The caller must keep entries from being applied meanwhile.
     pub(in crate::raft) fn capture(
         index: u64,
         base_report: DigestReport,

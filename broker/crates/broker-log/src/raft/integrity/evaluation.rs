@@ -1,7 +1,7 @@
-//! Decides from the answers of the other voters whether this replica has the group's state: a pure function.
+//! Pure functions that decide from the voters' digests whether this replica has diverged.
 //!
-//! Always true: replicas that have the same reports come to the same conclusion, and at least one of them serves. A state is given
-//! up only for that of a majority, or when every voter has reported and there is no majority.
+//! Invariant: replicas with the same reports reach the same result, and at least one of them serves. A replica discards
+//! its state only for a majority's, or when all voters have reported and there is no majority.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(in crate::raft) struct DigestReport {
     pub(in crate::raft) queues: Digest,
     /// By the tables' numbers, without the empty ones.
     pub(in crate::raft) tables: BTreeMap<u8, Digest>,
-    /// The last entry since the replica's start that did not fit its state.
+    /// The last entry since startup that did not apply cleanly.
     #[serde(rename = "misfit")]
     pub(in crate::raft) mismatch_index: Option<u64>,
     /// Whether no comparison has followed that entry yet.
@@ -31,21 +31,21 @@ impl DigestReport {
         (self.queues + self.tables.values().copied().sum()).hash
     }
 
-    /// Whether `other` shows that this state is right. An entry that only this replica had to force into a queue may leave it with
-    /// the right end and without the messages before it.
+    /// Whether `other` confirms this state. Equal digests are not enough after an offset that only this replica had to
+    /// force: its queue may have the right end but miss earlier messages.
     fn is_confirmed_by(&self, other: &Self) -> bool {
         (self.queues, &self.tables) == (other.queues, &other.tables)
             && (!self.is_in_doubt || self.mismatch_index == other.mismatch_index)
     }
 
-    /// Without a majority the state with the highest rank serves: one that others have confirmed and that was not
-    /// loaded since, then the one with more messages, then with larger tables.
+    /// Without a majority, the highest rank serves: first a state confirmed since it was loaded, then more messages,
+    /// then larger tables.
     fn rank(&self, node: u64) -> impl Ord {
         let tables: Digest = self.tables.values().copied().sum();
         (self.has_agreed, self.queues.size, !self.is_in_doubt, tables.size, node)
     }
 
-    /// What differs, for the log.
+    /// Names what differs, for logging.
     fn differences(&self, other: &Self) -> Vec<String> {
         let mut tables: Vec<u8> = self.tables.keys().chain(other.tables.keys()).copied().collect();
         tables.sort_unstable();
@@ -59,16 +59,16 @@ impl DigestReport {
     }
 }
 
-/// What a voter says about an index.
+/// A voter's response to a digest request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::raft) enum DigestResponse {
     Report(DigestReport),
-    /// It has not applied the entry yet, or cannot be reached.
+    /// The voter has not applied the entry yet, or is unreachable.
     NotYet,
     /// The voter is already past the entry, and has kept no digest for it.
     #[serde(rename = "Passed")]
     AlreadyPast,
-    /// It has no digest to compare with: it rebuilds its state, or runs another release.
+    /// The voter has no comparable digest: it is rebuilding, or runs another release.
     Abstains,
 }
 
@@ -76,32 +76,32 @@ pub(in crate::raft) enum DigestResponse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::raft) enum ComparisonResult {
     Agrees,
-    /// A majority runs, and no other replica of it has a digest with a higher rank.
+    /// A majority has responded, and none has a higher-ranked digest.
     Unopposed,
     /// The state of `node` has a higher rank, and a voter that could decide between them has not reported.
     Outranked {
         node: u64,
         differences: Vec<String>,
     },
-    /// This replica's state is not that of `node`, which counts.
+    /// This replica's state differs from that of `node`, which is authoritative.
     Differs {
         node: u64,
         differences: Vec<String>,
     },
 }
 
-/// How far the asking has come.
+/// The progress of a poll of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::raft) enum PollProgress {
-    /// Some voters are still being asked.
+    /// Some requests are in flight.
     InProgress,
-    /// Each was asked once.
+    /// Each voter was queried once.
     AllPolled,
-    /// Those that have no answer yet are not waited for any longer.
+    /// Missing responses are no longer awaited.
     TimedOut,
 }
 
-/// Judges the report of `node` in a group of `voters`; `None` while the answers allow no verdict.
+/// Evaluates the report of `node` in a group of `voters`; `None` while the responses are inconclusive.
 pub(in crate::raft) fn evaluate(
     node: u64,
     own: &DigestReport,
@@ -154,7 +154,7 @@ pub(in crate::raft) fn evaluate(
     })
 }
 
-/// Judges the report of a standby, which counts in no majority.
+/// Evaluates the report of a standby, which counts in no majority.
 pub(in crate::raft) fn evaluate_standby(
     own: &DigestReport,
     responses: &[(u64, DigestResponse)],

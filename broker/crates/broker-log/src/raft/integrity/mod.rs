@@ -1,5 +1,5 @@
-//! The digests of a replica's queue ends and tables, and what follows from those of the others (docs/design/storage.md#replicas-compare-derived-state). `comparison` asks for
-//! them, and acts.
+//! Digests of a replica's queue ends and tables, and their evaluation
+//! (docs/design/storage.md#replicas-compare-derived-state). `comparison` exchanges them and acts on the result.
 
 pub(super) mod digest_point;
 pub(super) mod evaluation;

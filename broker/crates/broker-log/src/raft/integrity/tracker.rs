@@ -1,4 +1,4 @@
-//! What a replica knows about its own state: whether it is the group's, and the latest points of comparison.
+//! Tracks whether a replica's derived state matches its group's, and keeps its latest digest points.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use super::digest_point::DigestPoint;
 use super::evaluation::DigestReport;
 use crate::state::ShadowedTables;
 
-/// How many points are kept for replicas that ask later.
+/// How many points are retained for late requests.
 const POINTS_MAX: usize = 4;
 
 /// Whether a replica's queues and tables are those of its group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum IntegrityState {
-    /// They were not compared since a start, a snapshot, or an entry that did not fit them.
+    /// Not compared since startup, a snapshot, or an entry that did not apply cleanly.
     #[default]
     Unchecked,
-    /// They passed the last comparison.
+    /// The last comparison passed.
     Consistent,
-    /// They differ from another replica's, and there is no majority for either. They are kept until there is one.
+    /// Differs from another replica, with no majority for either. The state is kept until there is one.
     Disputed,
-    /// They differ, and are rebuilt.
+    /// Differs from the group, and is being rebuilt.
     Diverged,
 }
 
@@ -45,7 +45,7 @@ pub struct IntegrityStatus {
     pub digest: Option<(u64, u64)>,
     /// When that was, in milliseconds since 1970.
     pub compared_ms: i64,
-    /// How often its state differed.
+    /// How often the replica has diverged.
     pub divergences: u64,
     /// How often it has rebuilt its state.
     pub rebuilds: u64,
@@ -109,7 +109,8 @@ impl IntegrityTracker {
         });
     }
 
-    /// Notes that the entry `index` did not fit the state. Either the entry is wrong or the state; the next comparison shows which.
+    /// Records that entry `index` did not apply cleanly. The next comparison shows whether the entry or the state is
+    /// wrong.
     pub(in crate::raft) fn mark_in_doubt(&self, index: u64) {
         self.update(|inner| {
             (inner.base_report.mismatch_index, inner.base_report.is_in_doubt) = (Some(index), true);
@@ -123,7 +124,7 @@ impl IntegrityTracker {
         self.update(|inner| inner.is_comparing = is_comparing);
     }
 
-    /// Notes that the state passed the comparison at `point`. That says nothing about a state that was replaced or doubted since.
+    /// Records a passed comparison at `point`, unless the state was replaced or put in doubt since.
     pub(in crate::raft) fn record_pass(
         &self,
         point: &Arc<DigestPoint>,
@@ -144,12 +145,12 @@ impl IntegrityTracker {
         });
     }
 
-    /// Whether the state at `point` is the one that this replica has continued from.
+    /// Whether the current state descends from `point`.
     pub(in crate::raft) fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
         self.inner.borrow().has_point(point)
     }
 
-    /// Notes that another replica's state serves in place of this one's.
+    /// Records that another replica's state outranks this one's.
     pub(in crate::raft) fn mark_disputed(&self) {
         self.update(|inner| {
             if inner.status.state != IntegrityState::Diverged {
@@ -158,7 +159,6 @@ impl IntegrityTracker {
         });
     }
 
-    /// Notes that the state is wrong.
     pub(in crate::raft) fn mark_diverged(&self) {
         self.update(|inner| {
             inner.status.divergences += u64::from(inner.status.state != IntegrityState::Diverged);
@@ -167,12 +167,12 @@ impl IntegrityTracker {
         });
     }
 
-    /// Notes that the state is rebuilt although it has not diverged: the log has gained earlier segments.
+    /// Forces a rebuild without counting a divergence: the log has gained earlier segments.
     pub(in crate::raft) fn mark_for_rebuild(&self) {
         self.update(|inner| inner.status.state = IntegrityState::Diverged);
     }
 
-    /// Notes that another replica's state has replaced this one's.
+    /// Records that another replica's state has replaced this one's.
     pub(in crate::raft) fn mark_replaced(&self) {
         self.update(|inner| {
             inner.status.rebuilds += u64::from(inner.status.state == IntegrityState::Diverged);

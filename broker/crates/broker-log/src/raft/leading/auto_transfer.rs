@@ -1,4 +1,5 @@
-//! The task that has a leader step down without a command: for an obstacle, or for a preferred replica (docs/design/replication.md#who-should-lead).
+//! The task that transfers leadership automatically: because of a `LeaderObstacle`, or to a preferred replica
+//! (docs/design/replication.md#who-should-lead).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +11,7 @@ use raft_rules::{LeaderPreference, TransferReason};
 use super::space_search::SpaceSearchState;
 use crate::raft::RaftReplica;
 
-/// How often a leader looks for a successor. A new obstacle, or a send that meets a full disk, has it look at once.
+/// How often a leader looks for a successor. A new obstacle, or a send that hits a full disk, triggers a check at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
@@ -52,7 +53,7 @@ pub(in crate::raft) async fn run_auto_transfer(replica: Arc<RaftReplica>) {
     }
 }
 
-/// How many entries a voter lacks, as a leader that has begun its term knows it.
+/// How many entries a voter lags; `None` unless this replica is a ready leader.
 fn lag_entries(status: &Status, node: u64) -> Option<u64> {
     let is_leader = status.role == Role::Leader && status.ready;
     let peer = status.peers.iter().find(|peer| is_leader && peer.node == node && peer.is_voter)?;
@@ -68,7 +69,7 @@ impl RaftReplica {
     async fn transfer_to_preferred(&self, target: u64, preference: &mut LeaderPreference) {
         let started_at = self.runtime.now();
         match self.step_down(TransferReason::Preference, Some(target)).await {
-            // A replica that died while nothing was sent also counts as near.
+            // A replica that died while the group was idle also appears caught up.
             Ok(false) => return tracing::debug!(target, "the preferred leader cannot lead now"),
             Ok(true) => tracing::info!(target, "transferred leadership to the preferred replica"),
             Err(error) => {

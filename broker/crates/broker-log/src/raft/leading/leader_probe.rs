@@ -1,8 +1,9 @@
-//! A follower supports its leader only while that leader responds on its client port (docs/design/replication.md#who-should-lead). A leader's log has a thread of
-//! its own, whose heartbeats go on while the network threads hang.
+//! Followers probe their leader's client port, and depose an unresponsive leader
+//! (docs/design/replication.md#who-should-lead). Raft cannot detect this: the log's own thread keeps sending heartbeats
+//! while the network threads hang.
 //!
-//! Always true: a follower withdraws its support only while a majority of the voters complain of the same leader. A follower complains
-//! only if it could serve itself, and gets a response from another voter's client port.
+//! Invariant: a follower rejects its leader only while a majority of the voters complain about that leader. A follower
+//! complains only if it could serve itself, and can reach another voter's client port.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -19,11 +20,11 @@ use remoting::{ClientConfig, NoRequests, RemotingClient, RemotingError};
 use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
 
-/// How often a follower probes its leader, and how long other probes and questions may take.
+/// How often a follower probes its leader; also the timeout of other probes and queries.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a leader may take to respond, plus four syncs. Clients have given up by then.
+/// The timeout of a leader probe, to which four sync times are added. Clients have timed out by then.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
-/// The pause after a refused connection, and between two counts of the complaints.
+/// The delay after a refused connection, and between polls for complaints.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 struct LeaderProber {
@@ -67,7 +68,7 @@ impl LeaderProber {
         if self.replica.addresses.get(leader).is_none() {
             return;
         }
-        // The first probe also fails if this process was paused, or if a firewall has forgotten its connection.
+        // Probe twice: the first also fails if this process was paused, or a firewall has dropped the connection.
         if self.probe(leader, leader_timeout).await || self.probe(leader, PROBE_INTERVAL).await {
             return;
         }
@@ -110,7 +111,7 @@ impl LeaderProber {
         }
     }
 
-    /// Whether a network thread of this member shows itself in time. A member that could not announce its address does not.
+    /// Whether a network thread of this member responds in time. False if it has announced no address.
     async fn probe(&self, node: u64, timeout: Duration) -> bool {
         let Some(address) = self.replica.addresses.get(node) else { return false };
         // This request needs no user, and counts in no metric.
@@ -127,7 +128,7 @@ impl LeaderProber {
     }
 }
 
-/// A broker that starts, or has all the connections that it allows, closes a new one.
+/// A closed connection counts as alive: a broker closes new ones while it starts, or at its connection limit.
 fn shows_liveness(outcome: &Result<RemotingCommand, RemotingError>) -> bool {
     match outcome {
         Ok(_) | Err(RemotingError::Closed { .. }) => true,

@@ -1,12 +1,12 @@
-//! Whether this replica leads: it decides whether a request is served here, and if not, which replica can serve it.
+//! Decides whether a request is served by this replica, and if not, by which one.
 //!
-//! The state is read on every request, so the common question is one atomic load. The role task changes it, and a leadership
-//! transfer pauses it.
+//! Every request reads this state, so the common check uses only atomics. `role_watcher` changes the state, and a
+//! leadership transfer pauses it.
 //!
-//! Always true:
-//! - Once `pause` and then `drain_requests` have returned, no admitted request is still on its way to the log, and none is admitted
-//!   before the pause ends.
-//! - Several pauses can exist at the same time, and requests wait for the end of all. A change of the leadership ends them.
+//! Invariants:
+//! - After `pause` and then `drain_requests` return, every admitted request has reached the log, and none is admitted
+//!   until the pause ends.
+//! - Pauses can overlap, and requests wait for all to end. A leadership change ends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,29 +25,29 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_micros(500);
 pub(in crate::raft) struct LeaderState {
     is_leader: AtomicBool,
     leadership: watch::Sender<Leadership>,
-    /// Whether a leader admits no new requests because it is about to transfer the leadership: whether there are `pauses`.
+    /// Whether any pause is active, as before a leadership transfer.
     is_paused: AtomicBool,
     pauses: Mutex<Pauses>,
-    /// Whether a new leader still creates what it needs before it can serve requests. Until then no client is sent to it.
+    /// Whether a new leader is still committing what it needs to serve. Until then no client is routed to it.
     is_starting_term: AtomicBool,
-    /// The number of requests between the check of `leads` and the log. Of the two counters, new requests use the one of the
-    /// current turn, so that a transfer that waits for the other to reach 0 does not wait for new requests.
+    /// The number of requests between `is_serving` and the log. `epoch` selects the counter for new requests, so that a
+    /// transfer can drain the other one without waiting for them.
     admitted: [AtomicUsize; 2],
     epoch: AtomicUsize,
     /// Since when, without interruption, another replica is known to lead.
     followed_since: Mutex<Option<Instant>>,
-    /// Requests and new entries: while there are any, the machine is examined often.
+    /// Signalled by requests and new entries. Health checks run more often while it is.
     pub(in crate::raft) activity: Activity,
 }
 
 #[derive(Debug, Default)]
 struct Pauses {
     count: usize,
-    /// The number of the current leadership. A pause of an earlier one has ended.
+    /// Counts leadership changes. Pauses from before a change have ended.
     leadership: u64,
 }
 
-/// A leader that admits no further requests, until this is dropped or the leadership changes.
+/// Keeps a leader from admitting requests, until dropped or until leadership changes.
 #[derive(Debug)]
 pub(in crate::raft) struct PauseGuard {
     state: Arc<LeaderState>,
@@ -56,8 +56,8 @@ pub(in crate::raft) struct PauseGuard {
 }
 
 impl PauseGuard {
-    /// Lets only a change of the leadership end this pause. For a leader that has transferred the leadership and has not seen the
-    /// change yet.
+    /// Keeps the pause until leadership changes. For a leader that has transferred leadership but not yet seen the
+    /// change.
     pub(in crate::raft) fn detach(mut self) {
         self.is_detached = true;
     }
@@ -71,7 +71,7 @@ impl Drop for PauseGuard {
     }
 }
 
-/// A request that was admitted and has not reached the log yet; ends when dropped.
+/// Held by an admitted request until it reaches the log. A leadership transfer waits for it.
 #[derive(Debug)]
 pub struct RequestGuard<'a> {
     count: &'a AtomicUsize,
@@ -83,7 +83,8 @@ impl Drop for RequestGuard<'_> {
     }
 }
 
-/// The same for work that continues after the call: a batch of messages, and the note that they were delivered.
+/// Like [`RequestGuard`], for work that outlives the call, such as appending messages and then recording their
+/// delivery.
 #[derive(Debug)]
 pub struct TransferGuard {
     state: Arc<LeaderState>,
@@ -116,12 +117,10 @@ impl LeaderState {
         self.is_leader.load(Ordering::SeqCst) && !self.is_paused.load(Ordering::SeqCst)
     }
 
-    /// The current leadership.
     pub(in crate::raft) fn current(&self) -> Leadership {
         self.leadership.borrow().clone()
     }
 
-    /// Watches the leadership.
     pub(in crate::raft) fn subscribe(&self) -> watch::Receiver<Leadership> {
         self.leadership.subscribe()
     }
@@ -136,7 +135,7 @@ impl LeaderState {
         self.change(leadership, false, now)
     }
 
-    /// The same for a leader that begins paused.
+    /// Like `set`, for a leader that starts paused.
     pub(super) fn set_paused(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, true, now)
     }
@@ -169,7 +168,7 @@ impl LeaderState {
         })
     }
 
-    /// Admits a request. The answer of `leads` stays valid for it until the guard is dropped.
+    /// Admits a request. A transfer waits for the guard, so the result of `is_serving` stays valid until it is dropped.
     pub(in crate::raft) fn admit_request(&self) -> RequestGuard<'_> {
         self.activity.signal();
         let count = &self.admitted[self.epoch.load(Ordering::SeqCst) & 1];
@@ -201,7 +200,7 @@ impl LeaderState {
         }
     }
 
-    /// Ends the pause with which a leader of this term began: a late call must not resume a later term.
+    /// Ends the initial pause of this term. Checks the term, so that a late call cannot resume a later one.
     pub(super) fn resume_in(&self, term: u64) {
         let leadership = self.leadership.borrow();
         if *leadership == (Leadership::Leader { term }) && self.is_starting_term.swap(false, Ordering::SeqCst)

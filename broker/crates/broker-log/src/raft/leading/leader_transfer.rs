@@ -9,16 +9,16 @@ use super::leader_state::PauseGuard;
 use crate::BrokerLog;
 use crate::raft::RaftReplica;
 
-/// How long a transfer waits for admitted requests, and for one replica to take over.
+/// The timeouts for draining admitted requests, and for one transfer attempt.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
-/// By how much slow disks prolong each of these two steps at most.
+/// The most by which slow disks extend the timeouts, for commits and for syncs each.
 const SLOW_DISK_DELAY_MAX: Duration = Duration::from_secs(3);
 
 impl RaftReplica {
-    /// Transfers the leadership to the voter `target`. If another replica wins the election, this fails only if `is_named`.
-    /// No request is refused meanwhile: new ones are parked, and those admitted before are committed first. A leader that keeps the
-    /// leadership admits requests again when this returns.
+    /// Transfers leadership to the voter `target`. If another replica wins the election, this fails only if
+    /// `is_explicit_target`. No request is refused meanwhile: new ones are parked, and admitted ones are committed
+    /// first. If this replica stays leader, it resumes on return.
     pub(super) async fn transfer_leadership(
         &self,
         target: u64,
@@ -33,9 +33,9 @@ impl RaftReplica {
         let mut pause: Option<PauseGuard> = None;
         loop {
             if !self.is_raft_leader() {
-                // The state of this replica follows in a moment. A request that it admits before would be refused by the log.
+                // Stay paused until `leader_state` catches up: the log would refuse a request admitted now.
                 pause.into_iter().for_each(PauseGuard::detach);
-                // A replica that took over after our timeout leads all the same.
+                // The target may still have won after our timeout.
                 return match outcome {
                     _ if !is_explicit_target => Ok(()),
                     Err(GroupError::TimedOut) => self.await_election(target, deadline).await,
@@ -47,7 +47,7 @@ impl RaftReplica {
                 tracing::warn!(target, "leadership transfer timed out");
                 return Err(GroupError::TimedOut);
             }
-            // In a new term the pause of the earlier one has ended.
+            // Pause on each attempt: a new term ends the earlier pause.
             pause = Some(self.leader_state.pause());
             self.drain(remaining.min(DRAIN_TIMEOUT + commits)).await;
             outcome = self.log.transfer_leader(target, remaining.min(TRANSFER_TIMEOUT)).await;
@@ -57,7 +57,7 @@ impl RaftReplica {
         }
     }
 
-    /// Whether this replica's log is the leader's. The replica need not serve.
+    /// Whether this replica is the Raft leader, serving or not.
     pub(super) fn is_raft_leader(&self) -> bool {
         self.log.status().borrow().role == Role::Leader
     }
@@ -73,7 +73,7 @@ impl RaftReplica {
         }
     }
 
-    /// Commits what a leader has noted before its log stops. No other replica has taken over.
+    /// Commits a leader's buffered changes before its log stops, if no other replica has taken over.
     pub(in crate::raft) async fn drain_before_stop(&self) {
         if self.is_raft_leader() {
             self.leader_state.pause().detach();
@@ -87,7 +87,7 @@ impl RaftReplica {
             self.leader_state.drain_requests().await;
             self.owner.before_leader_transfer();
             let (sender, receiver) = oneshot::channel();
-            // Offsets that are noted and not proposed would be lost with the leadership.
+            // Flush the buffered offsets, which would be lost with the leadership.
             self.fence(Box::new(move |outcome| drop(sender.send(outcome))));
             let _ = receiver.await;
             while !self.append_state.in_flight.is_empty() {

@@ -1,4 +1,5 @@
-//! Finds what speaks against this replica as the leader, from which follow its rank and whether it serves (docs/design/replication.md#who-should-lead).
+//! Finds the obstacles to this replica's leadership, which determine its rank and whether it serves
+//! (docs/design/replication.md#who-should-lead).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +12,9 @@ use crate::Leadership;
 use crate::raft::RaftReplica;
 use crate::raft::integrity::IntegrityState;
 
-/// How often the machine is examined while the replica gets neither requests nor entries.
+/// The health check interval while there are neither requests nor entries.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A replica that has lost the leadership learns within this time which other one has it.
+/// A deposed leader learns of its successor within this time.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sync that takes so long may never end.
 const SYNC_HANG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,18 +33,18 @@ impl RaftReplica {
         drop(self.succession.is_stalled.subscribe().wait_for(|is_stalled| *is_stalled).await);
     }
 
-    /// Whether the disk takes messages.
+    /// Whether the disk accepts messages.
     pub(in crate::raft) fn has_space(&self) -> bool {
         !self.store.is_disk_full() && self.log.has_space()
     }
 
-    /// The obstacles that the examination of the machine cannot see.
+    /// The obstacles besides those from the health check.
     pub(super) fn obstacles(&self, status: &Status) -> impl Iterator<Item = LeaderObstacle> + Clone + use<> {
         let is_hanging = self.sync_interval().is_zero() && self.log.sync_pace().current >= SYNC_HANG_TIMEOUT;
         // In this order: a replica that has just become complete counts as diverged until its queues are rebuilt.
         let is_incomplete = self.missing_bytes() > 0;
         let state = self.applier.integrity.status().state;
-        // A leader that serves already continues until its state fails a comparison.
+        // A leader that already serves continues until it fails a comparison.
         let is_unchecked = state == IntegrityState::Unchecked
             && self.leader_state.current() != Leadership::Leader { term: status.term };
         let obstacles = [
@@ -63,14 +64,14 @@ impl RaftReplica {
         obstacles.into_iter().filter_map(|(is_present, obstacle)| is_present.then_some(obstacle))
     }
 
-    /// Tells the log the worst obstacle, and wakes the task that hands over. Returns the obstacle for which this replica should hand
-    /// over now. A doubt about its machine keeps a replica from receiving the leadership, but does not take it away.
+    /// Reports the worst obstacle to the log, and wakes `auto_transfer`. Returns the obstacle for which this replica
+    /// should transfer leadership now. A `successor_obstacle` only keeps it from becoming leader.
     pub(in crate::raft) fn review_obstacles(&self) -> Option<LeaderObstacle> {
         let status = self.log.status().borrow().clone();
         self.review(self.obstacles(&status))
     }
 
-    /// [`Self::review_obstacles`] for a caller that has just found them.
+    /// Like [`Self::review_obstacles`], with the obstacles already computed.
     pub(super) fn review(&self, obstacles: impl Iterator<Item = LeaderObstacle>) -> Option<LeaderObstacle> {
         let group_obstacle = obstacles.filter(|obstacle| obstacle.lowers_rank()).min();
         let leadership = self.leader_state.current();
@@ -85,7 +86,7 @@ impl RaftReplica {
         let obstacle = worst_with(review.assessment.obstacle);
         let is_leader = match leadership {
             Leadership::Leader { .. } => true,
-            // A replica first begins its term, unless it cannot. Only its first entry brings the log of a successor up to date.
+            // Start the term first, if possible: only its first entry brings a successor's log up to date.
             Leadership::Leaderless { .. } if is_ready => rank(obstacle, false) == LeaderRank::Unfit,
             Leadership::Leaderless { .. } => is_elected && obstacle == Some(LeaderObstacle::HangingDisk),
             Leadership::Follower { .. } | Leadership::Slave => false,
@@ -114,7 +115,7 @@ impl RaftReplica {
         cause
     }
 
-    /// With ASYNC_FLUSH each replica syncs by a clock of its own.
+    /// The sync period with ASYNC_FLUSH; zero with SYNC_FLUSH.
     fn sync_interval(&self) -> Duration {
         let store = &self.config.get().store;
         match store.flush_disk_type {
@@ -124,7 +125,7 @@ impl RaftReplica {
     }
 }
 
-/// Examines the machine, until it is dropped.
+/// Checks the machine's health until dropped.
 pub(in crate::raft) async fn run_health_check(replica: Arc<RaftReplica>) {
     let mut health = MachineHealth::new(replica.runtime.now(), replica.sync_interval());
     loop {

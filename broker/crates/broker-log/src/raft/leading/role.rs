@@ -1,4 +1,4 @@
-//! Derives the leadership from the log's status, and the steps that a change requires: a pure table.
+//! Pure functions that derive the leadership from the Raft status, and the actions that a change requires.
 
 use raft_log::{Role, Status};
 
@@ -9,7 +9,7 @@ use crate::Leadership;
 pub(in crate::raft) enum RoleAction {
     /// Stop the leader's own work: the delay service, held pulls, the gate.
     StepDown,
-    /// Start the leader's own work, and announce the address for clients to the followers.
+    /// Start the leader's own work, and announce its client address to the followers.
     StartTerm {
         /// The term of this leader.
         term: u64,

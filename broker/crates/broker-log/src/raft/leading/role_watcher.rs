@@ -1,4 +1,4 @@
-//! The task that follows the log's status and acts on it: `role` decides, this file acts.
+//! The task that watches the Raft status, and performs the actions that `role` decides on.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use super::term;
 use crate::raft::RaftReplica;
 use crate::{Leadership, UnknownCause};
 
-/// How often the clock is checked: messages that have waited too long for their majority are answered.
+/// How often in-flight puts are checked for timeouts.
 const TICK: Duration = Duration::from_millis(100);
-/// The same while the group has a leader and nothing happens. A new message is seen long before its deadline.
+/// The tick while the group is idle and has a leader. A new put is still seen long before its deadline.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// Runs until the shutdown.
@@ -115,12 +115,14 @@ impl RoleWatcher {
             replica.append_state.record_commit(status.applied_position, now);
         }
         if actions.contains(&RoleAction::StepDown) {
+            // Dropping the future cancels the old term's work.
             self.term = None;
             replica.leader_state.set(Leadership::Leaderless { term: status.term }, now);
             replica.owner.leadership_changed();
         }
         if actions.contains(&RoleAction::StartTerm { term: status.term }) {
             let leading = self.term.insert(Box::pin(term::run_term(Arc::clone(replica), status.term)));
+            // Poll once now: `run_term` must set the leadership, possibly paused, before the `set` below.
             leading.now_or_never();
         }
         replica.leader_state.set(after.clone(), now);
@@ -131,7 +133,7 @@ impl RoleWatcher {
             replica.owner.topics_changed();
         }
         if is_deposed {
-            // This replica's log cannot say what became of them.
+            // This replica's stalled log cannot determine the outcome of these puts.
             replica.append_state.in_flight.fail_all(now);
         } else {
             let is_leader = status.role == raft_log::Role::Leader;

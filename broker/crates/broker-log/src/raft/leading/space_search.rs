@@ -1,4 +1,4 @@
-//! Whether a leader with a full disk is looking for a replica with free space. `hand_over` does the search.
+//! Tracks a full leader's search for a replica with free space. `auto_transfer` runs the search.
 
 use std::sync::Arc;
 
@@ -6,27 +6,25 @@ use parking_lot::Mutex;
 
 use super::leader_state::{LeaderState, PauseGuard};
 
-/// What a leader with a full disk knows of the other replicas.
 #[derive(Debug, Default)]
 pub(super) enum SpaceSearchState {
-    /// It has not asked them.
+    /// No search is running.
     #[default]
     Idle,
-    /// It is asking them, and serves no request until they have answered.
+    /// The leader is paused while it polls the others.
     InProgress { _pause: PauseGuard },
-    /// None has room, or none took over.
+    /// No replica has free space, or none took over.
     NotFound,
 }
 
-/// The search for a replica with room.
 #[derive(Debug, Default)]
 pub(super) struct SpaceSearch {
     search: Mutex<SpaceSearchState>,
 }
 
 impl SpaceSearch {
-    /// Called when a send meets a full disk: pauses the leader for a search, unless one has already failed. Returns whether the
-    /// leader is paused.
+    /// Called when a send hits a full disk: pauses the leader for a search, unless one has already failed. Returns
+    /// whether the leader is paused.
     pub(super) fn start(&self, state: &Arc<LeaderState>) -> bool {
         let mut search = self.search.lock();
         if let SpaceSearchState::Idle = *search {

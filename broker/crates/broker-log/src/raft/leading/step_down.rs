@@ -1,6 +1,7 @@
-//! The one way in which a leader gives up the leadership (docs/design/replication.md#who-should-lead). `raft_rules::successors` has the rule.
+//! Every voluntary leadership transfer goes through here (docs/design/replication.md#who-should-lead).
+//! `raft_rules::successors` has the rule.
 //!
-//! Always true: the voters are asked for their ranks before the transfer pauses the leader, so that asking delays no request.
+//! Invariant: the voters' ranks are fetched before the leader pauses, so that the poll delays no request.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
 
-/// Once an ideal successor has responded, the other voters get this long to show a higher rank. A silent one must not delay the usual
-/// transfer.
+/// Once an ideal successor has responded, the other voters get this long to report a higher rank. An unresponsive one
+/// must not delay the transfer.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(25);
 
-/// How long a voter may take to tell its rank, and how long a transfer may take. Each usually takes some milliseconds.
+/// The timeouts of the rank query and of the transfer. Each usually takes milliseconds.
 fn timeouts(reason: TransferReason) -> (Duration, Duration) {
     let seconds = Duration::from_secs;
     match reason {
@@ -29,8 +30,8 @@ fn timeouts(reason: TransferReason) -> (Duration, Duration) {
 }
 
 impl RaftReplica {
-    /// Transfers the leadership to the voter `to`, or to the best one, if that voter suits the reason. Returns false if this replica
-    /// stays the leader because no voter does. For a command that is an error, unless there is no other voter.
+    /// Transfers leadership to the voter `to`, or to the best one, if it is eligible for this `reason`. Returns false
+    /// if no voter is. For an operator's command that is an error, unless there is no other voter.
     pub(in crate::raft) async fn step_down(
         &self,
         reason: TransferReason,
@@ -61,7 +62,7 @@ impl RaftReplica {
         outcome
     }
 
-    /// The voter `to`, or all other voters, before they are asked.
+    /// The voter `to`, or all other voters, without their ranks yet.
     fn candidates(&self, to: Option<u64>) -> Result<Vec<TransferCandidate>, GroupError> {
         let is_candidate = |member: &PeerStatus| {
             member.is_voter && member.node != self.node_id && to.is_none_or(|to| to == member.node)
@@ -93,7 +94,7 @@ impl RaftReplica {
         let mut deadline = Instant::now() + time_limit + STRAGGLER_TIMEOUT;
         while let Ok(Some((at, other))) = timeout_at(deadline, requests.next()).await {
             others[at] = other;
-            // All lags are of one moment, or they could not be compared.
+            // Refresh all lags together, so that they are comparable.
             others.iter_mut().for_each(|other| other.lag_entries = self.lag_entries_of(other.node));
             if is_settled(others) {
                 deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
@@ -101,7 +102,7 @@ impl RaftReplica {
         }
     }
 
-    /// The voter's broker has to respond too, because its log runs on while the network threads hang.
+    /// Queries the voter's broker as well as its log, which keeps running while the network threads hang.
     async fn fetch_rank(&self, other: TransferCandidate, time_limit: Duration) -> TransferCandidate {
         let (fitness, is_healthy) = tokio::join!(
             biased;

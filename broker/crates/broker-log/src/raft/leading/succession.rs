@@ -1,4 +1,4 @@
-//! What a replica keeps about who should lead next.
+//! The state for choosing the next leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use tokio::sync::Notify;
 use super::leader_state::LeaderState;
 use super::space_search::SpaceSearch;
 
-/// The state of `leading`. Each field names the task that writes it.
+/// Shared by the tasks of `leading`. Each field names its writer.
 #[derive(Debug)]
 pub(in crate::raft) struct SuccessionState {
     /// Written by `obstacles`.
     pub(super) review: Mutex<ObstacleReview>,
-    /// Whether the disk stalled the log when `obstacles` last examined the machine.
+    /// Whether the disk stalled the log at the last health check in `obstacles`.
     pub(super) is_stalled: watch::Sender<bool>,
-    /// Wakes `hand_over`.
+    /// Wakes `auto_transfer`.
     pub(super) transfer_requested: Notify,
-    /// The search for a replica whose disk has room. A refused send begins it, and `hand_over` ends it.
+    /// Started by a refused send, and ended by `auto_transfer`.
     pub(super) space_search: SpaceSearch,
     /// How often `step_down` has begun a transfer to a preferred leader.
     pub(super) preferred_transfers: AtomicU64,
-    /// The term of a leader that `support` would replace.
+    /// The term of a leader that `leader_probe` complains about.
     pub(super) complaint_term: Mutex<Option<u64>>,
-    /// A replica that `support` has helped to replace, until it responds again.
+    /// A leader that `leader_probe` has helped to depose, until it responds again.
     pub(super) deposed: Mutex<Option<u64>>,
-    /// The term and the address of a leader that this replica's own log did not learn of yet. `watcher` clears it.
+    /// The term and address of a leader that the local log does not know yet. `role_watcher` clears it.
     pub(super) newer_leader: Mutex<Option<(u64, String)>>,
 }
 
@@ -48,12 +48,12 @@ impl SuccessionState {
         }
     }
 
-    /// The term of a leader that this replica would replace.
+    /// The term of a leader that this replica complains about.
     pub(in crate::raft) fn complaint_term(&self) -> Option<u64> {
         *self.complaint_term.lock()
     }
 
-    /// Called when a send meets a full disk. Returns whether the leader pauses to look for a replica with room.
+    /// Called when a send hits a full disk. Returns whether the leader pauses to look for a replica with free space.
     pub(in crate::raft) fn start_space_search(&self, state: &Arc<LeaderState>) -> bool {
         let is_searching = self.space_search.start(state);
         if is_searching {
@@ -70,11 +70,11 @@ impl SuccessionState {
 
 #[derive(Debug, Default)]
 pub(super) struct ObstacleReview {
-    /// The last examination of the machine.
+    /// The last health check.
     pub(super) assessment: HealthAssessment,
-    /// Why this replica should hand over now.
+    /// Why this replica should transfer leadership now.
     pub(super) cause: Option<LeaderObstacle>,
-    /// With which obstacle it was last seen to lead, and when.
+    /// This replica's last obstacle as leader, and when that was seen.
     pub(super) last_obstacle_as_leader: Option<(LeaderObstacle, Instant)>,
     /// How often it has lost the leadership with an obstacle, by reason.
     pub(super) transfers_by_reason: BTreeMap<&'static str, u64>,

@@ -1,7 +1,7 @@
-//! What a leader does in its term, step by step.
+//! A leader's work in its term.
 //!
-//! Always true: a leader serves no request, and is in no route, before the log has its changes for a loss and the identity of the
-//! group. Unless its disk is full, it also waits for the topics and consumer groups that every broker has.
+//! Invariant: a leader neither serves nor appears in routes before the log has the group's identity, and the
+//! reconciling changes after a data loss. Unless its disk is full, it also waits for the system topics and groups.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -14,8 +14,8 @@ use crate::raft::RaftReplica;
 use crate::state::ChangeStamp;
 use crate::{BrokerLog, Leadership, LogError};
 
-/// How often a leader looks whether its broker name is about to pass to its group, if no name server says something new. It is also
-/// the pause after a failed attempt to begin the term.
+/// How often a leader checks whether its broker name is about to pass to its group. Also the delay after a failed start
+/// of the term.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Leads until it is dropped, which ends the term. The first poll sets the leadership.
@@ -23,7 +23,7 @@ pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> I
     replica.owner.leadership_changed();
     replica.owner.before_leading(&replica.store, replica.append_state.first_unacknowledged(&replica.store));
     let mut starting = pin!(start_term(&replica, term));
-    // As a rule nothing is missing, and no request has to wait.
+    // Usually nothing has to be committed first, so requests need no pause.
     if starting.as_mut().now_or_never().is_some() {
         replica.leader_state.set(Leadership::Leader { term }, replica.runtime.now());
     } else {
@@ -41,7 +41,7 @@ pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> I
     }
 }
 
-/// Returns when the term has begun. Each attempt continues after the last step that succeeded.
+/// Returns once the term has started. Each retry resumes after the last successful step.
 async fn start_term(replica: &RaftReplica, term: u64) {
     let mut has_recorded_loss = false;
     while let Err(error) = try_start_term(replica, term, &mut has_recorded_loss).await {
@@ -70,7 +70,8 @@ async fn try_start_term(
     Ok(())
 }
 
-/// Announces the address and the identity, and creates what every broker has. A leader need not wait for its address alone.
+/// Announces the address and the identity, and creates the system topics and groups. Does not wait for the commit if
+/// only the address is new.
 async fn announce(replica: &RaftReplica, term: u64) -> Result<(), LogError> {
     let identity = replica.group_identity();
     let stamp =

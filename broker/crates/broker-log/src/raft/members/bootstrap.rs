@@ -1,4 +1,4 @@
-//! The replicas of a new group form it.
+//! Bootstraps a new Raft group.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use crate::raft::RaftReplica;
 
 /// How long a new group waits for all of its members before a majority forms it.
 const ALL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long each member waits for the member before it to form the group.
+/// The stagger between the members' bootstrap attempts.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(1);
 /// How often a group that is not formed yet is checked.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl RaftReplica {
-    /// Forms the group unless another replica has. At first the first of the peers forms it with all of them. When one does not
-    /// answer, any of them forms it with a majority, and the missing one joins when it starts. A replica with a classic store
-    /// forms the group itself, begins alone, and adds the others.
+    /// Bootstraps the group unless another replica has. Initially only the first peer tries, and needs all members.
+    /// After a timeout any peer may bootstrap with a majority, and the others join later. A replica with a classic
+    /// store bootstraps alone, and then adds the others.
     pub(in crate::raft) async fn bootstrap(&self) {
         let mut numbers: Vec<u64> = self.peers.iter().filter_map(|peer| parse_node_id(&peer.id)).collect();
         numbers.sort_unstable();
         let rank = numbers.iter().position(|number| *number == self.node_id).unwrap_or_default();
-        // The members take turns: two that form the group at once are safe, but cost one more election.
+        // Stagger the attempts: concurrent bootstraps are safe, but cost an extra election.
         let majority_deadline = self.runtime.now() + ALL_MEMBERS_TIMEOUT + BOOTSTRAP_STAGGER * rank as u32;
         let mut status = self.log.status();
         let mut logged = String::new();

@@ -1,8 +1,8 @@
 //! Compares `dLegerPeers` with the actual members of the group.
 //!
-//! Always true: a replica that uses another's `dLegerSelfId` forms no group and gives no vote. A replica that is no member of its
-//! group reports that. A leader adds the configured peers that have empty stores; a removed peer that still has its store stays
-//! outside.
+//! Invariant: a replica that uses another's `dLegerSelfId` neither bootstraps nor votes. A replica that is not a member
+//! of its group reports that. A leader adds the configured peers that have empty stores, but not a removed peer that
+//! still has its store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use raft_log::{GroupError, NodeAtAddress, Role, Status};
 use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
-/// How long a replica without a group waits to hear from a leader before it reports that it is no member.
+/// How long a replica without a group waits for a leader before it reports that it is not a member.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a leader looks for configured peers that its group lacks.
+/// How often a leader looks for configured peers that are not members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftReplica {
-    /// Checks, before a replica belongs to a group, whether it has the id that its file says, and whether the group exists
-    /// already.
+    /// Before a replica has a group: checks that its configured id matches its address, and whether the group already
+    /// exists.
     pub(in crate::raft) async fn check_membership(&self) -> Result<(), OperationError> {
         if is_settled(&self.log.status().borrow()) {
             return Ok(());
@@ -34,7 +34,7 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// Waits a moment for the leader of a group that exists. Unless it calls, this replica is no member.
+    /// Waits briefly for the leader of an existing group. Without contact, marks this replica as not a member.
     pub(in crate::raft) async fn wait_for_leader(&self) {
         let mut status = self.log.status();
         let settled = status.wait_for(is_settled);
@@ -66,7 +66,7 @@ impl RaftReplica {
         peer.map_or_else(|| format!("n{number}"), |peer| peer.id.clone())
     }
 
-    /// The configured peers that the group lacks, if this replica leads it.
+    /// The configured peers that are not members, if this replica leads.
     fn missing_peers(&self, status: &Status) -> BTreeMap<u64, String> {
         if status.role != Role::Leader || !status.ready || !self.log.can_be_copied() {
             return BTreeMap::new();
@@ -113,7 +113,7 @@ pub(in crate::raft) async fn run_peer_admission(replica: Arc<RaftReplica>) {
             continue;
         }
         match replica.add_empty_peers(missing).await {
-            // Their stores may be needed for repairs.
+            // While this log is unchecked, the peers' stores may be needed for repairs.
             Ok(_) if replica.log.unchecked_bytes().is_some() => {}
             Ok(occupied) if occupied != logged => {
                 if !occupied.is_empty() {

@@ -1,4 +1,4 @@
-//! What replicas ask each other about their machines and logs. The questions about digests are in `comparison`.
+//! Queries between replicas about their machines and logs. Digest queries are in `comparison`.
 
 use std::time::Duration;
 
@@ -9,34 +9,34 @@ use serde::{Deserialize, Serialize};
 use crate::raft::RaftReplica;
 use crate::state::encode;
 
-/// A question; it and its answer are JSON.
+/// A query. Requests and responses are JSON.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::raft) enum MemberRequest {
-    /// The answer is the machine's wall clock.
+    /// Returns the member's wall clock.
     Clock,
-    /// The answer is the member's report for retention.
+    /// Returns the member's retention report.
     Retention,
-    /// The answer is its [`raft_rules::Fitness`].
+    /// Returns the member's [`raft_rules::LeaderFitness`].
     Fitness,
-    /// Asks the leader to delete what has expired, at any hour. The answer is the start of the group's log after that.
+    /// Makes the leader delete expired segments, regardless of `deleteWhen`. Returns the group's new log start.
     DeleteExpired,
-    /// The answer is the identity of the group, as far as the member knows it.
+    /// Returns the group's identity, as the member knows it.
     Identity,
-    /// The answer is its facts for a diagnosis. The log asks this: see [`raft_log::FACTS_QUERY`].
+    /// Returns the member's facts for a diagnosis. The Raft log sends this: see [`raft_log::FACTS_QUERY`].
     Facts,
-    /// The answer is the term of its last vote.
+    /// Returns the term of the member's last vote.
     Term,
-    /// The answer is the term of a leader that the member would replace, because that leader does not respond on its client port.
+    /// Returns the term of a leader whose client port does not respond to the member.
     Complaint,
 }
 
 impl RaftReplica {
-    /// The numbers of some members, in rising order.
+    /// The node ids of the matching members, ascending.
     pub(in crate::raft) fn member_ids(&self, filter: impl Fn(&PeerStatus) -> bool) -> Vec<u64> {
         self.log.status().borrow().peers.iter().filter(|peer| filter(peer)).map(|peer| peer.node).collect()
     }
 
-    /// `None` if the member cannot be reached, or has failed to answer.
+    /// `None` if the member is unreachable, or fails to respond.
     pub(in crate::raft) async fn query_member<T: DeserializeOwned>(
         &self,
         node: u64,

@@ -1,4 +1,4 @@
-//! The state of the group and its members, for operators.
+//! Operator commands: the group's status, membership changes and leadership transfer.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::{BrokerLog, Leadership, LogError, OperationError, ReplicaError, commi
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a change of members is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a new member may take until it votes. `mqadmin` waits ten seconds for the answer.
+/// How long to wait for a new member to become a voter. `mqadmin` times out after ten seconds.
 const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long the entries may take that are on their way to a follower that keeps up.
+/// How long in-flight entries may take to reach a follower that keeps up.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A standby that is further behind has not caught up.
 const STANDBY_LAG_MAX: Duration = Duration::from_secs(2);
@@ -109,10 +109,10 @@ impl RaftReplica {
         self.applier.integrity.status()
     }
 
-    /// What this replica lacks before another one may be restarted; `None` if nothing.
+    /// Why this replica is not ready for another one to be restarted; `None` if it is ready.
     ///
-    /// A follower knows how many entries it lacks, and not their size. So it must show that they are few bytes: it waits a moment
-    /// for those that its leader has now.
+    /// A follower knows how many entries it lags, but not their size. So it waits briefly for the leader's current
+    /// entries, to show that they are small.
     pub async fn restart_blocker(&self) -> Option<&'static str> {
         if let Some(blocker) = self.known_restart_blocker() {
             return Some(blocker);
@@ -126,7 +126,7 @@ impl RaftReplica {
         }
     }
 
-    /// The same as far as it is known without a wait: a follower may lack few entries of any size.
+    /// Like [`Self::restart_blocker`], without the wait: a follower may still lag by a few entries of any size.
     pub fn known_restart_blocker(&self) -> Option<&'static str> {
         let status = self.log.status().borrow().clone();
         match status.role {
@@ -162,14 +162,14 @@ impl RaftReplica {
         }
     }
 
-    /// Adds a member, or accepts a member's new store in the place of the old one. The member first copies the log and then votes,
-    /// and this succeeds when it votes. A copy that takes longer continues in the background, and the error reports its progress.
+    /// Adds a member, or accepts a member's new store in place of the old one. Succeeds once the member has copied the
+    /// log and votes. On a timeout the copy continues in the background, and the error reports its progress.
     pub async fn add_replica(&self, number: u64, address: &str) -> Result<(), OperationError> {
         self.await_catch_up(number, self.retry_while_leader(|| self.add_compatible_member(number, address)))
             .await
     }
 
-    /// The same for a member that never votes. This succeeds when it has caught up.
+    /// Adds a member that never votes. Succeeds once it has caught up.
     pub async fn add_standby(&self, number: u64, address: &str) -> Result<(), OperationError> {
         let add = || async {
             self.check_compatible(number, address).await?;
@@ -221,7 +221,7 @@ impl RaftReplica {
         }
     }
 
-    /// Says that a preferred replica will take the leadership from the successor of this one, if that is so.
+    /// A warning for the operator, if a preferred replica will take leadership back from the new leader.
     pub async fn transfer_reversal_warning(&self) -> Option<String> {
         let preferred = self.preferred_leaders();
         let first = preferred.first()?;
@@ -236,7 +236,7 @@ impl RaftReplica {
         ))
     }
 
-    /// Lets this replica vote again, although it may lack acknowledged entries.
+    /// Lets this replica vote again, although it may be missing acknowledged entries.
     pub async fn force_vote_eligibility(&self) -> Result<(), OperationError> {
         tracing::warn!(
             "trusted by an operator: this replica votes, although it may lack acknowledged entries"
@@ -254,7 +254,7 @@ impl RaftReplica {
         self.announce(self.node_id, self.address().to_string()).await
     }
 
-    /// The Raft addresses of the other members. One in `dLegerPeers` counts before the one in the log.
+    /// The Raft addresses of the other members. `dLegerPeers` takes precedence over the log.
     pub fn other_raft_addresses(&self) -> Vec<String> {
         let mut members = self.peer_addresses();
         for peer in &self.log.status().borrow().peers {
@@ -300,8 +300,8 @@ impl RaftReplica {
         format!("n{}", self.node_id)
     }
 
-    /// Retries as long as no other replica leads. A leader that lacked contact to a majority for a moment refuses changes of
-    /// members, and so does one with another change in progress. A half-made change would be hard for an operator to understand.
+    /// Retries as long as no other replica leads. A leader refuses membership changes after briefly losing its quorum,
+    /// or while another is in progress. A half-finished change would confuse an operator.
     async fn retry_while_leader<T, F>(&self, change: impl Fn() -> F) -> Result<T, GroupError>
     where
         F: Future<Output = Result<T, GroupError>>,
@@ -343,7 +343,7 @@ fn store_name(identity: u128) -> String {
     format!("{identity:032x}")
 }
 
-/// The last and the committed index beside what is applied, which may be a moment newer: an applied entry is in the log, and committed.
+/// Raises the last and the committed index to `applied`, which may have been read a moment later.
 fn with_applied(
     last: Option<u64>,
     committed: Option<u64>,

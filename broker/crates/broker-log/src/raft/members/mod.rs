@@ -1,4 +1,4 @@
-//! The members of the group, and what they ask each other.
+//! The group's membership, and queries between members.
 
 pub(super) mod bootstrap;
 pub(super) mod configured_peers;

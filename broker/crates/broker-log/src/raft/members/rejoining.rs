@@ -1,6 +1,6 @@
-//! The leader looks for members that have returned with another store, and takes them in (docs/design/membership.md#who-owns-a-broker-name).
+//! The leader readmits members that return with a different store (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Always true: only a leader that serves does so. One that a name server refuses may lead a superseded group.
+//! Invariant: only a serving leader does so, because one that a name server refuses may lead a superseded group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use raft_log::{GroupError, PeerStatus, ReplacementStore};
 
 use crate::raft::RaftReplica;
 
-/// How often a leader greets its silent members.
+/// How often a leader probes its unreachable members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.

@@ -1,7 +1,7 @@
-//! The addresses at which clients reach the replicas of a group. Each replica announces its own when it becomes the leader.
+//! The replicated table of the replicas' client addresses. Each replica announces its own when it becomes leader.
 //!
-//! Always true: an address is the one that the replica last announced. So a follower knows where to forward what only the leader
-//! may answer.
+//! Invariant: the table has each replica's last announced address, so a follower knows where to forward leader-only
+//! requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,12 @@ use crate::raft::retention::log_start::LogStart;
 use crate::raft::version::version_table::check_readable;
 use crate::state::{Change, Digest, Effect, StateError, Table, TableId, decode, encode};
 
-/// The table's number in the log.
 const TABLE: TableId = TableId::ReplicaAddresses;
 
-/// What a first leader of a release up to 0.9.0 announces until every member has said which version it reads.
+/// What a first leader of a release up to 0.9.0 announces until every member has reported its version.
 const UNDECIDED: GroupVersion = GroupVersion(0);
 
-/// One change of the group's own facts.
+/// A change of this table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::raft) enum AddressChange {
     /// A replica announces the address for its clients.
@@ -35,7 +34,7 @@ pub(in crate::raft) enum AddressChange {
         /// The identity of the group, from a leader.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<GroupIdentity>,
-        /// The start of the log that a migration presumes; 0 ends that.
+        /// The log start that a migration presumes; 0 clears it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         presumed_start: Option<u64>,
     },
@@ -60,7 +59,7 @@ struct AddressesState {
     /// Node → `host:port` of its broker.
     addresses: BTreeMap<u64, String>,
     has_inherited: bool,
-    /// The lowest that was decided; absent unless a release from 0.3.0 to 0.9.0 has founded the group.
+    /// The lowest decided version; absent unless a release from 0.3.0 to 0.9.0 bootstrapped the group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<GroupVersion>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,7 +68,7 @@ struct AddressesState {
     presumed_start: Option<u64>,
 }
 
-/// The table.
+/// The table of client addresses, which also holds the group's identity.
 #[derive(Debug, Default)]
 pub struct ReplicaAddresses {
     state: RwLock<AddressesState>,
@@ -105,7 +104,7 @@ impl ReplicaAddresses {
         self.state.read().addresses.is_empty()
     }
 
-    /// The version that an earlier release has founded the group with.
+    /// The version with which an earlier release bootstrapped the group.
     pub(in crate::raft) fn version(&self) -> Option<GroupVersion> {
         self.state.read().version
     }
@@ -115,7 +114,6 @@ impl ReplicaAddresses {
         self.state.read().identity.unwrap_or_default()
     }
 
-    /// Whether one of the addresses fits.
     pub(in crate::raft) fn any(&self, predicate: impl Fn(&str) -> bool) -> bool {
         self.state.read().addresses.values().any(|address| predicate(address))
     }
@@ -148,7 +146,7 @@ impl Table for ReplicaAddresses {
         encode(&*self.state.read())
     }
 
-    /// Only the addresses: a replica forgets the fields that its release does not know.
+    /// Covers only the addresses: a replica drops the fields that its release does not know.
     fn digest(&self) -> Digest {
         Digest::from_bytes(&encode(&self.state.read().addresses))
     }

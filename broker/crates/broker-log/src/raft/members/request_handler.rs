@@ -1,4 +1,4 @@
-//! A replica's answers to the `questions` of the other members.
+//! Serves the queries of the other members (see `member_request`).
 
 use std::sync::Arc;
 
@@ -15,10 +15,9 @@ use crate::raft::comparison;
 use crate::raft::retention;
 use crate::state::encode;
 
-/// How many questions wait for their answers, and how many are answered at a time.
+/// The limit for queued requests, and for concurrent ones.
 const PENDING_MAX: usize = 16;
 
-/// Answers the other members from now on.
 pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     let (for_replica, pending) = mpsc::channel(PENDING_MAX);
     replica.log.set_query_handler(Arc::new(MemberRequestHandler {

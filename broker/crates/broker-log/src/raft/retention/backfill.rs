@@ -1,4 +1,4 @@
-//! An incomplete replica fetches the segments that it lacks from other members, and rebuilds its queues with them.
+//! An incomplete replica fetches its missing segments from other members, and rebuilds its queues with them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use disk::{DiskError, StagedSegment};
 use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
-/// The pause after a rebuild that failed, as it does until damage in the fetched segments is repaired.
+/// The backoff after a failed rebuild. Rebuilds fail until corruption in the fetched segments is repaired.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The segments that were fetched so far, newest first. They join the log together, because the queues are rebuilt after that.
@@ -16,7 +16,7 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 pub(super) struct Backfill(Vec<StagedSegment>);
 
 impl Backfill {
-    /// Fetches the log from `first_retained` on, if it takes no more than `room_bytes`. After an error the next call continues.
+    /// Fetches the log from `first_retained` on, if it fits into `free_bytes`. After an error the next call resumes.
     pub(super) async fn run(
         &mut self,
         replica: &RaftReplica,
@@ -61,7 +61,8 @@ impl Backfill {
             first_position,
             "fetched missing segments from other members; rebuilding the consume queues"
         );
-        // Otherwise the replica takes the state of another one, as after any divergence. All of them may be fetching at once.
+        // Without a local state, the replica fetches another's, as after a divergence. Prefer the local one: all
+        // replicas may be backfilling at once.
         let Some((index, state)) = local_state else { return Ok(()) };
         let state = Arc::new(state);
         loop {
@@ -76,7 +77,7 @@ impl Backfill {
         }
     }
 
-    /// Gives back the space of what was fetched.
+    /// Deletes the fetched segments.
     pub(super) async fn discard(&mut self, replica: &RaftReplica) {
         for staged in std::mem::take(&mut self.0) {
             let segments = Arc::clone(&replica.segments);

@@ -1,4 +1,5 @@
-//! The periodic check: asks the members for their reports, moves the start of the group's log, and brings this replica's log to it.
+//! The periodic retention check: collects the members' reports, advances the group's log start, and deletes or
+//! backfills the local log to match.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,14 +18,15 @@ use crate::raft::members::member_request::MemberRequest;
 use crate::raft::retention::log_start::LogStart;
 use crate::{BrokerLog, LogError, OperationError, ReplicaError, commit_changes};
 
-/// How long the leader waits for the log to record its decision, before its report carries it.
+/// How long the leader waits for its decision to commit, before it spreads it through its report instead.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader may take for a deletion that an operator waits for.
+/// The timeout of a manual deletion at the leader.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long such a deletion waits for the followers to apply a shorter retention, and how often it asks them.
+/// How long a manual deletion waits for the followers to apply a shorter retention, and how often it polls them.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 const AGREEMENT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause between the checks of an incomplete replica. It doubles up to the maximum, because its group may wait for the first ones.
+/// The backoff between the checks of an incomplete replica. It starts short, because the group may be waiting, and
+/// doubles.
 const INCOMPLETE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const INCOMPLETE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -109,7 +111,8 @@ async fn check(
     Ok(())
 }
 
-/// Deletes all expired segments at any hour, for an operator or a crowded disk. Returns the number of segments that were deleted here.
+/// Deletes all expired segments regardless of `deleteWhen`, for an operator or under disk pressure. Returns how many
+/// were deleted locally.
 pub(in crate::raft) async fn delete_on_request(replica: &RaftReplica) -> Result<usize, OperationError> {
     let before = replica.segments.start();
     let leader = replica.log.status().borrow().leader.filter(|leader| *leader != replica.node_id);
@@ -123,7 +126,7 @@ pub(in crate::raft) async fn delete_on_request(replica: &RaftReplica) -> Result<
     Ok((replica.segments.start().saturating_sub(before) / replica.segments.segment_bytes()) as usize)
 }
 
-/// Moves the start of the group's log past what has expired, at any hour, and returns it.
+/// Advances the group's log start past everything expired, regardless of `deleteWhen`, and returns it.
 pub(in crate::raft) async fn decide_on_request(replica: &RaftReplica) -> Result<u64, OperationError> {
     // The operator may have shortened the retention a moment ago, and may restore it with the next command.
     let deadline = replica.runtime.now() + AGREEMENT_TIMEOUT;
@@ -171,7 +174,7 @@ async fn advance_start(replica: &RaftReplica, reports: &mut RetentionReports, is
         replica.store.move_pending(reports.pinned_segments(desired));
     }
     if position > start.recorded() {
-        // On full disks the entry may find no room until this deletion has made some. The next check proposes it again.
+        // On full disks the entry may not fit until this deletion frees space. The next check proposes it again.
         drop(
             tokio::time::timeout(RECORD_TIMEOUT, commit_changes(replica, &[LogStart::record(position)]))
                 .await,
@@ -182,7 +185,7 @@ async fn advance_start(replica: &RaftReplica, reports: &mut RetentionReports, is
     }
 }
 
-/// Keeps expired segments for their unread messages, and reports those that a crowded disk costs.
+/// Retains expired segments that have unread messages, and reports those deleted under disk pressure.
 async fn protect_unread(replica: &RaftReplica, reports: &mut RetentionReports, is_manual: bool) {
     let start = replica.log_start.get();
     if !reports.keeps_unread() || reports.desired_start(is_manual) <= start {

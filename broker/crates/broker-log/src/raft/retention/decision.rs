@@ -1,4 +1,4 @@
-//! How far a group deletes, from the reports of its members: rules without I/O.
+//! Pure rules that decide from the members' reports how far a group deletes.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -10,51 +10,49 @@ use store::{ExpiryBounds, PinnedSegments};
 
 use crate::raft::retention::group_space::EvictionPermit;
 
-/// What one member says about its log and its disk. The limits for a deletion are starts of segments.
+/// One member's report on its log and disk. Deletion limits are segment starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::raft) struct RetentionReport {
-    /// The member that has answered.
+    /// The reporting member.
     #[serde(skip)]
     pub(super) node: u64,
-    /// Its Raft term.
     pub(super) term: u64,
-    /// The start of the group's log, as far as it knows.
+    /// The group's log start, as the member knows it.
     pub(super) start: u64,
-    /// The part of the log that it retains. The name is that of the JSON field.
+    /// The part of the log that the member retains.
     #[serde(rename = "held")]
     pub(super) retained: Range<u64>,
-    /// The end of its log, with the entries that are not committed.
+    /// The member's log end, including uncommitted entries.
     pub(super) written: u64,
-    /// The position up to which its disk lets the log grow.
+    /// The position at which the member's disk is full.
     #[serde(rename = "room_until")]
     pub(super) writable_until: u64,
-    /// Whether it leads.
     #[serde(rename = "leads")]
     pub(super) is_leader: bool,
     /// Whether the replica wants to delete expired segments now, because of `deleteWhen` or the usage of its disk.
     pub(super) is_due: bool,
-    /// Whether its disk is so full that a single broker would delete early, or refuse messages.
+    /// Whether the disk is so full that a classic broker would delete early, or refuse messages.
     #[serde(rename = "is_short")]
     pub(super) is_low_on_space: bool,
-    /// Whether its disk needs the space of expired segments, also of those with unread messages.
+    /// Whether the disk needs the space of expired segments, even those with unread messages.
     #[serde(rename = "is_filling")]
     pub(super) is_under_pressure: bool,
-    /// Everything before this has to go for its disk to take its next segment.
+    /// Everything before this must be deleted for the next segment to fit.
     #[serde(rename = "crowded_before")]
     pub(super) pressure_before: u64,
-    /// Whether it has no fixed `fileReservedTime`.
+    /// Whether the member has no fixed `fileReservedTime`.
     pub(super) keeps_unread: bool,
     /// Everything before this has expired, by its settings.
     pub(super) expired_before: u64,
-    /// Everything before this has to go for its disk to have room again.
+    /// Everything before this must be deleted, expired or not, to free enough space.
     pub(super) needed_before: u64,
     /// Tiered storage has all that is still needed before this; 0 without it. Only a leader's own report counts.
     #[serde(skip)]
     pub(super) uploaded_before: u64,
-    /// From here on the log has messages that wait, or is not uploaded.
+    /// The retention pin: from here on the log has pending messages, or is not uploaded.
     pub(super) keep_from: u64,
-    /// If it leads: the follower that may evict its segments, and the position before which it may.
+    /// Only in a leader's report.
     pub(super) eviction: Option<EvictionPermit>,
 }
 
@@ -62,7 +60,7 @@ pub(in crate::raft) struct RetentionReport {
 #[derive(Debug)]
 pub(in crate::raft) struct RetentionReports {
     pub(super) own: RetentionReport,
-    /// Those of the voters that have answered, its own among them if it votes.
+    /// The reports of the responding voters, including this replica if it votes.
     pub(in crate::raft) voter_reports: Vec<RetentionReport>,
     pub(super) learner_reports: Vec<RetentionReport>,
     /// The number of voters in the committed membership, and of all members.
@@ -71,7 +69,7 @@ pub(in crate::raft) struct RetentionReports {
     pub(super) leader: Option<u64>,
     /// Whether this replica was elected for the term of its report.
     pub(super) is_elected: bool,
-    /// Its `cleanFileForciblyEnable`.
+    /// This replica's `cleanFileForciblyEnable`.
     pub(super) deletes_early: bool,
     /// Expired segments stay from here on, because they have unread messages. The leader fills this in.
     pub(super) unconsumed_from: u64,
@@ -109,7 +107,7 @@ impl RetentionReports {
         self.is_elected && self.all().all(|report| report.term <= self.own.term)
     }
 
-    /// The start of the log that the leader or a majority reports. The word of one follower deletes nothing.
+    /// The log start that the leader or a majority reports. A single follower's report deletes nothing.
     pub(super) fn decided_start(&self) -> u64 {
         self.quorum_position(|report| report.start).max(self.leader_report().map_or(0, |leader| leader.start))
     }
@@ -120,12 +118,12 @@ impl RetentionReports {
             && self.keeps_unread() == self.own.keeps_unread
     }
 
-    /// Whether the group lacks a fixed retention. As for any expiry, the leader and a majority must both have one.
+    /// Whether the group has no fixed retention. Like any expiry, that needs the leader and a majority.
     pub(super) fn keeps_unread(&self) -> bool {
         self.own.keeps_unread || self.quorum_position(|report| (!report.keeps_unread).into()) == 0
     }
 
-    /// The input of the rule that a classic store follows too. `asked` says that an operator wants a deletion, at any hour.
+    /// The input of the expiry rule shared with classic stores. `is_manual` overrides `deleteWhen`.
     fn expiry(&self, is_manual: bool) -> ExpiryBounds {
         // A majority may not have applied a longer `fileReservedTime` yet.
         let expired_before =
@@ -141,7 +139,7 @@ impl RetentionReports {
         }
     }
 
-    /// Where the log would start if nothing had to be kept.
+    /// Where the log would start without retention pins.
     pub(super) fn desired_start(&self, is_manual: bool) -> u64 {
         let needed = if planted(Bug::SilentVoterIsFull) && self.voter_reports.len() < self.voters {
             self.voter_reports.iter().map(|report| self.required_start(report)).max().unwrap_or(0)
@@ -168,7 +166,7 @@ impl RetentionReports {
         self.own.is_low_on_space && self.has_quorum() && !self.is_majority_low_on_space()
     }
 
-    /// The request to move the waiting messages before this position. The leader's own disk may be the largest.
+    /// The request to move the pending messages before this position. The leader's own disk may be the largest.
     pub(super) fn pinned_segments(&self, before: u64) -> PinnedSegments {
         let is_forced = self.voter_reports.iter().any(|report| report.needed_before >= before);
         let is_low_on_space = self.is_majority_low_on_space();
@@ -186,12 +184,13 @@ impl RetentionReports {
         self.voter_reports.iter().filter(|report| report.node != self.own.node)
     }
 
-    /// How much of this replica's log a majority has stored without it. `known` is the last result: a silent voter keeps its log.
+    /// How much of this replica's log a majority has stored without it. `known` is the previous result, which still
+    /// holds for unreachable voters.
     pub(super) fn stored_by_others(&self, known: u64) -> u64 {
         if self.voters < 3 || self.other_voter_reports().any(|report| self.is_incomplete(report)) {
             return 0;
         }
-        // An entry for which this disk has no room was committed by others, and they have the entries before it.
+        // An entry that does not fit on this disk was committed by the others, so they also have all earlier ones.
         if self.other_voter_reports().any(|report| self.own.writable_until < report.retained.end) {
             return known.max(self.own.retained.end);
         }
@@ -204,8 +203,8 @@ impl RetentionReports {
         report.retained.start > report.start.max(self.decided_start())
     }
 
-    /// The position before which this leader lets a full follower evict: what that disk needs, as far as the leader and a majority
-    /// of `voters` may have it. Only the follower remembers what a silent voter had stored.
+    /// The position before which this leader lets a full follower evict: what that disk needs, as far as the leader and
+    /// a majority of `voters` may have it. Only the follower remembers what an unreachable voter had stored.
     pub(super) fn eviction_limit(&self, node: u64, voters: &[u64]) -> u64 {
         let report_of = |node: u64| self.all().find(|report| report.node == node);
         let stored =
@@ -228,12 +227,13 @@ impl RetentionReports {
         Quorum::for_voters(self.voters).is_met_by(retaining.count())
     }
 
-    /// The first position from which the members that have answered retain the log without a gap, up to this replica's own part.
+    /// The first position from which the responding members retain the log without a gap, up to this replica's own
+    /// part.
     pub(super) fn first_retained(&self) -> u64 {
         self.first_without_gap(|report| report.retained.end)
     }
 
-    /// Treats the members that have not applied the log up to this position as if they had not answered.
+    /// Drops the reports of members that have not applied the log up to this position.
     pub(in crate::raft) fn retain_applied_to(&mut self, position: u64) {
         self.voter_reports.retain(|report| report.retained.end >= position);
         self.learner_reports.retain(|report| report.retained.end >= position);
@@ -254,7 +254,7 @@ impl RetentionReports {
     }
 }
 
-/// Returns the highest of these positions that more than half of so many voters reach; 0 if there are too few.
+/// The highest of these positions that a majority of `voters` reaches; 0 if there are too few.
 fn reached_by_majority(positions: impl Iterator<Item = u64>, voters: usize) -> u64 {
     Quorum::for_voters(voters).majority_value(positions).unwrap_or(0)
 }

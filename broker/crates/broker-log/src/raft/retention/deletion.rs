@@ -1,7 +1,7 @@
-//! Deletes the segments before the start of the group's log on this machine.
+//! Deletes the local segments before the group's log start.
 //!
-//! Always true: a segment is deleted only after a snapshot covers its entries, so that a replica that lacks them can
-//! still catch up. Queues and index follow the log. On a full disk the snapshot takes its space from the reserve.
+//! Invariant: a segment is deleted only after a snapshot covers its entries, so that a replica without them can still
+//! catch up. Queues and index are trimmed after the log. On a full disk the snapshot uses the reserve.
 
 use std::sync::Arc;
 
@@ -9,13 +9,14 @@ use super::position_file::PositionFile;
 use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
-/// The reserve has space for so many copies of the tables: the saved tables, the snapshot, and their growth since the last snapshot.
+/// The reserve fits this many copies of the tables: the saved tables, the snapshot, and their growth since the last
+/// snapshot.
 const RESERVED_SNAPSHOTS: u64 = 3;
 
-/// Has the start of the log, if this replica deleted up to it before the log had recorded it.
+/// Persists a log start up to which this replica deleted before it was committed.
 const START_FILE: &str = "deleted";
 
-/// Learns again that a leader has decided what the last process deleted. Otherwise the group would wait for those segments.
+/// Restores an uncommitted log start after a restart. Otherwise the group would wait for the deleted segments.
 pub(super) async fn restore_start(replica: &RaftReplica) {
     let file = PositionFile::new(replica, START_FILE);
     let start = replica.runtime.run_blocking(move || file.read()).await;
@@ -29,7 +30,7 @@ pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationErro
     delete_up_to(replica, position).await
 }
 
-/// The same up to any position. Other members do not learn of it as expired.
+/// Like `delete`, up to any position, and without reporting it to other members as expired.
 pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result<usize, OperationError> {
     let _deleting = replica.retention.deleting.lock().await;
     let position = position.min(replica.store.unread_from());
@@ -43,8 +44,8 @@ pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result
 async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, OperationError> {
     let (applier, reserve) = (Arc::clone(&replica.applier), Arc::clone(&replica.reserve));
     let store = Arc::clone(&replica.store);
-    // A restart applies the entries again that the saved tables lack. A save may need more space than the reserve has, so a full
-    // disk first loses the segments that need none.
+    // Save the tables first, because a restart replays the entries after them. A save may not fit into the reserve, so
+    // on a full disk first delete the segments that the last save covers.
     let second_segment = replica.segments.start() + replica.segments.segment_bytes();
     let (start, file) = (replica.log_start.get(), PositionFile::new(replica, START_FILE));
     let is_unrecorded = start > replica.log_start.recorded();

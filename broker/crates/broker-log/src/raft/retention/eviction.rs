@@ -1,6 +1,7 @@
-//! A full follower that the group needs evicts its oldest segments, which the group keeps. The leader's report asks for that.
+//! A full follower that the quorum needs evicts its oldest segments, which the other replicas retain. The leader
+//! requests that in its report.
 //!
-//! Always true: a majority has stored what is evicted, without this replica, and the leader has it now.
+//! Invariant: a majority without this replica has stored what is evicted, and the leader still has it.
 
 use super::decision::RetentionReports;
 use super::deletion::delete_up_to;
@@ -8,7 +9,7 @@ use super::position_file::PositionFile;
 use crate::OperationError;
 use crate::raft::RaftReplica;
 
-/// Has `replicated_before`, because a voter that is down cannot be asked after a restart.
+/// Persists `replicated_before`, because a voter may be unreachable after a restart.
 const FILE: &str = "replicated";
 
 /// What this replica knows of the others' copies.
@@ -16,7 +17,8 @@ const FILE: &str = "replicated";
 pub(super) struct Eviction {
     /// A majority has stored the segments before this position, without this replica. `None` until the file was read.
     replicated_before: Option<u64>,
-    /// Whether the leader had asked at the last check. A quick restart of another replica should cost no copy.
+    /// Whether the leader already requested eviction at the last check. Another replica's quick restart should not cost
+    /// a copy.
     was_requested: bool,
 }
 

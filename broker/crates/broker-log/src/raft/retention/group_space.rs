@@ -1,7 +1,7 @@
-//! How far the log can grow before the leader has no majority with disk space left.
+//! Computes how far the log can grow before no quorum has disk space left.
 //!
-//! The leader refuses sends shortly before that position, so that offsets, acknowledgements and settings can still commit. Always
-//! true: nothing here moves the start of the group's log.
+//! The leader refuses sends shortly before that position, so that offsets, acks and settings can still commit.
+//! Invariant: nothing here moves the group's log start.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,9 +10,10 @@ use parking_lot::{Mutex, RwLock};
 use raft_log::{PeerStatus, Status};
 use serde::{Deserialize, Serialize};
 
-/// A follower that has confirmed no entry for so long is of no use to a send. Source: the default `sendMsgTimeout` of RocketMQ's clients.
+/// A follower that has acknowledged no entry for this long is useless for sends. Source: the default `sendMsgTimeout`
+/// of RocketMQ's clients.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A limit that is so many segments away does not matter yet.
+/// A limit this many segments away is ignored.
 const NEAR_SEGMENTS: u64 = 4;
 
 /// The follower that the leader needs for a majority, and the position at which its disk is full.
@@ -52,7 +53,7 @@ struct FollowerSpace {
     stall: Option<FollowerStall>,
 }
 
-/// The last entry that a follower has confirmed, and since when it has confirmed no other.
+/// The last entry that a follower has acknowledged, and since when it has made no progress.
 #[derive(Debug, Clone, Copy)]
 struct FollowerStall {
     matched: Option<u64>,

@@ -1,6 +1,6 @@
-//! The start of the group's log: everything before it is deleted, and a replica must have everything behind it.
+//! The table of the group's log start: everything before it is deleted, and a replica must have everything after it.
 //!
-//! Always true: it never goes back. The table is empty until the group has deleted something.
+//! Invariant: the start never decreases. The table is empty until the group has deleted something.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,17 +11,18 @@ use crate::state::{Change, Effect, StateError, Table, TableId, decode, encode};
 
 const TABLE: TableId = TableId::LogStart;
 
-/// The table. A change and a snapshot are both the position.
+/// The table of the log start. Both a change and a snapshot are just the position.
 #[derive(Debug)]
 pub struct LogStart {
     recorded: AtomicU64,
-    /// Also counts a leader's decision that the log has not recorded: it has no room for the entry, or this replica lags.
+    /// Like `recorded`, but includes a leader's decision that is not applied here: the entry did not fit, or this
+    /// replica lags.
     known: AtomicU64,
-    /// Where the group serves from until its migration has the report of every member; 0 otherwise. Nothing is deleted because of it.
+    /// The provisional start until a migration has every member's report; otherwise 0. It deletes nothing.
     pub(in crate::raft) presumed: Arc<AtomicU64>,
-    /// Notified when one of them has changed, or a snapshot has replaced the log.
+    /// Notified when a start changes, or a snapshot replaces the log.
     pub(in crate::raft) changed: watch::Sender<()>,
-    /// Whether this replica has no space for the segments that it lacks, and restarts of the others need not wait for that.
+    /// Whether this replica has no space for its missing segments, so restarts of the others need not wait for it.
     pub(in crate::raft) stays_incomplete: AtomicBool,
 }
 
@@ -61,7 +62,7 @@ impl LogStart {
         self.get().max(self.presumed.load(Ordering::Acquire))
     }
 
-    /// Notes what a leader has decided.
+    /// Adopts a leader's decision.
     pub(in crate::raft) fn advance(&self, position: u64) {
         if self.known.fetch_max(position, Ordering::AcqRel) < position {
             self.notify();
@@ -91,7 +92,7 @@ impl Table for LogStart {
         Ok(Vec::new())
     }
 
-    /// Without bytes while it is empty, so that digests equal those of releases that lack the table.
+    /// No bytes while empty, so that digests match those of releases without this table.
     fn snapshot(&self) -> Vec<u8> {
         Some(self.recorded())
             .filter(|position| *position > 0)

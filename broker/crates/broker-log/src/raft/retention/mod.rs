@@ -1,8 +1,8 @@
 //! What a group deletes, and when (docs/design/retention.md#deletion-in-a-raft-group).
 //!
-//! Always true: the elected leader moves the start of the group's log, as far as a majority of all voters reports. After that position
-//! a replica deletes only what a majority has stored without it. A replica whose own log begins later is incomplete: it serves nothing
-//! until it has fetched the rest back.
+//! Invariant: only the elected leader advances the group's log start, as far as a majority of all voters allows. After
+//! that position a replica deletes only what a majority has stored without it. A replica whose own log starts later is
+//! incomplete: it serves nothing until it has backfilled the rest.
 
 mod backfill;
 mod check;

@@ -1,4 +1,5 @@
-//! A position of the log that retention remembers across restarts. A missing or damaged file only makes it delete less, or wait.
+//! A log position that retention persists across restarts. A missing or corrupt file only makes it delete less, or
+//! wait.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,7 +24,7 @@ impl PositionFile {
         Self { disk: Arc::clone(replica.directory.disk()), directory, name }
     }
 
-    /// Returns 0 if the file is missing or damaged.
+    /// Returns 0 if the file is missing or corrupt.
     pub(super) fn read(&self) -> u64 {
         let bytes =
             read_file(&*self.disk, &self.directory.join(self.name)).ok().flatten().unwrap_or_default();

@@ -14,13 +14,13 @@ use crate::raft::retention::group_space::EvictionPermit;
 
 /// How long a member may take for its report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the leader looks at its followers' room.
+/// How often the leader checks its followers' free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many of its expired segments a replica reports. A leader deletes no more than its own report has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::raft) enum ExpiryScope {
-    /// Those that one periodic check deletes.
+    /// The segments that one periodic check deletes.
     OneBatch,
     All,
 }
@@ -37,7 +37,8 @@ async fn report_with(replica: &RaftReplica, scope: ExpiryScope) -> Result<Retent
     let measure = move || {
         let pressure = store.disk_pressure()?;
         let limit = if scope == ExpiryScope::All { u64::MAX } else { pressure.pass_end };
-        // A replica that is behind may have missed a longer `fileReservedTime`. Full disks can keep all replicas from catching up.
+        // A lagging replica may have missed a longer `fileReservedTime`. Report anyway when low on space: full disks
+        // can keep all replicas from catching up.
         let expired_before =
             if is_current || pressure.usage.is_low_on_space() { store.expired_before(limit) } else { 0 };
         let uploaded_before = store.uploaded_before();
@@ -84,7 +85,7 @@ fn needed_by_followers(replica: &RaftReplica, log_end: u64) -> u64 {
     if is_blocking && replica.has_space() { replica.segments.start() + segment_bytes } else { 0 }
 }
 
-/// Asks all members for their reports. `expired` applies to that of this replica.
+/// Collects all members' reports. `scope` applies to this replica's own.
 pub(in crate::raft) async fn collect_reports(
     replica: &RaftReplica,
     scope: ExpiryScope,
@@ -97,7 +98,7 @@ pub(in crate::raft) async fn collect_reports(
         Some(RetentionReport { node, ..report })
     };
     let responses = join_all(members.iter().filter(|node| **node != replica.node_id).map(fetch)).await;
-    // Last, so that it has the settings of now although this process was paused meanwhile.
+    // Build our own report last, so that its settings are current even if this process was paused meanwhile.
     let own = report_with(replica, scope).await?;
     let own_if_member = members.contains(&replica.node_id).then(|| own.clone());
     let voters = replica.log.committed_voters();

@@ -1,10 +1,9 @@
-//! What the tasks of retention keep, and what the other folders may learn of it.
+//! The state shared by the retention tasks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::group_space::{GroupSpace, SpaceLimit};
 
-/// The state of `retention`.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct RetentionState {
     /// Locked while segments are deleted.

@@ -1,4 +1,4 @@
-//! A classic store as the beginning of a group's log.
+//! Converts a classic store into the start of a Raft group's log.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(in crate::raft) fn convert_classic_store(
     if end > 0 {
         StateFiles::open(Arc::clone(disk), config, Arc::clone(tables), Arc::clone(&classic))?;
         owner.store_opened(&classic, StoreKind::Classic)?;
-        // The group knows nothing of a gap that a queue has yet to leave.
+        // The group cannot see offset gaps that a queue has yet to skip, so resolve them now.
         let recovery = match (RecoveryKind::from(directory.facts().origin), classic.resolve_gaps()?) {
             (RecoveryKind::Restart | RecoveryKind::Import, true) => RecoveryKind::Copy,
             (recovery, _) => recovery,
@@ -54,7 +54,7 @@ pub(in crate::raft) fn convert_classic_store(
     Ok(end)
 }
 
-/// The replicas of a new group must begin equal, so none fills its tables from its own files.
+/// The replicas of a new group must start identical, so none loads its tables from its own files.
 pub(in crate::raft) fn warn_of_copied_tables(config: &Config, disk: &dyn Disk) {
     for file in ["topics.json", "subscriptionGroup.json"] {
         let path = config.root_dir().join("config").join(file);

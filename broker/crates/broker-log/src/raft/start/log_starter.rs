@@ -1,4 +1,4 @@
-//! Starts a replica's log. If the disk returns other bytes than were written, the log is first repaired from its peers.
+//! Starts a replica's log, after repairing any corruption from its peers.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,10 +28,10 @@ use crate::raft::version::version_table::version_max;
 use crate::state::VERSION_BYTES;
 use crate::{OperationError, ReplicaError};
 
-/// How often an opening is repeated after a repair that has fetched nothing, as for a classic store's record that no member has.
+/// How often opening is retried after a repair that fetched nothing, as for a classic record that no member has.
 const REOPEN_ATTEMPTS_MAX: u32 = 64;
 
-/// Opens the segments of a replica. Where a file of a group's log is missing or short, the repair finds damage.
+/// Opens a replica's segments. Missing or short files are padded, so that the repair finds them corrupt.
 pub(in crate::raft) fn open_segments(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -46,7 +46,7 @@ pub(in crate::raft) fn open_segments(
     Ok(Arc::new(Segments::open(Arc::clone(disk), log, bytes)?))
 }
 
-/// Whether these bytes are a sound message of a classic store at this position, or the spacer of an imported one.
+/// Whether these bytes are an intact classic message at this position, or the spacer of an imported store.
 pub(in crate::raft) fn is_record(bytes: &[u8], position: u64) -> bool {
     let is_intact = |record: StoredRecord<'_>| {
         record.bytes.len() == bytes.len()
@@ -57,8 +57,8 @@ pub(in crate::raft) fn is_record(bytes: &[u8], position: u64) -> bool {
     bytes == SPACER || StoredRecord::parse(bytes).is_some_and(is_intact)
 }
 
-/// Whether a page that begins in these properties, which end at `end`, has only the FF that stands for unreadable bytes. No checksum
-/// covers them.
+/// Whether a page that starts in these properties, which end at `end`, is all 0xFF, the filler for unreadable bytes. No
+/// checksum covers the properties.
 fn has_lost_page(properties: &[u8], end: u64) -> bool {
     const PAGE_BYTES: usize = 4096;
     let start = end - properties.len() as u64;
@@ -67,8 +67,8 @@ fn has_lost_page(properties: &[u8], end: u64) -> bool {
     pages.any(|page| page.iter().all(|byte| *byte == 0xff))
 }
 
-/// The secret of a replica with this configuration. It proves the password before its users are on, so that a rolling restart can
-/// turn them on.
+/// The secret for peer authentication. A replica proves the password even before authentication is on, so that a
+/// rolling restart can enable it.
 fn group_secret(config: &Config, on_auth_failure: Option<OnAuthFailure>) -> GroupSecret {
     GroupSecret {
         passwords: config.auth.peer_passwords(),
@@ -77,7 +77,6 @@ fn group_secret(config: &Config, on_auth_failure: Option<OnAuthFailure>) -> Grou
     }
 }
 
-/// What a log is started with.
 pub(in crate::raft) struct LogStarter<'a> {
     pub(in crate::raft) config: &'a Config,
     pub(in crate::raft) disk: Arc<dyn Disk>,
@@ -130,8 +129,8 @@ impl<'a> LogStarter<'a> {
         })
     }
 
-    /// Repairs a damaged log before anything is built on it: a store that opens on a log with a hole would take the hole for the
-    /// end, and truncate its queues. Returns `None` if it was not damaged.
+    /// Repairs a corrupt log before the store opens: the store would take a hole for the end, and truncate its queues.
+    /// Returns `None` if the log is intact.
     pub(in crate::raft) async fn repair_if_corrupt(&self) -> Result<Option<RepairStats>, OperationError> {
         let config = self.repair_config();
         let find_corruption = || raft_log::find_corruption(&config, &self.disk, &self.segments);
@@ -140,7 +139,8 @@ impl<'a> LogStarter<'a> {
             found = find_corruption()?;
         }
         let Some((position, durable)) = found else { return Ok(None) };
-        // A full disk may have kept the snapshot from being saved at which the log could begin now. The repair fills these segments.
+        // A full disk may have prevented the snapshot that would let the log start here. Prepend blank segments for the
+        // repair to fill.
         while (position + 1..self.segments.end()).contains(&self.segments.start()) {
             let blank = self.segments.stage(self.segments.start() - self.segments.segment_bytes());
             blank
@@ -169,8 +169,8 @@ impl<'a> LogStarter<'a> {
         RaftLogConfig { applied_end: applied_end.unwrap_or(0), ..self.log_config() }
     }
 
-    /// Lets the log begin at its first segment, if the one with `position` was removed before it: by hand, or by the first release
-    /// behind the log's back. The replica is then incomplete, and fetches from its group what that still has.
+    /// Moves the log's start to its first segment, if the one with `position` was removed without the log's knowledge:
+    /// by hand, or by the first release. The replica is then incomplete, and backfills from its group.
     pub(in crate::raft) fn complete_deletion(&self, config: &RaftLogConfig, position: u64) -> bool {
         let start = self.segments.start();
         if position >= start {
@@ -181,8 +181,7 @@ impl<'a> LogStarter<'a> {
         expired.inspect_err(|error| tracing::error!(%error, "failed to move the start of the log")).is_ok()
     }
 
-    /// Opens something on the log's bytes. This also reads old messages. Where the disk cannot read them, or returns others than were
-    /// written, they are repaired and the opening is repeated.
+    /// Runs `open`, which may read old messages. If it fails on unreadable or corrupt bytes, repairs them and retries.
     pub(in crate::raft) async fn open_with_repair<T>(
         &self,
         open: impl Fn() -> Result<T, OperationError>,

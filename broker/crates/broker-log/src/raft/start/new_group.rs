@@ -1,5 +1,5 @@
-//! `mqbroker --beginNewGroup`, for operators who lost the majority of a Raft group for good, or restore a copy of a store: this
-//! replica's store becomes the beginning of a new group.
+//! `mqbroker --beginNewGroup`: starts a new Raft group from this replica's store, after the permanent loss of a
+//! majority, or to restore a copy of a store.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::{OperationError, ReplicaError};
 /// The replica that begins a new group.
 #[derive(Clone, Copy)]
 pub struct NewGroupParams<'a> {
-    /// Its configuration.
+    /// The replica's configuration.
     pub config: &'a Config,
     /// Time and random numbers.
     pub runtime: &'a Runtime,
@@ -33,7 +33,7 @@ pub struct NewGroupParams<'a> {
     pub legacy_format: &'a (dyn LegacyState + Sync),
     /// The latest generation that the name servers know.
     pub known_generation: u64,
-    /// Whether damaged entries may be given up.
+    /// Whether corrupt entries may be discarded.
     pub allows_salvage: bool,
 }
 
@@ -46,33 +46,34 @@ pub struct TakeOverRefusal {
     pub diagnosis: Option<Box<Diagnosis>>,
 }
 
-/// What the answers of the other members decide.
+/// How the other members' responses restrict a take-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TakeOverMode {
-    /// Whether the store may take over.
+    /// Takes over only if the responses allow it.
     Normal,
-    /// The same, but it is refused only if it is superseded.
+    /// Takes over unless the store is superseded.
     Forced,
-    /// Whether it is superseded, and may become a separate group. It never takes over.
+    /// Turns a superseded store into a separate group. Never takes over.
     Rescue,
 }
 
 /// The group that a store has begun.
 #[derive(Debug, Clone, Copy)]
 pub struct NewGroupInfo {
-    /// The number of its entries.
+    /// The number of entries in the log.
     pub entries: u64,
-    /// Its identity.
+    /// The group's identity.
     pub identity: GroupIdentity,
     /// Whether the store was superseded, and is a separate group now.
     pub is_rescue: bool,
-    /// Whether it has yet to check most of its log.
+    /// Whether most of the log is still unchecked for corruption.
     pub is_unchecked: bool,
     /// The store time of its last message, unless that came before the group.
     pub last_message_ms: Option<i64>,
 }
 
-/// A take-over that the other members allow. It has steps, so that a command can take each for all its stores before the next.
+/// A take-over that the other members allow. It runs in steps, so that a command can finish each step for all its
+/// stores before the next.
 #[derive(Debug)]
 pub struct TakeOver<Store> {
     store: Store,
@@ -116,7 +117,8 @@ pub async fn plan_take_over(
         directory = owned.reload();
     }
 
-    // Opening a log completes what a crash has interrupted. The store stays as it is until the members have answered.
+    // Opening a log finishes crash recovery, which writes. Use an overlay, so that the store is unchanged until the
+    // members respond.
     let facts = directory.facts();
     let starter = LogStarter {
         facts: configured_facts(config, &config.identity()),
@@ -180,10 +182,10 @@ impl TakeOverPlan {
 }
 
 impl TakeOver<StoreDir> {
-    /// Checks the log; the store stays a member of its group. If the end of a replica's log is sound, the new group checks the rest
-    /// while it serves. With `lost`, a damaged log is salvaged, and `lost` gets a line for each part that is given up, and for each
-    /// message in it. `is_copy_checked` is the result of a [`CopyCheck`](raft_log::CopyCheck) that has just ended; it spares a sound
-    /// log a second read.
+    /// Checks the log; the store stays a member of its old group. If the log's tail is intact, the new group checks the
+    /// rest while it serves. With `lost`, a corrupt log is salvaged, and `lost` gets a line for each discarded range
+    /// and message. `is_copy_checked`, the result of a just finished [`CopyCheck`](raft_log::CopyCheck), avoids reading
+    /// an intact log again.
     pub fn check_log(
         self,
         lost: Option<fn(&str)>,
@@ -208,7 +210,7 @@ impl TakeOver<StoreDir> {
 }
 
 impl TakeOver<OwnedStore> {
-    /// Makes the store the beginning of a new group.
+    /// Starts the new group from this store.
     pub fn start_group(self) -> Result<NewGroupInfo, OperationError> {
         let Self { store, plan } = self;
         let broker = plan.config.identity().broker;

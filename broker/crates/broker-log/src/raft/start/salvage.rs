@@ -1,7 +1,7 @@
-//! `mqbroker --beginNewGroup --salvage`: gives up the damaged entries of a log that has the last copy, and lists them.
+//! `mqbroker --beginNewGroup --salvage`: discards and lists the corrupt entries in the last copy of a log.
 //!
-//! Always true: the saved tables are removed before the log changes. The next start derives tables and queues from the salvaged log,
-//! as every replica does that copies it.
+//! Invariant: the saved tables are removed before the log changes. The next start derives tables and queues from the
+//! salvaged log, as every replica that copies it does.
 
 use std::ops::Range;
 use std::path::Path;
@@ -21,8 +21,8 @@ pub fn check_copy(disk: &dyn Disk, directory: &Path, segments: Segments) -> Opti
     CopyCheck::new(disk, directory, segments, is_record)
 }
 
-/// Checks the whole log. Damage is an error, unless there is a `report` for what is given up. With a `survivor` that may have
-/// a sound copy, nothing is given up. `is_copy_checked` is the result of a [`CopyCheck`] that has just ended.
+/// Checks the whole log. Corruption is an error, unless there is a `report` for what is discarded. Nothing is discarded
+/// if a `survivor` may have an intact copy. `is_copy_checked` is the result of a just finished [`CopyCheck`].
 pub(in crate::raft) fn salvage(
     parts: &LogStarter<'_>,
     survivor: Option<u64>,
@@ -71,7 +71,7 @@ pub(in crate::raft) fn salvage(
     Ok(salvage.apply().map(Ok)?)
 }
 
-/// Reports the messages whose heads can still be read, and returns their number. The damage may be in what is reported.
+/// Reports the messages whose headers still parse, and returns their number. The reported fields may be corrupt.
 fn list_messages(
     segments: &Segments,
     positions: &Range<u64>,

@@ -1,6 +1,6 @@
-//! The start of a replica, step by step.
+//! The startup sequence of a replica.
 //!
-//! Always true: every step runs under the lock of the store, and none builds on a log that is not repaired and recovered.
+//! Invariant: every step runs under the store's lock, and none builds on the log before it is repaired and recovered.
 
 use std::sync::Arc;
 
@@ -33,7 +33,6 @@ use crate::raft::version::version_table::VersionTable;
 use crate::state::Tables;
 use crate::{BrokerLog, LogOwner, OperationError, ReplicaError, StoreKind};
 
-/// What a replica is made of.
 pub(crate) struct ReplicaParts {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) identity: Identity,

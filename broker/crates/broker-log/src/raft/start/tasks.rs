@@ -15,7 +15,6 @@ use crate::raft::status::diagnosis;
 use crate::raft::version::{migrations, upgrade};
 use crate::raft::{comparison, retention};
 
-/// Starts the tasks.
 pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
     let watched = Arc::clone(replica);
     tasks.spawn("raft role", |shutdown| role_watcher::run_role_watcher(watched, shutdown));

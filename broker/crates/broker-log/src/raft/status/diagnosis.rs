@@ -1,4 +1,5 @@
-//! A replica that waits asks its peers for their facts, and publishes what it sees (docs/design/replication.md#a-group-that-waits).
+//! A replica that cannot serve or follow polls its peers, and publishes the result for diagnosis
+//! (docs/design/replication.md#a-group-that-waits).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use raft_rules::{
 use crate::BrokerLog;
 use crate::raft::RaftReplica;
 
-/// How often a replica looks whether it waits, and then asks its peers.
+/// How often a replica checks whether it is waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that finds a leader within this time was only starting, or in an election.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
@@ -38,7 +39,7 @@ pub(in crate::raft) fn configured_facts(config: &Config, identity: &Identity) ->
 }
 
 impl RaftReplica {
-    /// This replica as it is now, and its peers as they last answered while it waited.
+    /// This replica's current facts, and its peers' last responses while it was waiting.
     pub fn view(&self) -> GroupView {
         let unhealthy = match self.missing_bytes() {
             0 => self.integrity().state.differs().then_some(UnfitReason::Diverged),
@@ -70,8 +71,8 @@ impl RaftReplica {
         (diagnosis.cause != DiagnosisCause::Electing).then(|| diagnosis.to_string())
     }
 
-    /// Whether the founding of the group has advanced since this view was taken. Its empty replicas may have the log by now, and
-    /// must not be taken for replicas without their volumes.
+    /// Whether the bootstrap has advanced since this view was taken. Its empty replicas may have the log by now, and
+    /// must not be mistaken for replicas that lost their volumes.
     fn is_outdated(&self, view: &GroupView) -> bool {
         let has_first_entry = view.own.last.is_none() && self.log.last_entry().is_some();
         let has_first_commit = view.own.is_bootstrapping && self.log.status().borrow().committed.is_some();
@@ -81,7 +82,7 @@ impl RaftReplica {
         has_first_entry || has_first_commit || knows_of_bootstrap
     }
 
-    /// What a name server holds against this replica. That does not matter while it follows a leader.
+    /// A name server's objection to this replica. Irrelevant while it follows a leader.
     fn own_objection(&self) -> Option<(String, ClaimObjection)> {
         self.objection().filter(|_| self.activity() != ReplicaActivity::Follows)
     }
@@ -106,7 +107,7 @@ impl RaftReplica {
         let term = self.log.status().borrow().term;
         let participates = match self.activity() {
             ReplicaActivity::Serves => self.objection().is_none(),
-            // Its leader may be unable to send it the entries before its own.
+            // The leader may be unable to send the entries before its own term.
             ReplicaActivity::Follows => self.log.last_entry().is_some_and(|last| last.term >= term),
             ReplicaActivity::Waits | ReplicaActivity::AwaitsRepair | ReplicaActivity::Elected => false,
         };

@@ -1,4 +1,4 @@
-//! What a replica remembers of its group for tools and metrics: the last change of leaders, and the speed of each member.
+//! The last failover and each member's replication rate, for tools and metrics.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,11 +17,10 @@ pub struct Failover {
     pub took: Duration,
     /// The number of failovers since this broker started.
     pub count: u64,
-    /// The number of those in which the former leader did not hand over.
+    /// The number of failovers without a leadership transfer.
     pub unplanned: u64,
 }
 
-/// The history of the group that its status needs.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct GroupHistory {
     /// The last term with a leader.
@@ -50,7 +49,7 @@ impl GroupHistory {
         self.last_leader_term.is_some()
     }
 
-    /// Notes the current leadership. `last_transfer_term` is the last term whose leader began to hand over.
+    /// Records the current leadership. `last_transfer` is the last term whose leader started a transfer.
     pub(in crate::raft) fn record_leadership(
         &mut self,
         leadership: &Leadership,

@@ -10,7 +10,6 @@ use raft_rules::GroupView;
 use super::group_history::GroupHistory;
 use crate::Leadership;
 
-/// The state of `status`.
 pub(in crate::raft) struct GroupMonitor {
     pub(super) history: Mutex<GroupHistory>,
     /// Written by `diagnosis`.
@@ -22,7 +21,6 @@ impl GroupMonitor {
         Self { history: Mutex::default(), wait_diagnostics: waiting }
     }
 
-    /// Records the current leadership.
     pub(in crate::raft) fn record_leadership(
         &self,
         leadership: &Leadership,

@@ -36,7 +36,7 @@ impl RaftReplica {
         let info = HARuntimeInfo { master_commit_log_max_offset: signed(end), ..HARuntimeInfo::default() };
         if status.role != Role::Leader {
             let leader = status.leader.filter(|leader| *leader != self.node_id);
-            // A follower is in constant contact with its leader: after a moment of silence it would start an election.
+            // A follower is in constant contact with its leader, or it would have started an election.
             let last_contact_ms = if leader.is_some() { self.runtime.unix_ms() } else { 0 };
             return HARuntimeInfo {
                 master: false,
@@ -67,7 +67,7 @@ impl RaftReplica {
                 transferred_byte_in_second: rate(peer.node),
             }
         };
-        // Only replicas that answer are listed, like the connected slaves of a master.
+        // Only responsive replicas are listed, like the connected slaves of a master.
         let alive =
             status.peers.iter().filter(|peer| peer.node != self.node_id && peer.is_alive == Some(true));
         let followers: Vec<_> = alive.map(follower).collect();

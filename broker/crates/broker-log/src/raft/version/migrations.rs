@@ -1,8 +1,8 @@
-//! A replica's store whose Raft log has the first format. `mqbroker --beginNewGroup` replays it from the beginning into today's
-//! tables and queues, and makes it the beginning of a new group.
+//! Converts a replica's store whose Raft log has the first (legacy) format. `mqbroker --beginNewGroup` replays it into
+//! current tables and queues, and starts a new group from it.
 //!
-//! Always true: a start refuses such a store and changes nothing. Until `raft/manifest` is replaced at the very end, the command
-//! can be repeated.
+//! Invariant: a normal start refuses such a store and changes nothing. The command can be repeated until
+//! `raft/manifest` is replaced at the very end.
 
 mod group_version;
 
@@ -84,7 +84,7 @@ impl TranslateLegacy for LegacyStateTranslator<'_> {
             }
             at = start + command.len();
         }
-        // An entry without a name distinguishes a group without queues from a snapshot that does not list them.
+        // A sentinel with an empty name distinguishes a group without queues from a snapshot that does not list them.
         if ends.remove("").is_none() {
             return Err("the log's snapshot does not say where the queues end".into());
         }
@@ -92,7 +92,7 @@ impl TranslateLegacy for LegacyStateTranslator<'_> {
     }
 }
 
-/// Converts the files of a log in the first format to today's, if this is one. Its entries then are the beginning of a log.
+/// Converts the log's files if they have the first format. Its entries then start a log in the current format.
 pub(in crate::raft) fn convert_legacy_log(
     directory: &OwnedStore,
     parts: &LogStarter<'_>,

@@ -1,4 +1,4 @@
-//! The version of the group, and the steps up from earlier ones.
+//! The group version, and migrations from earlier versions.
 
 pub(super) mod migrations;
 pub(super) mod upgrade;

@@ -1,8 +1,8 @@
 //! Sets the version of the group (docs/design/replication.md#the-group-version).
 //!
-//! Always true: a leader serves only at version 8 or later, and never sets a version that a member has said it cannot read. A new
-//! group takes the latest such version by itself, and an older group takes 8. From then on only an operator raises the version, after
-//! every member has answered.
+//! Invariant: a leader serves only at version 8 or later, and never sets a version that a member has reported it cannot
+//! read. A new group automatically takes the latest readable version, and an older group takes 8. After that only an
+//! operator raises the version, once every member has responded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// Asks all members, and these future members.
+    /// Queries all members, and the future members in `nodes`.
     async fn fetch_versions(&self, mut nodes: BTreeMap<u64, String>) -> MemberVersions {
         nodes.extend(self.log.status().borrow().peers.iter().map(|peer| (peer.node, peer.address.clone())));
         nodes.remove(&self.node_id);
@@ -149,7 +149,7 @@ impl RaftReplica {
     }
 }
 
-/// Has each leader of a group without a version at which it serves set one. Runs until it is dropped.
+/// Makes the leader set a supported version if the group has none. Runs until dropped.
 pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
     let mut status = replica.log.status();
     let mut logged = String::new();
@@ -161,7 +161,7 @@ pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
         if status.wait_for(|status| status.ready || replica.has_supported_version()).await.is_err() {
             return;
         }
-        // Tables that are about to be replaced may lack the version.
+        // Tables that are about to be replaced may be missing the version.
         if !replica.has_supported_version()
             && replica.applier.integrity.is_intact()
             && let Err(error) = replica.set_supported_version().await
@@ -174,7 +174,7 @@ pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
     }
 }
 
-/// The latest version that all of those that have answered read. They must be a majority of the voters.
+/// The latest version that all responding members read. They must include a majority of the voters.
 fn lowest_version(responses: &MemberVersions, voters: &[u64]) -> Result<GroupVersion, ReplicaError> {
     let mut lowest = GroupVersion::LATEST;
     let mut responding = 0;

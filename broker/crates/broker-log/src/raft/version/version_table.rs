@@ -1,7 +1,7 @@
-//! The version that a group began with, or was raised to.
+//! The table of the group version.
 //!
-//! Always true: changes never lower the version. Releases up to 0.9.0 keep the version that a group began with in `ReplicaAddresses`,
-//! and leave this table empty until an upgrade is finalized.
+//! Invariant: changes never lower the version. Releases up to 0.9.0 keep a group's initial version in
+//! `ReplicaAddresses`, and leave this table empty until an upgrade is finalized.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,7 +14,7 @@ const TABLE: TableId = TableId::GroupVersion;
 
 const _: () = assert!(RaftKeys::GROUP_VERSION_MIN == GroupVersion::V8.0);
 
-/// The table. A change and a snapshot are both the version.
+/// The table of the group version. Both a change and a snapshot are just the version.
 #[derive(Debug)]
 pub struct VersionTable(AtomicU32);
 

@@ -1,6 +1,6 @@
-//! A replica whose state is wrong applies nothing until it has another replica's. Its log continues to grow meanwhile.
+//! Suspends applying on a diverged replica until it has another replica's state. Its log keeps growing meanwhile.
 //!
-//! Always true: nothing is saved while the state may be wrong, so that a start begins with the state from before.
+//! Invariant: nothing is saved while the state may be wrong, so a restart resumes from the earlier state.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -22,7 +22,7 @@ struct Panicked(String);
 #[derive(Debug, Default)]
 pub(super) struct Suspension {
     is_suspended: bool,
-    /// The last entry that the log has handed over, applied or not.
+    /// The last entry that the log has delivered, applied or not.
     committed: Option<u64>,
 }
 
@@ -32,12 +32,12 @@ impl Applier {
         let mut suspension = self.suspension.lock();
         self.integrity.mark_diverged();
         suspension.is_suspended = true;
-        // An idle group may hand over no entry after a start.
+        // In an idle group the log may deliver no entry after startup.
         suspension.committed = suspension.committed.max(self.applied_index());
     }
 
-    /// Puts segments in front of the log, newest first, and stops applying entries: the queues lack their messages. Returns the state
-    /// from which `rebuild` adds them, and its index, unless that state may be wrong.
+    /// Prepends segments to the log, newest first, and suspends applying, because the queues are missing their
+    /// messages. Returns an index and the local state for `rebuild`, unless that state may be wrong.
     pub(in crate::raft) fn prepend(
         &self,
         fetched: &[StagedSegment],
@@ -58,7 +58,7 @@ impl Applier {
         Ok(local_state)
     }
 
-    /// Applies a committed entry, or leaves it to the rebuild. Returns whether all of it is in force.
+    /// Applies a committed entry, or leaves it to the rebuild. Returns whether it was applied in full.
     pub(super) fn apply_unless_suspended(&self, entry: &AppliedEntry) -> Result<bool, SinkError> {
         let mut suspension = self.suspension.lock();
         suspension.committed = Some(entry.id.index);
@@ -81,14 +81,15 @@ impl Applier {
         }
     }
 
-    /// Changes the state. The caller holds `applied`, so that no save comes between a panic and the divergence.
+    /// Runs `change`, and marks the replica diverged if it panics. The caller holds `applied`, so that no save comes in
+    /// between.
     pub(super) fn diverge_on_panic<T>(
         &self,
         change: impl FnOnce() -> Result<T, SinkError>,
     ) -> Result<T, SinkError> {
         catch_unwind(AssertUnwindSafe(change)).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            // A simulated process that exits unwinds too, without a text.
+            // A simulated process exit also unwinds, but without a message.
             let Some(text) = text.or_else(|| panic.downcast_ref::<String>().cloned()) else {
                 resume_unwind(panic)
             };
@@ -104,7 +105,7 @@ impl Applier {
         Some((point.index?, FrozenSnapshot::new(&self.tables, &self.store)))
     }
 
-    /// Takes a leader's snapshot. If that fails, another replica's state is fetched.
+    /// Installs a leader's snapshot. On failure, suspends until another replica's state is fetched.
     pub(super) fn restore_or_suspend(&self, restore: &SnapshotRestore<'_>) {
         let _replacing = self.replacing.lock();
         self.suspension.lock().committed = Some(restore.last.index);
@@ -120,8 +121,8 @@ impl Applier {
         }
     }
 
-    /// Replaces the state by that of another replica after the entry `index`, and applies the entries behind it. Returns false,
-    /// without a change, if this log does not have that entry as a committed one.
+    /// Installs another replica's state as of entry `index`, and applies the later entries. Returns false, without a
+    /// change, if that entry is not committed in this log.
     pub(in crate::raft) fn rebuild(
         &self,
         log: &RaftLog,

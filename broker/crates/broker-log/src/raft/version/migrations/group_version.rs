@@ -1,10 +1,11 @@
-//! Raises a group below version 8, which does not serve before that (docs/design/replication.md#the-group-version).
+//! Raises a group to version 8, below which it does not serve (docs/design/replication.md#the-group-version).
 //!
-//! Below version 5 a group has not recorded where its log starts, and its replicas may have deleted different segments. The log starts
-//! at the first segment that a member still has. That start is only presumed until every member has reported.
+//! Below version 5 a group has not recorded its log start, and its replicas may have deleted different segments. The
+//! log starts at the first segment that any member still has. That start is only presumed until every member has
+//! reported.
 //!
-//! Always true: one entry has the version and the presumed start, so a kill leaves both or neither. No segment is deleted because of a
-//! presumed start.
+//! Invariant: one entry has both the version and the presumed start, so a crash leaves both or neither. No segment is
+//! deleted because of a presumed start.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +19,7 @@ use crate::raft::version::version_table::VersionTable;
 use crate::state::Change;
 use crate::{BrokerLog, GroupVersion, OperationError, ReplicaError, commit_changes};
 
-/// From this version on, the log has its start.
+/// From this version on, the log start is recorded in the log.
 const LOG_START_VERSION: GroupVersion = GroupVersion(5);
 /// How often a leader asks the members where their logs start, until all have reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +49,7 @@ pub(in crate::raft) async fn settle_log_start(replica: Arc<RaftReplica>) {
             continue;
         }
         let Ok(mut reports) = collect_reports(&replica, ExpiryScope::OneBatch).await else { continue };
-        // A member of an earlier release stops at the version, and the group would wait for its segments.
+        // A member of an earlier release stops at the version entry, and the group would wait for its segments.
         reports.retain_applied_to(applied);
         let Some(presumed) = presumed_start(&replica) else { continue };
         let start = reports.first_written().min(presumed);
