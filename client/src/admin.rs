@@ -1,4 +1,5 @@
-//! Administration, as far as tests, benches and tools need it: topics, groups, offsets, messages by id and key.
+//! The admin operations that tests, benchmarks and tools need: topics, groups, offsets, and message lookup by id or
+//! key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::route::MASTER_ID;
 /// The timeout of requests for which a broker may have to search.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Administration through a client.
+/// Admin operations on a cluster.
 ///
 /// ```no_run
 /// # use trireme_client::{Admin, Client, TopicConfig};
@@ -61,7 +62,7 @@ impl QueryResult {
 }
 
 impl Admin {
-    /// Administration through this client.
+    /// Creates an admin handle on this client.
     pub fn new(client: &Client) -> Self {
         Self { client: client.clone() }
     }
@@ -81,7 +82,7 @@ impl Admin {
         Ok(self.client.inner().routes.refresh(topic).await?.data.clone())
     }
 
-    /// Creates or changes a topic at every master of a cluster.
+    /// Creates or updates a topic on every master of a cluster.
     pub async fn create_topic(&self, cluster: &str, config: &TopicConfig) -> Result<(), ClientError> {
         for address in self.master_addresses(cluster).await? {
             self.create_topic_at(&address, config).await?;
@@ -89,7 +90,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Creates or changes a topic at one broker.
+    /// Creates or updates a topic on one broker.
     pub async fn create_topic_at(&self, address: &str, config: &TopicConfig) -> Result<(), ClientError> {
         let attributes: Vec<String> =
             config.attributes.iter().map(|(name, value)| format!("+{name}={value}")).collect();
@@ -116,7 +117,7 @@ impl Admin {
             .await
     }
 
-    /// Creates or changes a consumer group at one broker.
+    /// Creates or updates a consumer group on one broker.
     pub async fn create_group_at(
         &self,
         address: &str,
@@ -143,13 +144,13 @@ impl Admin {
             .await
     }
 
-    /// An offset of a queue.
+    /// Fetches the offset of a queue that `which` selects.
     pub async fn offset(&self, queue: &MessageQueue, which: Which) -> Result<u64, ClientError> {
         self.client.inner().routes.route(&queue.topic).await?;
         queue_offsets::fetch(self.client.inner(), queue, which).await
     }
 
-    /// The consumer offset of a group in a queue, if the broker has one.
+    /// A group's committed offset in a queue, if the broker has one.
     pub async fn consumed(&self, group: &str, queue: &MessageQueue) -> Result<Option<u64>, ClientError> {
         self.client.inner().routes.route(&queue.topic).await?;
         queue_offsets::fetch_committed(self.client.inner(), group, queue).await
@@ -183,7 +184,7 @@ impl Admin {
         self.search_by_key(topic, key, max, begin, end).await.map(QueryResult::warn_if_partial)
     }
 
-    /// As [`Self::query_by_key`], but the result says whether it is partial.
+    /// Like [`Self::query_by_key`], but the result says whether it is partial.
     pub async fn search_by_key(
         &self,
         topic: &str,

@@ -1,13 +1,11 @@
-//! Decides which member of a group reads which queues. Pure: every member computes the same from the same lists.
+//! Assigns queues to the members of a group. Deterministic: every member computes the same result from the same lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::average_share;
 use protocol::body::MessageQueue;
 
-/// The queues of `client_id`.
-///
-/// All members must sort alike, so the lists are sorted here. A client that is not in the list gets nothing.
+/// The queues of `client_id`; none if it is not a member. Sorts the members, so that all of them agree.
 pub fn allocate_averagely(
     client_id: &str,
     client_ids: &[String],
@@ -19,16 +17,16 @@ pub fn allocate_averagely(
     queues.iter().skip(share.start).take(share.len()).cloned().collect()
 }
 
-/// The changes when `wanted` replaces the present queues of one topic.
+/// The difference between the current and the desired queues of one topic.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AssignmentDiff {
-    /// Queues to give up.
+    /// Queues to release.
     pub revoked: Vec<MessageQueue>,
-    /// Queues to take.
+    /// Queues to start consuming.
     pub added: Vec<MessageQueue>,
 }
 
-/// Compares the assigned queues of `topic` with those wanted.
+/// Compares the assigned queues of `topic` with the desired ones.
 pub fn diff_assignment<T>(
     topic: &str,
     assignment: &BTreeMap<MessageQueue, T>,

@@ -10,26 +10,26 @@ use protocol::body::{ConsumeFromWhere, MessageModel};
 use crate::queue_offsets::Which;
 use crate::{local_offsets, subscription};
 
-/// Settings of a [`crate::Client`]. Sources: RocketMQ 5.3.3 `ClientConfig`, unless said otherwise.
+/// Settings of a [`crate::Client`]. Defaults are from RocketMQ 5.3.3 `ClientConfig`, unless noted.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
     /// Addresses (`host:port`) of the name servers.
     pub name_servers: Vec<String>,
-    /// The client's id towards brokers. Empty: `ip@pid#n` with a random number, another one for each client.
+    /// The client id that brokers see. If empty, `ip@pid#n` with a random `n` for each client.
     pub client_id: String,
     /// How often the routes in use are refreshed: `pollNameServerInterval`.
     pub route_poll: Duration,
     /// The interval of heartbeats to brokers: `heartbeatBrokerInterval`.
     pub heartbeat: Duration,
-    /// Time for one answer of a name server, and for administration: `mqClientApiTimeout`.
+    /// The timeout of name server and admin requests: `mqClientApiTimeout`.
     pub call_timeout: Duration,
-    /// Time to connect. Shorter than Java's 3 s, so that a dead host leaves time for another within one send.
+    /// The connect timeout. Shorter than Java's 3 s, so that a send has time for another host after a dead one.
     pub connect_timeout: Duration,
-    /// How many routes are kept at most; the least recently used ones go first.
+    /// The most routes cached; the least recently used are evicted first.
     pub routes_max: usize,
-    /// TLS towards name servers and brokers; `None` is plain. `ClientTls::trusting_everybody()` is Java's `useTLS=true`.
+    /// TLS to name servers and brokers; `None` is plaintext. `ClientTls::trusting_everybody()` is Java's `useTLS=true`.
     pub tls: Option<ClientTls>,
-    /// The user as whom the client signs every request. Java's `AclClientRPCHook`.
+    /// The credentials that sign every request. Java's `AclClientRPCHook`.
     pub credentials: Option<Credentials>,
 }
 
@@ -62,18 +62,18 @@ impl Default for ClientConfig {
 pub struct ProducerConfig {
     /// The producer group.
     pub group: String,
-    /// Time for one send with all its attempts: `sendMsgTimeout`.
+    /// The timeout of one send, including its retries: `sendMsgTimeout`.
     pub send_timeout: Duration,
-    /// Retries that may store the message twice: `retryTimesWhenSendFailed`. Attempts that certainly stored nothing
-    /// (refused connections, a broker without leader) are repeated as long as time is left.
+    /// Retries that may store the message twice: `retryTimesWhenSendFailed`. Attempts that certainly stored nothing (a
+    /// refused connection, no leader) are retried until the timeout.
     pub retries: u32,
     /// Bodies from this size on are compressed: `compressMsgBodyOverHowmuch`.
     pub compress_bytes_min: usize,
-    /// Larger bodies are refused here: `maxMessageSize`.
+    /// The client rejects larger bodies: `maxMessageSize`.
     pub message_bytes_max: usize,
-    /// Queues of a topic that a send creates: `defaultTopicQueueNums`.
+    /// The queue count of an auto-created topic: `defaultTopicQueueNums`.
     pub default_topic_queue_nums: i32,
-    /// How many sends by callback may be in flight: `backPressureForAsyncSendNum`.
+    /// How many asynchronous sends may be in flight: `backPressureForAsyncSendNum`.
     pub sends_max: usize,
 }
 
@@ -101,13 +101,13 @@ pub struct ConsumerConfig {
     pub subscriptions: Vec<(String, String)>,
     /// Whether the members share the messages or each gets all.
     pub model: MessageModel,
-    /// Where a new group begins.
+    /// The initial offset of a new group.
     pub from_where: ConsumeFromWhere,
     /// For `ConsumeFromTimestamp`: milliseconds since 1970.
     pub from_timestamp: i64,
     /// How many messages the listener gets at once: `consumeMessageBatchMaxSize`.
     pub consume_batch_max: usize,
-    /// Calls of the listener at the same time: `consumeThreadMin`.
+    /// The most concurrent listener calls: `consumeThreadMin`.
     pub concurrency: usize,
     /// How long a listener may take before its messages are sent back: `consumeTimeout`, 15 min.
     pub consume_timeout: Duration,
@@ -115,27 +115,28 @@ pub struct ConsumerConfig {
     pub pull_batch: i32,
     /// How long the broker may hold a pull: `brokerSuspendMaxTimeMillis`.
     pub hold_max: Duration,
-    /// Time for one pull, holding included: `consumerTimeoutMillisWhenSuspend`.
+    /// The timeout of one pull, including the hold: `consumerTimeoutMillisWhenSuspend`.
     pub pull_timeout: Duration,
-    /// Pause after a pull failed: `pullTimeDelayMillsWhenException`.
+    /// The maximum backoff after a failed pull: `pullTimeDelayMillsWhenException`.
     pub pull_pause: Duration,
-    /// Messages of one queue in memory: `pullThresholdForQueue`.
+    /// The most messages cached per queue: `pullThresholdForQueue`.
     pub cached_messages_max: usize,
-    /// Bytes of one queue in memory: `pullThresholdSizeForQueue`, 100 MiB.
+    /// The most bytes cached per queue: `pullThresholdSizeForQueue`, 100 MiB.
     pub cached_bytes_max: usize,
-    /// Distance between the first and the last message in memory of one queue: `consumeConcurrentlyMaxSpan`.
+    /// The largest offset span cached per queue: `consumeConcurrentlyMaxSpan`.
     pub cached_span_max: u64,
     /// How often offsets are sent to the broker or written to the file: `persistConsumerOffsetInterval`.
     pub persist: Duration,
-    /// How often the queues of the group are rebalanced without a cause. Source: `RebalanceService`, 20 s.
+    /// The interval of periodic rebalances. Source: `RebalanceService`, 20 s.
     pub rebalance: Duration,
-    /// Failures after which a message goes to the dead letters; −1: the broker's (16), for orderly ones never.
+    /// Retries before a message is dead-lettered; −1 means 16, or unlimited for orderly consumers.
     pub reconsume_times_max: i32,
-    /// Pause before an orderly queue goes on after a failure: `suspendCurrentQueueTimeMillis`.
+    /// The pause before an orderly queue retries a failure: `suspendCurrentQueueTimeMillis`.
     pub suspend: Duration,
-    /// Directory of the offset files of broadcasting consumers. The default is `.rocketmq_offsets` in the working directory, with
-    /// copies in `~/.rocketmq_offsets` for a start elsewhere. The files lie under the client's id; clients without a configured one
-    /// share `ip@DEFAULT`, as in Java. Two processes of a machine that consume with the same group need a directory or an id each.
+    /// The directory of broadcasting consumers' offset files. The default is `.rocketmq_offsets` in the working
+    /// directory, with copies in `~/.rocketmq_offsets` in case the process starts elsewhere. Files are stored under the
+    /// client id; clients without a configured id share `ip@DEFAULT`, as in Java. Two processes of one group on one
+    /// machine each need their own directory or id.
     pub offset_directory: PathBuf,
     /// Whether offsets of a pull consumer are committed by its next poll: `autoCommit`.
     pub auto_commit: bool,
@@ -169,7 +170,7 @@ impl ConsumerConfig {
         }
     }
 
-    /// Where a queue begins in which the group has no offset.
+    /// Where to start a queue in which the group has no offset.
     pub(crate) fn initial_offset(&self) -> Which {
         match self.from_where {
             ConsumeFromWhere::ConsumeFromFirstOffset | ConsumeFromWhere::ConsumeFromMinOffset => Which::First,
@@ -180,16 +181,15 @@ impl ConsumerConfig {
         }
     }
 
-    /// With one more topic; `expression` is `*` or `TagA || TagB`.
+    /// Adds a subscription; `expression` is `*` or `TagA || TagB`.
     #[must_use]
     pub fn subscribe(mut self, topic: impl Into<String>, expression: impl Into<String>) -> Self {
         self.subscriptions.push((topic.into(), expression.into()));
         self
     }
 
-    /// With one more topic, of which the consumer gets the messages whose properties meet an SQL92 condition:
-    /// `price > 10 AND region = 'eu'`. RocketMQ's brokers need `enablePropertyFilter=true`. The consumer does not start if one of them
-    /// refuses the condition.
+    /// Adds a subscription with an SQL92 filter on message properties: `price > 10 AND region = 'eu'`. RocketMQ's
+    /// brokers need `enablePropertyFilter=true`. The consumer does not start if a broker rejects the condition.
     #[must_use]
     pub fn subscribe_sql(self, topic: impl Into<String>, condition: &str) -> Self {
         self.subscribe(topic, subscription::sql(condition))

@@ -14,7 +14,7 @@ use crate::retry::may_be_failover;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A failure that every kind of client can meet.
+    /// A failure common to all kinds of clients.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The client already has a transaction producer of this group.
@@ -25,16 +25,16 @@ pub enum Error {
         /// The producer group.
         group: String,
     },
-    /// Brokers do not delay the message of a transaction.
+    /// A transactional message cannot be delayed.
     #[error("a transactional message cannot be delayed: remove its delay or delivery time")]
     DelayedTransaction,
-    /// A check-back has ended the transaction with the opposite decision, which stays.
+    /// A transaction check has already ended the transaction with the opposite decision.
     #[error("the transaction of message {message_id} has already ended with the opposite decision")]
     AlreadyDecided {
         /// The message's id.
         message_id: String,
     },
-    /// The broker has ignored an answer for a popped message, because that delivery is over.
+    /// The broker ignored a request about a popped message, because that delivery has ended.
     #[error(
         "the receipt of message {message_id} is no longer valid: the message was already acknowledged, its invisible \
          time ran out, or the leader changed. Unless it was acknowledged, it is delivered again"
@@ -43,14 +43,14 @@ pub enum Error {
         /// The message's id.
         message_id: String,
     },
-    /// A popped message cannot be decoded. It is not acknowledged, so it comes again after the invisible time.
+    /// A popped message cannot be decoded. It is not acknowledged, so it is redelivered after the invisible time.
     #[error(
         "message {offset_message_id} of topic {topic} cannot be decoded, and is not acknowledged: {source}"
     )]
     Undecodable {
         /// The topic.
         topic: String,
-        /// The id that names its position, for `mqadmin queryMsgById`.
+        /// The offset message id, for `mqadmin queryMsgById`.
         offset_message_id: String,
         /// What is wrong.
         source: MessageError,
@@ -97,12 +97,12 @@ pub enum ClientError {
     /// No name server is configured.
     #[error("no name server address is configured")]
     NoNameServer,
-    /// No name server answered.
+    /// No name server responded.
     #[error("none of {tried} name servers responded: {last}")]
     NameServers {
         /// How many were tried.
         tried: usize,
-        /// The last one's error.
+        /// The last name server's error.
         last: RemotingError,
     },
     /// The name servers know no broker that has the topic.
@@ -111,7 +111,7 @@ pub enum ClientError {
         /// The topic.
         topic: String,
     },
-    /// The topic has a route, but no queue in it can take the request now.
+    /// The topic has a route, but no usable queue now.
     #[error("topic {topic} has no {what} queue with a reachable master")]
     NoQueue {
         /// The topic.
@@ -127,26 +127,26 @@ pub enum ClientError {
         /// The broker's name.
         broker: String,
     },
-    /// The handle does not come from a broker.
+    /// The recall handle is malformed.
     #[error("invalid recall handle")]
     RecallHandle,
     /// The network failed.
     #[error(transparent)]
     Remoting(#[from] RemotingError),
-    /// The broker answered with a code other than success.
+    /// The server responded with a code other than success.
     #[error("{peer} answered {code}: {remark}", remark = remark.as_deref().unwrap_or("no remark"))]
     Refused {
-        /// The peer that answered.
+        /// The server that responded.
         peer: String,
         /// The response code.
         code: i32,
-        /// Its text.
+        /// The response's remark.
         remark: Option<String>,
     },
-    /// The time of the send was used up.
+    /// A send ran out of time or retries.
     #[error("not sent within {budget:?} in {attempts} attempts; last: {last}")]
     BudgetSpent {
-        /// The time of the send.
+        /// The send's timeout.
         budget: Duration,
         /// How many attempts there were.
         attempts: u32,
@@ -156,7 +156,7 @@ pub enum ClientError {
     /// A name that RocketMQ's rules refuse.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A message that cannot be sent as it is.
+    /// The message body is too large.
     #[error("message of {len} bytes, at most {max} are allowed")]
     MessageSize {
         /// Body length.
@@ -167,7 +167,7 @@ pub enum ClientError {
     /// A batch that RocketMQ's rules refuse.
     #[error("batch refused: {reason}")]
     Batch {
-        /// The rule.
+        /// The rule that the batch violates.
         reason: &'static str,
     },
     /// The limit of sends in flight is reached.
@@ -176,26 +176,26 @@ pub enum ClientError {
         /// The limit.
         limit: usize,
     },
-    /// A queue selector returned a position that does not exist.
+    /// A queue selector returned an index out of range.
     #[error("queue {chosen} was selected, there are {queues}")]
     Selected {
-        /// The position returned.
+        /// The returned index.
         chosen: usize,
-        /// How many there are.
+        /// The number of queues.
         queues: usize,
     },
-    /// The header of a broker's answer cannot be parsed.
+    /// A response's header cannot be parsed.
     #[error("response from {peer} is malformed: {source}")]
     Header {
-        /// The peer that answered.
+        /// The server that responded.
         peer: String,
         /// What is wrong.
         source: HeaderError,
     },
-    /// The body of a broker's answer cannot be parsed.
+    /// A response's body cannot be parsed.
     #[error("body from {peer} is malformed: {source}")]
     Body {
-        /// The peer that answered.
+        /// The server that responded.
         peer: String,
         /// What is wrong.
         source: BodyError,
@@ -269,7 +269,7 @@ impl ClientError {
         matches!(self, Self::Stopped | Self::Remoting(Stopped) | Self::NameServers { last: Stopped, .. })
     }
 
-    /// The broker's response code, if it answered with one.
+    /// The server's response code, if there was a response.
     pub fn response_code(&self) -> Option<ResponseCode> {
         match self {
             Self::Refused { code, .. } => ResponseCode::try_from(*code).ok(),

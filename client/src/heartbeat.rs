@@ -1,7 +1,7 @@
 //! Sends heartbeats to brokers, and unregisters groups that leave.
 //!
-//! A broker refuses a heartbeat as a whole, for instance if one consumer lacks a permission. The client then repeats it in parts,
-//! so that the broker knows the other groups.
+//! A broker refuses a heartbeat as a whole, for instance if one consumer is missing a permission. The client then
+//! resends it in parts, so that the other groups are registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::retry::{Failure, may_be_failover};
 use crate::route::MASTER_ID;
 use crate::routes::Routes;
 
-/// How often brokers without a heartbeat are looked for: a broker that comes back knows its consumers within a second.
+/// How often to look for brokers without a heartbeat, so that a restarted one knows its consumers within a second.
 const REGISTRATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A part of a heartbeat that a broker can accept without the others.
@@ -41,9 +41,10 @@ pub(crate) struct HeartbeatSender {
     pub(crate) routes: Arc<Routes>,
     pub(crate) groups: Arc<GroupRegistry>,
     pub(crate) call_timeout: Duration,
-    /// Brokers that know all present groups, except those that they refuse.
+    /// The brokers at which all current groups are registered, except refused ones.
     pub(crate) registered: Mutex<BTreeSet<String>>,
-    /// Address → the connection on which a broker has learned of producers since it last heard one leave.
+    /// By address, the id of the connection on which producers were registered. Cleared when a producer group
+    /// unregisters.
     pub(crate) producer_connections: Mutex<BTreeMap<String, u64>>,
     /// The addresses that refuse a part, with that part.
     pub(crate) refused_parts: Mutex<BTreeSet<(String, HeartbeatPart)>>,
@@ -79,11 +80,11 @@ impl HeartbeatSender {
         }
         let addresses = self.update_brokers().await;
         let accepted = self.send_to(addresses.clone()).await;
-        // Not earlier, because a group that stops meanwhile finds here where to unregister.
+        // Remove brokers only now: a group that stops meanwhile needs the set to unregister.
         self.registered.lock().retain(|address| accepted.contains(address) || !addresses.contains(address));
     }
 
-    /// Sends a heartbeat to one broker, unless it knows a producer of this client.
+    /// Sends a heartbeat to one broker, unless the producers are already registered on the current connection.
     pub(crate) async fn register_producers(&self, address: &str) {
         let connection = || self.remoting.connected(address).map(|connection| connection.id());
         if connection().is_some_and(|id| self.producer_connections.lock().get(address) == Some(&id)) {
@@ -98,7 +99,7 @@ impl HeartbeatSender {
         }
     }
 
-    /// Sends a heartbeat to the brokers that have not had one, forgot the client with the connection, or refuse a part.
+    /// Sends a heartbeat to the brokers that are new, lost the registration with the connection, or refuse a part.
     async fn send_to_unregistered(&self) {
         if self.groups.is_empty() {
             return;
@@ -108,7 +109,7 @@ impl HeartbeatSender {
             addresses.difference(&self.registered.lock()).cloned().collect();
         unregistered.extend(self.refused_parts.lock().iter().map(|(address, _)| address.clone()));
         let accepted = self.send_to(unregistered.clone()).await;
-        // A producer that sends nothing learns of a new leader here, which may have transactions to check.
+        // An idle producer learns here of a new leader, which may have transactions to check.
         for (address, broker) in self.routes.leaders_in_use() {
             if unregistered.contains(&address) && !accepted.contains(&address) {
                 self.routes.refresh_broker(&broker).await;
@@ -116,22 +117,23 @@ impl HeartbeatSender {
         }
     }
 
-    /// Forgets brokers that are gone, unregisters the producers at brokers that are no masters any more, and returns the
-    /// brokers that need heartbeats.
+    /// Removes departed brokers, unregisters the producers at former masters, and returns the brokers that need
+    /// heartbeats.
     async fn update_brokers(&self) -> BTreeSet<String> {
         self.registered.lock().retain(|address| self.remoting.connected(address).is_some());
         let addresses = self.addresses();
         let departed: BTreeSet<String> = self.registered.lock().difference(&addresses).cloned().collect();
         self.registered.lock().retain(|address| !departed.contains(address));
         self.prune_refusals(&addresses);
-        // A broker that stops need not wait for producers that were unregistered.
+        // A stopping broker need not wait for unregistered producers.
         for group in self.groups.producer_groups() {
             self.unregister(&departed, Some(&group), None).await;
         }
         addresses
     }
 
-    /// Sends a heartbeat to these brokers; returns those that accepted it, or all of it that they do not refuse.
+    /// Sends a heartbeat to these brokers. Returns those that accepted at least one part, with no error other than
+    /// refusals.
     async fn send_to(&self, addresses: BTreeSet<String>) -> BTreeSet<String> {
         let data = Arc::new(self.data());
         let mut calls = JoinSet::new();
@@ -158,7 +160,7 @@ impl HeartbeatSender {
         accepted
     }
 
-    /// Keeps the refusal of a part for its consumer, until the broker accepts that part.
+    /// Records a part's refusal for its consumer, until the broker accepts that part.
     fn record_outcome(&self, address: &str, part: HeartbeatPart, outcome: Result<(), ClientError>) {
         let (key, mut refused) = ((address.to_owned(), part), self.refused_parts.lock());
         match outcome {
@@ -182,7 +184,7 @@ impl HeartbeatSender {
         }
     }
 
-    /// Forgets the refusals of brokers that are not among `addresses`, and those of groups that have left.
+    /// Removes the refusals of brokers not in `addresses`, and of groups that have left.
     fn prune_refusals(&self, addresses: &BTreeSet<String>) {
         self.refused_parts.lock().retain(|key @ (address, part)| {
             let is_member = match part {
@@ -205,8 +207,8 @@ impl HeartbeatSender {
         }
     }
 
-    /// Unregisters groups that left while `sent` was on its way: it may have arrived after their unregistration and
-    /// brought them back.
+    /// Unregisters groups that left while `sent` was in flight: it may have arrived after their unregistration, and
+    /// registered them again.
     async fn unregister_groups_that_left(&self, sent: &HeartbeatData, addresses: &BTreeSet<String>) {
         let current = self.data();
         for member in
@@ -229,7 +231,7 @@ impl HeartbeatSender {
         consumer_group: Option<&str>,
     ) {
         let request = self.prepare_unregister(addresses, producer_group, consumer_group);
-        // A broker without a connection has forgotten this client with the connection.
+        // A broker drops a client's registrations when its connection closes.
         for address in addresses.iter().filter(|address| self.remoting.connected(address).is_some()) {
             if let Err(error) = self.remoting.call(address, request.clone(), self.call_timeout).await {
                 tracing::debug!(address, %error, "broker not told that a group left");

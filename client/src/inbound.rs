@@ -1,5 +1,5 @@
-//! Answers the requests of brokers to clients: changes of a group, resets, status, one message consumed on request,
-//! check-backs, replies.
+//! Handles the requests that brokers send to clients: rebalance notifications, offset resets, status queries, direct
+//! consumption, transaction checks and replies.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ impl InboundHandler {
         Self { groups, runtime }
     }
 
-    /// The answer; `None` if it is sent later.
+    /// The response; `None` if a task sends it later.
     fn respond(&self, connection: &Arc<Connection>, request: &RemotingCommand) -> Option<RemotingCommand> {
         match request.request_code() {
             Some(RequestCode::NotifyConsumerIdsChanged) => Some(self.ids_changed(request)),

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | send messages, also delayed ones, batches and FIFO groups | [`Producer`] |
 //! | send a message only if the application's transaction succeeds | [`TransactionProducer`] |
-//! | ask a consumer and wait for its answer | [`Producer::request`], [`Producer::reply`] |
+//! | send a request and wait for a consumer's reply | [`Producer::request`], [`Producer::reply`] |
 //! | receive and acknowledge single messages | [`PopConsumer`] |
 //! | have a function called with the messages | [`PushConsumer`], [`fallible`] |
 //! | read messages as a [`Stream`] | [`PopConsumer::stream`], [`PullConsumer::stream`] |
@@ -35,7 +35,7 @@
 //!
 //! Producers and consumers use a new leader as soon as the name servers have it. The client reads a route again when a request
 //! fails or was forwarded, at most ten times a second for a topic, however many requests fail. To notice a frozen leader, it probes
-//! each leader at which requests wait once a second. A send fails only if its `send_timeout` ends before the election does.
+//! each leader with pending requests twice a second. A send fails only if its `send_timeout` ends before the election.
 
 mod admin;
 mod allocation;
@@ -99,7 +99,7 @@ pub use runtime::Runtime;
 pub use transaction::{Transaction, TransactionProducer};
 pub use transaction_checker::Decision;
 
-// For `mqadmin`, the console and the benchmarks. Applications get no promise for hidden items.
+// For `mqadmin`, the console and the benchmarks. Hidden items have no stability guarantee.
 #[doc(hidden)]
 pub use allocation::allocate_averagely;
 #[doc(hidden)]

@@ -1,9 +1,11 @@
-//! Finds the offsets of a broadcasting consumer, wherever it is started. Without them it would begin at the end, and skip messages.
+//! Finds a broadcasting consumer's offsets, even in a new working directory. Without them it would start at the end,
+//! and skip messages.
 //!
-//! A consumer has its own file, whose path depends on the working directory and the machine's address. It also keeps a copy beside
-//! those of its group. A consumer without a file may be any of the earlier ones, so it begins at the lowest offsets of their copies.
+//! A consumer's primary file has a path that depends on the working directory and the machine's address. The consumer
+//! also writes a copy to a directory shared by its group. A consumer without a file could be any earlier one, so it
+//! starts at the lowest offsets of their copies.
 //!
-//! Always true: a consumer writes no offsets of another path, and reads them only while it has none of its own.
+//! Invariant: a consumer never writes another path's offsets, and reads them only while it has none of its own.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,7 +24,7 @@ use crate::queue_offsets::Which;
 
 /// The default of `offset_directory`. Source: RocketMQ 5.3.3 `LocalFileOffsetStore.LOCAL_OFFSET_STORE_DIR`.
 pub(crate) const DIRECTORY: &str = ".rocketmq_offsets";
-/// An empty file beside each copy that no other consumer has continued. Its consumer locks it while it runs.
+/// An empty file beside each copy that has no successor yet. The copy's consumer locks it while running.
 const MARKER_FILE: &str = "current";
 
 /// The files of one consumer.
@@ -70,13 +72,13 @@ impl LocalOffsets {
         if offsets.is_empty() {
             files.inherit_from_copies(copies, initial_offset, table)?;
         } else if files.copy.saved_at() < files.primary.saved_at() {
-            // The consumer may get no message before it moves. Without a home directory it has no copy.
+            // Copy now: the consumer may move before its next message. This fails without a home directory.
             let _ = files.copy.save(table.all());
         }
         Ok(files)
     }
 
-    /// Begins at the lowest offsets of the other copies.
+    /// Starts at the lowest offsets of the other copies.
     fn inherit_from_copies(
         &self,
         copies: &Path,
@@ -90,7 +92,8 @@ impl LocalOffsets {
             else {
                 continue;
             };
-            // A running consumer may be about to hand over, but it may also be ahead of any beginning other than the end.
+            // A running consumer may be this one's predecessor. But unless this one starts at the end, inheriting from
+            // it could skip messages.
             if is_running && initial_offset != Which::End {
                 continue;
             }
@@ -105,15 +108,16 @@ impl LocalOffsets {
         if !offsets.is_empty() {
             self.save(&offsets)?;
         }
-        // Otherwise each move would repeat all messages since the first. The earlier copies stay for other processes that move.
+        // Retire the latest copy, or each move would replay everything since the first. Earlier copies stay for other
+        // processes that move.
         if let Some(latest) = stopped.into_iter().max_by_key(OffsetFile::saved_at) {
-            // A mark that stays only repeats messages.
+            // A leftover marker only causes redelivery.
             let _ = std::fs::remove_file(marker_path(&latest));
         }
         Ok(())
     }
 
-    /// Replaces both files. One is enough, because the working directory or the home directory may be read-only.
+    /// Replaces both files. One success is enough, because the working or the home directory may be read-only.
     pub(crate) fn save(&self, offsets: &BTreeMap<MessageQueue, i64>) -> Result<(), ClientError> {
         let primary = self.primary.save(offsets.clone());
         self.copy.save(offsets.clone()).or(primary)

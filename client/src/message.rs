@@ -1,4 +1,4 @@
-//! A message on its way to a broker.
+//! The message that a producer sends.
 
 use std::time::Duration;
 
@@ -30,44 +30,45 @@ impl Message {
         Self { topic: topic.into(), body: body.into(), flag: 0, properties: Properties::new() }
     }
 
-    /// With this tag, by which consumers filter.
+    /// Sets the tag, by which consumers filter.
     #[must_use]
     pub fn with_tag(self, tag: &str) -> Self {
         self.with_property(properties::TAGS, tag)
     }
 
-    /// With these keys, by which the message can be found.
+    /// Sets the keys, by which the message can be queried.
     #[must_use]
     pub fn with_keys(self, keys: &[&str]) -> Self {
         let separator = properties::KEY_SEPARATOR.to_string();
         self.with_property(properties::KEYS, &keys.join(&separator))
     }
 
-    /// With this unique key instead of one that the producer makes. A topic with the attribute `dedup.window` stores equal keys once.
+    /// Sets the unique key instead of generating one. A topic with the attribute `dedup.window` stores equal keys once.
     #[must_use]
     pub fn with_unique_key(self, key: &str) -> Self {
         self.with_property(properties::UNIQ_KEY, key)
     }
 
-    /// Delivered after the delay of this level (1 to 18).
+    /// Delays delivery by this level (1 to 18).
     #[must_use]
     pub fn with_delay_level(self, level: u32) -> Self {
         self.with_property(properties::DELAY, &level.to_string())
     }
 
-    /// Delivered at this time, in ms since 1970.
+    /// Schedules delivery for this time, in Unix milliseconds.
     #[must_use]
     pub fn with_delivery_time(self, unix_ms: i64) -> Self {
         self.with_property(properties::TIMER_DELIVER_MS, &unix_ms.to_string())
     }
 
-    /// Delivered after this time.
+    /// Delays delivery by this duration.
     #[must_use]
     pub fn with_delay(self, delay: Duration) -> Self {
         self.with_property(properties::TIMER_DELAY_MS, &delay.as_millis().to_string())
     }
 
-    /// With one more property. A send fails if the name contains U+0001 or U+0002, or the value U+0002: these separate properties.
+    /// Sets a property. A send fails if the name contains U+0001 or U+0002, or the value U+0002: these separate
+    /// properties.
     #[must_use]
     pub fn with_property(mut self, name: &str, value: &str) -> Self {
         self.properties.set(name, value);

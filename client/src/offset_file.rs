@@ -1,4 +1,4 @@
-//! The file in which a broadcasting consumer keeps its offsets.
+//! The file in which a broadcasting consumer persists its offsets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ pub struct OffsetFile {
 }
 
 impl OffsetFile {
-    /// The file of this group below the directory, in the place where Java's client has it.
+    /// The group's file under `directory`, at the same path as in Java's client.
     pub fn new(directory: &Path, client: &str, group: &str) -> Self {
         Self::in_folder(&directory.join(client).join(group))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::body::MessageQueue;
 
-/// Offsets by queue, and which of them may not be stored elsewhere yet. Pure.
+/// Offsets by queue, each with its commit state.
 #[derive(Debug, Default)]
 pub struct OffsetTable {
     offsets: BTreeMap<MessageQueue, OffsetEntry>,
@@ -16,17 +16,17 @@ struct OffsetEntry {
     state: CommitState,
 }
 
-/// Whether an offset is stored where it belongs, at the broker or in the file.
+/// Whether an offset is persisted, at the broker or in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CommitState {
     Dirty,
-    /// It was sent, and may have been lost on the way.
+    /// Sent one-way, so possibly lost.
     Unconfirmed,
     Confirmed,
 }
 
 impl OffsetTable {
-    /// Consumption has reached `offset`; this never moves an offset back.
+    /// Advances a queue's offset; never moves it back.
     pub fn advance(&mut self, queue: &MessageQueue, offset: u64) {
         match self.offsets.get_mut(queue) {
             Some(entry) if entry.offset >= offset => {}
@@ -37,12 +37,12 @@ impl OffsetTable {
         }
     }
 
-    /// Consumption goes on at `offset`, wherever it was before.
+    /// Sets a queue's offset, even backwards.
     pub fn reset(&mut self, queue: &MessageQueue, offset: u64) {
         self.offsets.insert(queue.clone(), OffsetEntry { offset, state: CommitState::Dirty });
     }
 
-    /// Notes an offset that the broker returned.
+    /// Records an offset that is already persisted.
     pub fn set_confirmed(&mut self, queue: &MessageQueue, offset: u64) {
         self.offsets.insert(queue.clone(), OffsetEntry { offset, state: CommitState::Confirmed });
     }
@@ -52,7 +52,7 @@ impl OffsetTable {
         self.offsets.get(queue).map(|entry| entry.offset)
     }
 
-    /// Forgets a queue that was given up.
+    /// Removes a revoked queue.
     pub fn remove(&mut self, queue: &MessageQueue) {
         self.offsets.remove(queue);
     }
@@ -67,7 +67,7 @@ impl OffsetTable {
         self.select(|state| state != CommitState::Confirmed)
     }
 
-    /// Notes that an offset was sent without an answer to come.
+    /// Records that an offset was sent one-way.
     pub fn mark_sent(&mut self, queue: &MessageQueue, offset: u64) {
         if let Some(entry) = self.offsets.get_mut(queue)
             && entry.offset == offset
@@ -77,7 +77,7 @@ impl OffsetTable {
         }
     }
 
-    /// Notes that an offset was stored. If consumption went on meanwhile, the newer one is still to be sent.
+    /// Records that an offset was persisted. If the queue has advanced meanwhile, it stays dirty.
     pub fn confirm(&mut self, queue: &MessageQueue, offset: u64) {
         if let Some(entry) = self.offsets.get_mut(queue)
             && entry.offset == offset

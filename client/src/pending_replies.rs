@@ -30,7 +30,7 @@ impl PendingReplies {
         (PendingReplyGuard { replies: self, correlation_id }, receiver)
     }
 
-    /// Passes a reply that `broker` has pushed to its request. A late or repeated one is dropped.
+    /// Passes a reply that `broker` has pushed to the waiting request. A late or duplicate reply is dropped.
     pub(crate) fn receive(
         &self,
         header: &ReplyMessageRequestHeader,
@@ -43,7 +43,7 @@ impl PendingReplies {
         fields.properties = header.properties.as_deref().unwrap_or_default();
         (fields.sys_flag, fields.flag) = (header.sys_flag, header.flag);
         fields.born_timestamp = header.born_timestamp;
-        // Decoding a record expands its body.
+        // Build and decode a record, which decompresses the body.
         let mut record = BytesMut::new();
         encode_record(&fields, &mut record)?;
         patch_record(&mut record, 0, 0, header.store_timestamp);

@@ -1,7 +1,7 @@
-//! A round trip through one broker name: a send, and a pull of that message. The console measures availability with it.
+//! The console's availability probe: sends a message to one broker name, and pulls it back.
 //!
-//! Always true: a probe sends no heartbeat and commits no offset. So brokers list no client for it, a planned stop does not wait for
-//! it, and it has no lag and no retry topic.
+//! Invariant: a probe sends no heartbeat and commits no offset. So brokers list no client for it, a planned stop does
+//! not wait for it, and it has no lag and no retry topic.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -30,13 +30,13 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Probe {
     sender: MessageSender,
-    /// By broker name, since when no round trip has succeeded on the present connection.
+    /// By broker name, since when no round trip has succeeded on the current connection.
     failing_since: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Probe {
-    /// A round trip follows a failover for up to `budget`. The client must be new, and serve nothing else: its routes will name the
-    /// address of a Raft group in place of the leader.
+    /// A round trip retries through a failover for up to `budget`. The client must be new and unshared: its routes will
+    /// name group addresses instead of leaders.
     pub fn new(client: &Client, budget: Duration) -> Self {
         client.routes().resolves_leaders.store(false, Ordering::Relaxed);
         let config = ProducerConfig {
@@ -74,7 +74,7 @@ impl Probe {
         Ok(MessageExt::decode(&response.body)?.body.to_vec())
     }
 
-    /// A connection to a virtual IP may get no reset when that address moves, and the route does not change either.
+    /// Closes a connection that keeps failing: when a virtual IP moves, there may be no TCP reset and no route change.
     fn close_unresponsive_connection(&self, broker: &str, now: Instant) {
         let since = *self.failing_since.lock().entry(broker.to_owned()).or_insert(now);
         if now - since < RECONNECT_TIMEOUT {

@@ -1,13 +1,13 @@
-//! Messages of one queue between the pull and the end of their consumption. Pure.
+//! The cache of one queue's messages, from the pull until they are consumed. No I/O.
 //!
-//! Always true: the offset to commit is that of the first message that is not consumed yet, so a crash never skips
-//! one; messages leave in the order of their offsets.
+//! Invariant: the offset to commit is that of the first unconsumed message, so a crash never skips one. Messages are
+//! handed out in offset order.
 
 use std::collections::BTreeMap;
 
 use protocol::message::MessageExt;
 
-/// Limits of the messages held for one queue.
+/// The limits of one queue's cache.
 #[derive(Debug, Clone, Copy)]
 pub struct CacheLimits {
     /// Messages.
@@ -25,14 +25,14 @@ pub struct ProcessQueue {
     pending: BTreeMap<u64, MessageExt>,
     /// Being consumed by a listener, by offset, with their sizes.
     in_flight: BTreeMap<u64, usize>,
-    /// Bytes of both.
+    /// The body bytes of `pending` and `in_flight`.
     bytes: usize,
-    /// One past the highest offset put in; the offset to commit when there are no messages.
+    /// One past the highest offset seen; the offset to commit when the cache is empty.
     next_offset: Option<u64>,
 }
 
 impl ProcessQueue {
-    /// Adds pulled messages; those that are here already are skipped. Returns how many were new.
+    /// Adds pulled messages, skipping duplicates. Returns how many were new.
     pub fn put(&mut self, messages: impl IntoIterator<Item = MessageExt>) -> usize {
         let mut added = 0;
         for message in messages {
@@ -48,7 +48,7 @@ impl ProcessQueue {
         added
     }
 
-    /// Notes that no other messages up to `next` have to be consumed, because a tag filter skipped them.
+    /// Records that the filter skipped all other messages before `next`.
     pub fn skip_to(&mut self, next: u64) {
         self.next_offset = Some(self.next_offset.map_or(next, |current| current.max(next)));
     }
@@ -67,7 +67,7 @@ impl ProcessQueue {
     /// Puts messages back, to be taken again.
     pub fn requeue(&mut self, messages: Vec<MessageExt>) {
         for message in messages {
-            // After a reset they do not belong here any more.
+            // After a reset, they are no longer in flight.
             if self.in_flight.remove(&message.queue_offset).is_some() {
                 self.pending.insert(message.queue_offset, message);
             }
@@ -106,12 +106,12 @@ impl ProcessQueue {
         self.len() >= limits.messages_max || self.bytes >= limits.bytes_max || self.span() > limits.span_max
     }
 
-    /// Drops everything; consumption goes on at `next`.
+    /// Drops everything, and resumes at `next`.
     pub fn reset(&mut self, next: u64) {
         *self = Self { next_offset: Some(next), ..Self::default() };
     }
 
-    /// Messages held.
+    /// The number of cached messages.
     pub fn len(&self) -> usize {
         self.pending.len() + self.in_flight.len()
     }
@@ -126,12 +126,12 @@ impl ProcessQueue {
         self.pending.len()
     }
 
-    /// Bytes held.
+    /// The cached body bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The first and the last offset held.
+    /// The first and the last cached offset.
     pub fn range(&self) -> Option<(u64, u64)> {
         let first = self.pending.keys().next().into_iter().chain(self.in_flight.keys().next()).min()?;
         let last =

@@ -1,4 +1,4 @@
-//! Sends messages: one, many, in order, by callback, one-way.
+//! The producer: single, batched, ordered, asynchronous and one-way sends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::message::Message;
 use crate::routes::REFRESH_INTERVAL_MIN;
 use crate::sender::{FailedBrokers, MessageSender, SendKind, SendTarget};
 
-/// How far an accepted message got. None of these is an error: the message is stored.
+/// How durably an accepted message is stored. No variant is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendStatus {
-    /// As far as the broker promises.
+    /// Stored with the broker's configured durability.
     Ok,
     /// Stored, but the disk did not confirm in time.
     FlushDiskTimeout,
@@ -35,11 +35,11 @@ pub enum SendStatus {
 /// The result of sending a message, or a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendResult {
-    /// How far the message got.
+    /// How durably the message is stored.
     pub status: SendStatus,
-    /// The ids that the client assigned, one a message.
+    /// The client-assigned ids, one per message.
     pub message_ids: Vec<String>,
-    /// The ids that name the messages' positions, one a message.
+    /// The offset message ids, one per message.
     pub offset_message_ids: Vec<String>,
     /// The queue.
     pub queue: MessageQueue,
@@ -47,7 +47,7 @@ pub struct SendResult {
     pub queue_offset: u64,
     /// The transaction's id.
     pub transaction_id: Option<String>,
-    /// With this [`Producer::recall`] withdraws a message that waits for its delivery time.
+    /// The handle with which [`Producer::recall`] withdraws a scheduled message.
     pub recall_handle: Option<String>,
 }
 
@@ -73,7 +73,7 @@ impl SendResult {
 #[derive(Debug)]
 pub struct Producer {
     pub(crate) sender: Arc<MessageSender>,
-    /// Sends by callback.
+    /// The asynchronous sends in flight.
     sends: Mutex<JoinSet<()>>,
     permits: Arc<Semaphore>,
 }
@@ -88,13 +88,13 @@ impl Producer {
         Ok(Self { sender: Arc::new(MessageSender::new(client, config)), sends: Mutex::default(), permits })
     }
 
-    /// Sends a message and waits until the broker has taken it. Looks for a new leader, or uses another broker name, until
-    /// `send_timeout` has passed.
+    /// Sends a message, and waits for the broker's acknowledgement. Retries at a new leader or another broker name
+    /// until `send_timeout`.
     ///
     /// # Errors
     ///
-    /// The topic's name or the message's size is invalid, a broker refuses the message, or the time is spent. After a timeout or a
-    /// closed connection, and if the call is cancelled, the message may be stored all the same.
+    /// The topic name or the message size is invalid, a broker refuses the message, or the send times out. After a
+    /// timeout, a closed connection or a cancellation, the message may still have been stored.
     pub async fn send(&self, message: Message) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare(message)?;
         self.sender.deliver(&outgoing, SendTarget::Any).await
@@ -106,9 +106,9 @@ impl Producer {
         self.sender.deliver(&outgoing, SendTarget::Queue(queue)).await
     }
 
-    /// Sends a message to the queue that `select` names by its position. Messages for the same queue are consumed in
-    /// the order of sending if each is awaited before the next is sent. The queues of an ordered topic include those of a
-    /// broker name that is down, and a send to them fails.
+    /// Sends a message to the queue whose index `select` returns. Messages for one queue are consumed in send order if
+    /// each send is awaited before the next. An ordered topic's queues include those of broker names that are down, and
+    /// sends to them fail.
     pub async fn send_ordered(
         &self,
         message: Message,
@@ -175,7 +175,7 @@ impl Producer {
         Ok(client.remoting.oneway(&successor, request).await?)
     }
 
-    /// Sends messages of one topic as one: they get neighbouring offsets in one queue, or none is stored.
+    /// Sends messages of one topic atomically: they get consecutive offsets in one queue, or none is stored.
     pub async fn send_batch(&self, messages: Vec<Message>) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare_batch(messages)?;
         self.sender.deliver(&outgoing, SendTarget::Any).await
@@ -224,7 +224,7 @@ impl Producer {
         Ok(route.writable.clone())
     }
 
-    /// Waits for the sends by callback and leaves the group.
+    /// Waits for the asynchronous sends, and leaves the group.
     pub async fn stop(self) {
         let mut sends = std::mem::take(&mut *self.sends.lock());
         while sends.join_next().await.is_some() {}
@@ -232,7 +232,7 @@ impl Producer {
         self.sender.client.unregister(Some(&self.sender.config.group), None).await;
     }
 
-    /// Sends a message, and waits until a consumer has answered it with [`Producer::reply`] or its counterpart in another client.
+    /// Sends a message and waits for a consumer to call [`Producer::reply`] or its counterpart in another client.
     /// Returns the first reply.
     ///
     /// ```no_run
@@ -264,11 +264,12 @@ impl Producer {
         reply.ok_or(Error::NoReply { topic, timeout })
     }
 
-    /// Answers a message that was sent with [`Producer::request`] or its counterpart in another client.
+    /// Replies to a message that was sent with [`Producer::request`] or its counterpart in another client.
     ///
     /// # Errors
     ///
-    /// [`Error::NotARequest`], or the send fails as [`Producer::send`] does. The broker refuses a reply whose requester has gone.
+    /// [`Error::NotARequest`], or the send fails as [`Producer::send`] does. The broker refuses a reply whose requester
+    /// has disconnected.
     pub async fn reply(&self, request: &MessageExt, body: impl Into<Bytes>) -> Result<(), Error> {
         let required = |name| {
             let missing = || Error::NotARequest { message_id: request.message_id(), property: name };
@@ -286,7 +287,8 @@ impl Producer {
         Ok(())
     }
 
-    /// Reads the routes of the reply topics. A reply may go to any broker of the cluster, so all of them need heartbeats.
+    /// Fetches the routes of the reply topics. A reply may go through any broker of the cluster, so all of them need
+    /// heartbeats.
     async fn find_reply_brokers(&self, topic: &str) {
         let routes = &self.sender.client.routes;
         // The send reports a missing route.

@@ -23,11 +23,11 @@ use crate::retry::may_be_failover;
 use crate::route::MASTER_ID;
 use crate::routes::REFRESH_INTERVAL_MIN;
 
-/// A pull consumer. Dropping it without [`PullConsumer::stop`] ends it at once.
+/// A pull consumer. Dropping it without [`PullConsumer::stop`] aborts it.
 ///
 /// Polled messages count as processed when the application polls again or commits, as with Java's `DefaultLitePullConsumer`. So
-/// the last batch comes again after a crash, after a stop without a commit, and when its queue moves to another member. Any poll
-/// counts, also that of another task: finish a batch before the next poll, or turn `auto_commit` off.
+/// the last batch is redelivered after a crash, after a stop without a commit, and when its queue moves to another
+/// member. Any poll counts, even another task's: finish a batch before the next poll, or turn `auto_commit` off.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -69,9 +69,9 @@ impl PullConsumer {
     ///
     /// # Errors
     ///
-    /// At once, also while other queues have messages: a failure that does not pass by itself, such as a missing permission or a
-    /// message that cannot be decoded. Its queue stays at that message. After `timeout`, if no message came: a topic has no route,
-    /// or a broker cannot be reached. The consumer retries in either case, and stays usable.
+    /// At once, even while other queues have messages: a permanent failure, such as a missing permission or an
+    /// undecodable message, at which its queue stops. After `timeout`, if no message arrived: a topic has no route, or
+    /// a broker is unreachable. The consumer retries in either case, and stays usable.
     pub async fn try_poll(&self, timeout: Duration) -> Result<Vec<MessageExt>, ClientError> {
         self.try_poll_up_to(self.batch_max(), timeout).await
     }
@@ -131,7 +131,8 @@ impl PullConsumer {
             let (messages, has_more) = {
                 let mut state = assigned.state.lock();
                 let messages = state.process_queue.take(count);
-                // RocketMQ's brokers have no offset of a new group, from which its first batch could come again.
+                // Commit the start offset: RocketMQ stores none for a new group, so its first batch could not be
+                // redelivered.
                 self.auto_commit(&assigned, state.process_queue.commit_offset());
                 (messages, state.process_queue.pending_len() > 0)
             };
@@ -148,7 +149,7 @@ impl PullConsumer {
         Vec::new()
     }
 
-    /// Notes that the application has processed the polled messages. Their offsets advance only with `auto_commit`.
+    /// Marks the polled messages as processed. Their offsets advance only with `auto_commit`.
     fn finish_polled(&self) {
         let polled = std::mem::take(&mut *self.polled.lock());
         for assigned in polled {
@@ -161,7 +162,7 @@ impl PullConsumer {
 
     /// The caller holds the lock of the queue's state, so that a reset is not overwritten.
     fn auto_commit(&self, assigned: &AssignedQueue, offset: Option<u64>) {
-        // A queue that was given up may have a later offset by now, from another member.
+        // Another member may have committed a later offset for a revoked queue.
         if let Some(offset) = offset.filter(|_| self.consumer.config.auto_commit && !assigned.is_dropped()) {
             self.consumer.offsets.lock().advance(&assigned.queue, offset);
         }
@@ -198,7 +199,8 @@ impl PullConsumer {
         }
     }
 
-    /// Assigns exactly these queues, each from the group's offset on. Commit first, or the last poll of a dropped queue comes again.
+    /// Assigns exactly these queues, each from the group's offset. Commit first, or a revoked queue's last batch is
+    /// redelivered.
     pub async fn assign(&self, queues: impl IntoIterator<Item = MessageQueue>) -> Result<(), ClientError> {
         let desired: BTreeSet<_> = queues.into_iter().collect();
         let assignment: BTreeSet<_> = self.consumer.assignment.lock().keys().cloned().collect();
@@ -213,7 +215,7 @@ impl PullConsumer {
         Ok(())
     }
 
-    /// Goes on at `offset` of an assigned queue, and commits that offset. Earlier polls of the queue no longer count.
+    /// Resumes an assigned queue at `offset`, and commits that offset. Earlier polls of the queue are discarded.
     pub fn seek(&self, queue: &MessageQueue, offset: u64) -> Result<(), ClientError> {
         if !self.consumer.assignment.lock().contains_key(queue) {
             return Err(ClientError::NotAssigned {
@@ -236,12 +238,12 @@ impl PullConsumer {
         Ok(self.consumer.client.routes.route(topic).await?.readable.iter().cloned().collect())
     }
 
-    /// An offset of a queue.
+    /// Fetches the offset of a queue that `which` selects.
     pub async fn offset(&self, queue: &MessageQueue, which: Which) -> Result<u64, ClientError> {
         queue_offsets::fetch(&self.consumer.client, queue, which).await
     }
 
-    /// The group's offset in a queue, if the broker has one.
+    /// The group's committed offset in a queue, if the broker has one.
     pub async fn consumed(&self, queue: &MessageQueue) -> Result<Option<u64>, ClientError> {
         queue_offsets::fetch_committed(&self.consumer.client, self.consumer.group(), queue).await
     }

@@ -10,8 +10,7 @@ use crate::consumer::listener::{ConsumeOutcome, Delivery, Listener};
 use crate::consumer::{Consumer, ConsumerKind};
 use crate::error::ClientError;
 
-/// A push consumer. Dropping it without [`PushConsumer::stop`] ends it at once; messages that are being consumed come
-/// again.
+/// A push consumer. Dropping it without [`PushConsumer::stop`] aborts it; in-flight messages are redelivered.
 ///
 /// ```no_run
 /// # use trireme_client::{Client, ConsumeOutcome, ConsumerConfig, PushConsumer};
@@ -34,8 +33,8 @@ pub struct PushConsumer {
 }
 
 impl PushConsumer {
-    /// Starts a consumer that gives many batches to the listener at once, in no order. Messages that fail come again
-    /// through the group's retry topic.
+    /// Starts a consumer that calls the listener concurrently, in no order. Failed messages are redelivered through the
+    /// group's retry topic.
     pub async fn start_concurrent<F, L>(
         client: &Client,
         config: ConsumerConfig,
@@ -48,8 +47,8 @@ impl PushConsumer {
         Self::start(client, config, ConsumerKind::Concurrent, Listener::new(listen)).await
     }
 
-    /// Starts a consumer that gives the batches of each queue to the listener one after the other. Messages that fail
-    /// come again before any later one.
+    /// Starts a consumer that passes each queue's batches to the listener sequentially. Failed messages are retried
+    /// before any later one.
     pub async fn start_orderly<F, L>(
         client: &Client,
         config: ConsumerConfig,

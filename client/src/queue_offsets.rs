@@ -1,4 +1,4 @@
-//! Reads offsets of queues and of consumers from brokers.
+//! Fetches queue offsets from brokers, and fetches and commits consumer offsets.
 
 use protocol::body::MessageQueue;
 use protocol::header::{
@@ -15,15 +15,14 @@ use crate::error::ClientError;
 /// Which offset of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Which {
-    /// The first that is kept.
+    /// The oldest retained offset.
     First,
-    /// One past the last.
+    /// One past the last offset.
     End,
     /// The first stored at or after this time, in milliseconds since 1970.
     At(i64),
 }
 
-/// An offset of a queue.
 pub(crate) async fn fetch(
     client: &ClientInner,
     queue: &MessageQueue,
@@ -84,7 +83,7 @@ pub(crate) async fn fetch_committed(
     }
 }
 
-/// Sends a group's offset to the broker; with `surely` waits for the answer.
+/// Commits a group's offset; one-way unless `await_ack`.
 pub(crate) async fn commit(
     client: &ClientInner,
     group: &str,

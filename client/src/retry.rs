@@ -1,4 +1,4 @@
-//! Decides when a failed send is tried again, and which brokers are avoided meanwhile. Pure: time is an argument.
+//! Decides when a failed send is retried, and which brokers are avoided meanwhile. No I/O: time is an argument.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,14 +7,14 @@ use protocol::ResponseCode;
 
 use crate::error::ClientError;
 
-/// The kind of a failure, which decides whether the send is tried again.
+/// The kind of a failure, which decides whether the send is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// Certainly nothing was stored, and it may work soon: no connection, no leader, no route, broker busy.
+    /// Nothing was stored, and a retry may succeed: no connection, no leader, no route, or a busy broker.
     NotDone,
-    /// The message may have been stored, because the answer is missing or unclear. Another attempt may store it twice.
+    /// The response is missing or unclear, so a retry may store the message twice.
     Unknown,
-    /// The broker refuses for a reason that stays.
+    /// A permanent refusal.
     Final,
 }
 
@@ -34,8 +34,8 @@ impl Failure {
         }
     }
 
-    /// The codes that Java's producers retry (RocketMQ 5.3.3 `DefaultMQProducer.retryResponseCodes`) except denials, and
-    /// those by which a broker answers that another one leads.
+    /// Classifies a response code. Retries what Java's producers do (RocketMQ 5.3.3
+    /// `DefaultMQProducer.retryResponseCodes`) except denials, plus the not-leader codes.
     fn from_code(code: i32) -> Self {
         match ResponseCode::try_from(code) {
             Ok(
@@ -56,7 +56,7 @@ impl Failure {
     }
 }
 
-/// Whether a change of leaders may have caused this error, so that it passes without an operator.
+/// Whether a leader change may have caused this error, so that it is transient.
 pub(crate) fn may_be_failover(error: &ClientError) -> bool {
     match error {
         ClientError::Remoting(_) | ClientError::NameServers { .. } => !error.is_stopped(),
@@ -77,8 +77,8 @@ pub enum RetryDecision {
     GiveUp,
 }
 
-/// Pauses between attempts that did nothing; the last one repeats. The first retry comes at once, because another broker may
-/// work; the later ones wait for an election.
+/// The backoffs between attempts; the last one repeats. The first retry is immediate, because another broker may work;
+/// later ones wait for an election.
 const BACKOFFS: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(50), Duration::from_millis(100)];
 
@@ -92,7 +92,8 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Decides after an attempt failed. `unknowns` counts failures of that kind, this one included; `attempts` all.
+    /// Decides after a failed attempt. `attempts` counts all failures and `unknowns` the `Unknown` ones, both including
+    /// this one.
     pub fn decide(&self, failure: Failure, attempts: u32, unknowns: u32, elapsed: Duration) -> RetryDecision {
         let backoff = BACKOFFS[(attempts.max(1) as usize - 1).min(BACKOFFS.len() - 1)];
         let allowed = match failure {

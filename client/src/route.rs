@@ -1,4 +1,4 @@
-//! One topic's route, computed from a name server's answer. Pure.
+//! One topic's route, computed from a name server's response. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ const QUEUES_MAX: i32 = 65_536;
 /// The route of a topic.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Route {
-    /// The name server's answer.
+    /// The name server's response.
     pub data: TopicRouteData,
     /// Queues to send to: writable, at a broker that has a master now.
     pub writable: Vec<MessageQueue>,
@@ -25,7 +25,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// Reads an answer about `topic`.
+    /// Computes the route of `topic` from a response.
     pub fn new(topic: &str, data: TopicRouteData) -> Self {
         let ordered = data.order_topic_conf.as_deref().filter(|conf| !conf.is_empty());
         let writable = match ordered {
@@ -49,7 +49,7 @@ impl Route {
         self
     }
 
-    /// The queues among which a key chooses: those that are writable while all broker names are up.
+    /// The queues that a sharding key selects from: those that are writable while all broker names are up.
     pub(crate) fn queues_for_keys(&self) -> Vec<MessageQueue> {
         let mut all = self.writable.clone();
         if !self.down.is_empty() {
@@ -59,8 +59,8 @@ impl Route {
         all
     }
 
-    /// The route of a topic that does not exist yet: that of the topic from which the broker creates it, with at most
-    /// this many queues at each broker.
+    /// The route of a topic that does not exist yet, derived from the auto-creation template with at most `queues_max`
+    /// queues per broker.
     pub fn inherited(topic: &str, mut data: TopicRouteData, queues_max: i32) -> Self {
         for queue in &mut data.queue_datas {
             queue.read_queue_nums = queue.read_queue_nums.min(queues_max);
@@ -71,28 +71,29 @@ impl Route {
     }
 }
 
-/// The queues over which the FIFO message groups of a topic are spread.
+/// The queues over which a topic's FIFO message groups are hashed.
 ///
-/// Always true: a broker name with write queues keeps them while it has no master or is absent from the route. A name server also
-/// drops a broker name that is down, and the groups of all queues would move.
+/// Invariant: a broker name keeps its write queues while it has no master or is absent from the route. Name servers
+/// drop a broker name that is down, which would otherwise remap the groups of all queues.
 #[derive(Debug, Default)]
 pub(crate) struct MessageGroupQueues {
     brokers: BTreeMap<String, BrokerShare>,
 }
 
-/// A broker name's part of [`MessageGroupQueues`].
+/// One broker name's queues in [`MessageGroupQueues`].
 #[derive(Debug, Clone, Default)]
 struct BrokerShare {
     queues: u32,
     /// The address of its last master.
     master: Option<String>,
     is_absent: bool,
-    /// The queues are known only from a name server's report that the name is down, and end with that report.
+    /// The queues are known only from a name server's report that the name is down, and are removed when that report
+    /// ends.
     is_reported_down: bool,
 }
 
 impl MessageGroupQueues {
-    /// The queues after a name server has answered with this route.
+    /// Returns the queues after a route refresh.
     pub(crate) fn updated_with(&self, route: &Route) -> Self {
         let data = &route.data;
         let mut names = BTreeMap::new();
@@ -116,7 +117,7 @@ impl MessageGroupQueues {
             let may_be_acting_master =
                 broker.is_some_and(|broker| broker.enable_acting_master) && !perm::is_writable(listed.perm);
             match names.get_mut(&listed.broker_name) {
-                // Without the master, the name server may have taken the write permission itself.
+                // Without the master, the name server itself may have removed the write permission.
                 Some(previous) if master.is_none() || may_be_acting_master && master != previous.master => {
                     previous.is_absent = false
                 }
@@ -143,7 +144,7 @@ impl MessageGroupQueues {
         Self { brokers: names }
     }
 
-    /// The queue of a message group, as the endpoints of the 5.x clients choose it.
+    /// The queue of a message group, as the gRPC endpoints choose it.
     pub(crate) fn queue_of(&self, topic: &str, group: &str) -> Option<MessageQueue> {
         let all = self.brokers.values().fold(0, |all: u32, share| all.saturating_add(share.queues));
         let mut index = message_group::queue_of_group(group, all);
@@ -187,7 +188,7 @@ fn writable_queues(topic: &str, data: &TopicRouteData) -> Vec<MessageQueue> {
     writable.iter().flat_map(|queue| queues(topic, &queue.broker_name, queue.write_queue_nums)).collect()
 }
 
-/// `broker-a:8;broker-b:4`
+/// Parses an order configuration such as `broker-a:8;broker-b:4`.
 fn ordered_queues(topic: &str, conf: &str) -> Vec<MessageQueue> {
     conf.split(';')
         .filter_map(|part| {

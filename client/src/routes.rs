@@ -1,8 +1,8 @@
-//! Routes of the topics in use, and the addresses of all brokers in them.
+//! The route cache: the routes of the topics in use, and the addresses of their brokers.
 //!
-//! A route is read when its topic is first used, every 30 s, and at once when a send or pull failed: a new master is
-//! found as soon as the name server has it. Concurrent callers for the same topic share one request. An answer "no such
-//! topic" and a silent name server leave the known routes unchanged.
+//! A route is fetched on first use, every 30 s, and right after a failed send or pull, so a new master is found as soon
+//! as the name server has it. Concurrent callers for one topic share a request. "No such topic" and an unresponsive
+//! name server leave the cache unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,19 +23,18 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::route::{MASTER_ID, MessageGroupQueues, Route};
 
-/// The field of an answer that a replica forwarded from the leader: the client's route is old. Brokers of RocketMQ
-/// never send it.
+/// Marks a response that a replica forwarded from the leader, so the client's route is stale. RocketMQ never sends it.
 const FORWARDED_TO: &str = "forwardedTo";
 
-/// The least time between two reads of a route that failures cause, however many requests fail.
+/// The minimum time between failure-triggered refreshes of one route.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// No caller accepts an older result of a refresh.
+/// How long the result of a failure-triggered refresh is cached. No caller accepts an older one.
 const REFRESH_RESULT_TTL: Duration = Duration::from_secs(1);
-/// After this silence of a name server the next one is asked for the route too.
+/// If a name server takes this long, the next one is queried too.
 const NAME_SERVER_HEDGE_DELAY: Duration = Duration::from_millis(250);
-/// How many routes are read at most to find the addresses of one broker.
+/// The most routes fetched to find one broker's addresses.
 const REFRESH_TOPICS_MAX: usize = 3;
-/// How often the sends of other message groups ask an absent broker name whether it still has the topic, and how long they wait.
+/// How often FIFO sends check whether absent broker names still have the topic, and the timeout of that check.
 const ABSENT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const ABSENT_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,11 +43,11 @@ type RouteResult = Result<Arc<Route>, ClientError>;
 #[derive(Debug)]
 struct RouteEntry {
     route: Arc<Route>,
-    /// Taken from the topic for automatic creation, because this one does not exist yet.
+    /// Derived from the auto-creation template, because the topic does not exist yet.
     is_inherited: bool,
     last_used: AtomicU64,
     groups: MessageGroupQueues,
-    /// When the absent broker names were last asked for the topic.
+    /// When the absent broker names were last checked.
     absent_checked_at: Option<Instant>,
 }
 
@@ -57,7 +56,7 @@ struct RouteTable {
     topics: BTreeMap<String, RouteEntry>,
     /// Broker name → id → address.
     brokers: BTreeMap<String, BTreeMap<i64, String>>,
-    /// Address → broker name, of present leaders and of former ones that may still be connected.
+    /// Address → broker name, of current leaders and of former ones that may still be connected.
     leaders: BTreeMap<String, String>,
 }
 
@@ -66,15 +65,15 @@ struct RouteTable {
 pub struct Routes {
     remoting: Arc<RemotingClient>,
     name_servers: Vec<String>,
-    /// The name server that answered last.
+    /// The name server that responded last.
     current: AtomicUsize,
-    /// Whether routes name a Raft group's leader. Otherwise they name the group's address, as those of RocketMQ's clients do.
+    /// Whether routes name a Raft group's leader. Otherwise they name the group address, as for RocketMQ's clients.
     pub(crate) resolves_leaders: AtomicBool,
     call_timeout: Duration,
     topics_max: usize,
     table: RwLock<RouteTable>,
     in_flight: Mutex<BTreeMap<String, Arc<OnceCell<RouteResult>>>>,
-    /// The latest refreshes that failures caused.
+    /// The latest failure-triggered refreshes.
     refreshed: Mutex<BTreeMap<String, (Instant, RouteResult)>>,
     use_counter: AtomicU64,
     version: watch::Sender<u64>,
@@ -107,7 +106,7 @@ impl Routes {
         }
     }
 
-    /// The route of a topic that exists: never the one from which a send would create it.
+    /// The route of an existing topic, never one inherited from the auto-creation template.
     pub(crate) async fn existing_route(&self, topic: &str) -> RouteResult {
         let is_inherited = self.table.read().topics.get(topic).is_some_and(|entry| entry.is_inherited);
         match self.cached(topic) {
@@ -116,8 +115,8 @@ impl Routes {
         }
     }
 
-    /// The queue of a FIFO message group. An absent broker name loses its groups only when it says itself that it no longer has the
-    /// topic, or after `mqadmin forgetBroker`.
+    /// The queue of a FIFO message group. An absent broker name loses its groups only when it reports itself that it no
+    /// longer has the topic, or after `mqadmin forgetBroker`.
     pub(crate) async fn queue_of_group(&self, topic: &str, group: &str) -> Result<MessageQueue, ClientError> {
         self.existing_route(topic).await?;
         for (name, address) in self.absent_brokers_to_check(topic, group) {
@@ -135,7 +134,8 @@ impl Routes {
         queue.ok_or_else(|| ClientError::NoQueue { topic: topic.to_owned(), what: "writable" })
     }
 
-    /// Whether the broker at this address says that it has this name. One without the topic is in none of its routes.
+    /// Whether the broker at `address` reports this name. Routes cannot tell, because they omit a broker without the
+    /// topic.
     async fn has_broker_name(&self, name: &str, address: &str) -> bool {
         let request = RemotingCommand::request(RequestCode::GetBrokerConfig);
         let Ok(response) = self.remoting.call(address, request, ABSENT_CHECK_TIMEOUT).await else {
@@ -145,7 +145,7 @@ impl Routes {
         text.lines().any(|line| line.strip_prefix("brokerName=") == Some(name))
     }
 
-    /// Name and address of the group's broker name if that is absent, and of all absent ones once in a period.
+    /// The absent broker names to check, with their addresses: the message group's own, and periodically all.
     fn absent_brokers_to_check(&self, topic: &str, group: &str) -> Vec<(String, String)> {
         let RouteTable { topics, brokers, .. } = &mut *self.table.write();
         let Some(entry) = topics.get_mut(topic).filter(|entry| entry.groups.absent().next().is_some()) else {
@@ -159,7 +159,7 @@ impl Routes {
         let to_check = entry.groups.absent().filter(|(name, _)| is_due || own.as_ref() == Some(*name));
         let addressed = to_check.filter_map(|(name, last)| {
             let address = brokers.get(name).and_then(|addresses| addresses.get(&MASTER_ID)).unwrap_or(last);
-            // Another broker name that has got the address cannot answer for this one.
+            // Another broker name that has taken over the address cannot speak for this one.
             let is_taken = brokers
                 .iter()
                 .any(|(other, addresses)| other != name && addresses.values().any(|one| one == address));
@@ -168,8 +168,8 @@ impl Routes {
         addressed.collect()
     }
 
-    /// The topic's route for sending. If the topic does not exist, the route of the topic from which it would be
-    /// created, with at most this many queues at each broker.
+    /// The topic's route for sending. For a missing topic, that of the auto-creation template, with at most
+    /// `queues_max` queues per broker.
     pub async fn route_to_send(&self, topic: &str, queues_max: i32) -> RouteResult {
         let outcome = match self.cached(topic) {
             Some(route) if !route.writable.is_empty() => return Ok(route),
@@ -193,7 +193,7 @@ impl Routes {
         outcome
     }
 
-    /// Reads the topic's route after a failure, unless another failure has caused that within `age_max`.
+    /// Refreshes the topic's route after a failure, unless another failure did so within `age_max`.
     pub(crate) async fn refresh_older_than(&self, topic: &str, age_max: Duration) -> RouteResult {
         if let Some((at, outcome)) = self.refreshed.lock().get(topic)
             && at.elapsed() < age_max
@@ -207,7 +207,7 @@ impl Routes {
         outcome
     }
 
-    /// How long it takes until [`Self::refresh_older_than`] asks the name servers again.
+    /// The time until [`Self::refresh_older_than`] queries the name servers again.
     pub(crate) fn refresh_due_in(&self, topic: &str, age_max: Duration) -> Duration {
         self.refreshed
             .lock()
@@ -215,8 +215,8 @@ impl Routes {
             .map_or(Duration::ZERO, |(at, _)| age_max.saturating_sub(at.elapsed()))
     }
 
-    /// Pauses before another attempt, but only until the topic's route may be read again, and then reads it if it may. If the name
-    /// servers fail or take longer than `left`, that attempt reports it.
+    /// Backs off before a retry, but only until the route may be refreshed, and then refreshes it if allowed. If the
+    /// name servers fail or exceed `remaining`, the retry reports it.
     pub(crate) async fn pause_and_refresh(&self, topic: &str, pause: Duration, remaining: Duration) {
         let pause = pause.min(self.refresh_due_in(topic, REFRESH_INTERVAL_MIN));
         tokio::time::sleep(pause).await;
@@ -227,7 +227,7 @@ impl Routes {
         .await;
     }
 
-    /// Reads the addresses of a broker after a failure, with the first route that still has them.
+    /// Refreshes a broker's addresses after a failure, through the first of its topics that still exists.
     pub(crate) async fn refresh_broker(&self, broker: &str) {
         let has_broker =
             |route: &Route| route.data.broker_datas.iter().any(|data| data.broker_name == broker);
@@ -248,7 +248,7 @@ impl Routes {
         }
     }
 
-    /// Address and broker name of the present leaders, and of former ones that are still connected.
+    /// Address and broker name of the current leaders, and of former ones that are still connected.
     pub(crate) fn leaders_in_use(&self) -> BTreeMap<String, String> {
         let RouteTable { brokers, leaders, .. } = &mut *self.table.write();
         leaders.retain(|address, broker| {
@@ -268,14 +268,14 @@ impl Routes {
         }
     }
 
-    /// Checks a broker's answer: one that was forwarded from another broker shows that the routes are old.
+    /// Marks the routes as stale if the response was forwarded from another broker.
     pub(crate) fn check_forwarded(&self, response: &RemotingCommand) {
         if response.ext_fields.contains(FORWARDED_TO) {
             self.stale.notify_one();
         }
     }
 
-    /// Waits until routes are known to be old.
+    /// Waits until the routes are marked as stale.
     pub(crate) async fn wait_until_stale(&self) {
         self.stale.notified().await;
     }
@@ -302,13 +302,13 @@ impl Routes {
         self.version.subscribe()
     }
 
-    /// Calls the name servers, beginning with the one that answered last, until one answers.
+    /// Tries the name servers until one responds, starting with the one that responded last.
     pub async fn ask_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
         self.call_name_servers_from(self.current.load(Ordering::Relaxed), command).await
     }
 
-    /// The same for a request that may be repeated: the next name server is soon asked too. The first may have frozen together
-    /// with the leader on its machine.
+    /// Like [`Self::ask_name_server`], but hedges an idempotent request to the next name server. The first may have
+    /// frozen together with the leader on its machine.
     async fn call_hedged(&self, command: RemotingCommand) -> Result<RemotingCommand, ClientError> {
         let start = self.current.load(Ordering::Relaxed);
         let next = async {
@@ -378,7 +378,7 @@ impl Routes {
         }
     }
 
-    /// Lets the message groups of the broker names in this JSON list move.
+    /// Removes the broker names in this JSON list, so that their message groups are remapped.
     fn remove_forgotten(&self, topic: &str, names: &str) {
         let names = Vec::<String>::from_json(names.as_bytes()).unwrap_or_default();
         if let Some(entry) = self.table.write().topics.get_mut(topic) {

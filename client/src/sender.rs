@@ -1,8 +1,7 @@
-//! Prepares messages and delivers them, for producers and for consumers that send messages back.
+//! Prepares and delivers messages, for producers and for consumers' retry copies.
 //!
-//! A send has one limit of time for all its attempts. After a failure the route is read again at once, another broker
-//! is preferred, and the send is repeated while that makes sense (`retry`): the application does not notice a failover
-//! that ends within the limit.
+//! One timeout covers all attempts of a send. After a failure the route is refreshed, another broker is preferred, and
+//! `retry` decides whether to try again. So the application does not notice a failover that ends within the timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -50,7 +49,7 @@ pub(crate) enum SendKind {
 #[derive(Debug)]
 pub(crate) struct OutgoingMessage {
     topic: Text,
-    /// The topic from which a broker creates `topic` if it lacks it.
+    /// The template from which a broker auto-creates `topic`.
     default_topic: Text,
     properties: Text,
     body: Bytes,
@@ -59,7 +58,7 @@ pub(crate) struct OutgoingMessage {
     born_timestamp: i64,
     message_ids: Vec<String>,
     kind: SendKind,
-    /// Whether this producer made all the ids, so that no other send has them.
+    /// Whether this producer generated all the ids, so that no other send has them.
     has_new_ids: bool,
     /// For a message that a consumer sends back.
     reconsume_times: Option<i32>,
@@ -88,7 +87,7 @@ impl OutgoingMessage {
 #[derive(Debug, Default)]
 pub(crate) struct FailedBrokers {
     last: Option<String>,
-    /// Those that have denied the send. They get no second attempt.
+    /// The broker names that denied the send. They are not retried.
     denied: Vec<String>,
 }
 
@@ -117,7 +116,7 @@ impl MessageSender {
         Self { client, config, keys, round_robin: AtomicUsize::new(0), faulty_brokers: Mutex::default() }
     }
 
-    /// Sends a message that failed to be consumed to its retry topic.
+    /// Sends a failed message to its retry topic.
     pub(crate) async fn send_retry(
         &self,
         message: Message,
@@ -191,7 +190,7 @@ impl MessageSender {
         })
     }
 
-    /// An id that no message has.
+    /// Generates a unique id.
     pub(crate) fn new_id(&self) -> String {
         self.keys.generate()
     }
@@ -243,7 +242,7 @@ impl MessageSender {
             };
             attempts += 1;
             let failure = match target {
-                // Another broker name has permissions of its own, and stays open while this one is drained.
+                // Try another broker name: it has its own permissions, and stays open while this one is drained.
                 SendTarget::Any if error.is_denial() && broker.is_some() => Failure::NotDone,
                 _ => Failure::of(&error),
             };
@@ -265,6 +264,7 @@ impl MessageSender {
             let remaining = policy.budget.saturating_sub(runtime.now() - started);
             self.client.routes.pause_and_refresh(&outgoing.topic, pause, remaining).await;
             choice = self.queue_for(outgoing, target, &failures).await;
+            // A broker name that denied the send is selected again only if no other is left.
             if choice.as_ref().is_ok_and(|queue| failures.denied.contains(&queue.broker_name)) {
                 return Err(final_error(error));
             }
@@ -316,6 +316,7 @@ impl MessageSender {
             self.client.heartbeat.register_producers(&address).await;
         }
         let mut request = self.build_request(outgoing, &queue);
+        // These ids are unique to this send, so the broker may treat a stored message with them as its duplicate.
         if is_retry && outgoing.has_new_ids {
             request.ext_fields.insert(trireme_fields::ID_PER_SEND, "1");
         }
@@ -341,7 +342,7 @@ impl MessageSender {
         })
     }
 
-    /// The next queue in turn, if possible at a broker that has not just failed.
+    /// The next queue in round-robin order, preferring brokers that have not just failed.
     pub(crate) async fn select_queue(
         &self,
         outgoing: &OutgoingMessage,
@@ -361,6 +362,7 @@ impl MessageSender {
         let is_allowed = |queue: &&MessageQueue| !failures.denied.contains(&queue.broker_name);
         let is_other =
             |queue: &&MessageQueue| is_allowed(queue) && failures.last.as_ref() != Some(&queue.broker_name);
+        // Relax the preferences step by step: not avoided, not the last to fail, not denied, and then any.
         let queue = candidates()
             .find(|queue| is_other(queue) && !faulty_brokers.is_avoided(&queue.broker_name, now))
             .or_else(|| candidates().find(is_other))
@@ -391,7 +393,7 @@ impl MessageSender {
             SendKind::Reply => RequestCode::SendReplyMessageV2,
             SendKind::Message | SendKind::Half | SendKind::Request => RequestCode::SendMessageV2,
         };
-        // Of a static topic this client knows the physical queues, not the logical ones.
+        // For a static topic, this client addresses physical queues, not logical ones.
         RemotingCommand::request_with(code, &header).with_ext("lo", "false").with_body(outgoing.body.clone())
     }
 }

@@ -7,8 +7,8 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, tags, topic};
 use crate::client::ClientInner;
 use crate::error::ClientError;
 
-/// Marks a condition among the tag expressions of `ConsumerConfig`, which cannot get another field. No tag has the first character:
-/// it separates a property's name from its value.
+/// Marks an SQL92 condition among the tag expressions of `ConsumerConfig`, whose public fields cannot change. No tag
+/// contains U+0001, the property name separator.
 const SQL_PREFIX: &str = "\u{1}SQL92 ";
 
 /// The expression that [`parse`] reads as this SQL92 condition.
@@ -31,18 +31,19 @@ pub(crate) fn parse(topic: &str, expression: &str, version: i64) -> Result<Subsc
     })
 }
 
-/// Whether a message that a broker has delivered is wanted: brokers compare only the hashes of tags.
+/// Whether a delivered message matches the subscription: brokers compare only tag hashes.
 pub(crate) fn matches(subscription: &SubscriptionData, message: &MessageExt) -> bool {
     let tags = &subscription.tags_set;
     !subscription.is_tag() || tags.is_empty() || message.tags().is_some_and(|tag| tags.contains(tag))
 }
 
-/// Whether the hash of a message's tag is that of a wanted tag.
+/// Whether a message's tag has the hash of a subscribed tag.
 pub(crate) fn matches_tag_hash(subscription: &SubscriptionData, message: &MessageExt) -> bool {
     subscription.code_set.contains(&tags::java_hash(message.tags().unwrap_or_default()))
 }
 
-/// Fails if a broker of the topic refuses an SQL92 condition. A broker that cannot be asked now refuses the reads later.
+/// Fails if a broker of the topic rejects the SQL92 condition. A broker that is unreachable now rejects the reads
+/// later.
 pub(crate) async fn check(
     client: &ClientInner,
     group: &str,

@@ -1,7 +1,7 @@
-//! Transactions: a half message that consumers see only after its commit.
+//! Transactional messages: a half message that consumers see only after its commit.
 //!
-//! Always true: this client commits or rolls back only what the application has decided. A transaction that is dropped, and a
-//! check that fails, leave the half message undecided, and the broker checks back again.
+//! Invariant: this client commits or rolls back only what the application has decided. A dropped transaction or a
+//! failed check leaves the half message undecided, and the broker checks again.
 
 use std::sync::Arc;
 
@@ -79,12 +79,13 @@ impl TransactionProducer {
         Ok(producer)
     }
 
-    /// Sends a half message. Begin the application's transaction after this has returned.
+    /// Sends a half message. Begin the application's transaction after this returns.
     ///
     /// # Errors
     ///
-    /// The message is delayed, or the send fails as [`Producer::send`](crate::Producer::send) does. The half message may be stored
-    /// all the same, and then the broker checks back about it. So it does about a second copy that a retry has stored.
+    /// The message is delayed, or the send fails as [`Producer::send`](crate::Producer::send) does. The half message
+    /// may still have been stored. The broker then checks back about it, and likewise about a duplicate stored by a
+    /// retry.
     pub async fn begin(&self, message: Message) -> Result<Transaction, Error> {
         if message.is_delayed() {
             return Err(Error::DelayedTransaction);
@@ -100,7 +101,7 @@ impl TransactionProducer {
         Ok(Transaction { sender: self.sender.clone(), sent, physical_offset, _suspension: suspension })
     }
 
-    /// Leaves the group, as dropping does, and waits until the brokers know it. Transactions that have begun can still end.
+    /// Leaves the group, as dropping does, and waits for the brokers' responses. Open transactions can still be ended.
     pub async fn stop(self) {
         let sender = self.sender.clone();
         drop(self);

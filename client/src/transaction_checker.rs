@@ -1,7 +1,7 @@
-//! Answers a broker's check-backs about transactions that have not ended.
+//! Responds to a broker's transaction checks.
 //!
-//! Always true: a check that fails or is not decided is answered with "unknown", so the broker asks again. Without an answer the
-//! broker would take this producer for busy, and delay its other checks.
+//! Invariant: a failed or undecided check gets the response "unknown", so the broker checks again. Without a response,
+//! the broker would consider this producer busy, and delay its other checks.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -18,14 +18,14 @@ use remoting::Connection;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Checks that wait or run. Source: RocketMQ 5.3.3 `TransactionMQProducer.checkRequestHoldMax`.
+/// The most queued or running checks. Source: RocketMQ 5.3.3 `TransactionMQProducer.checkRequestHoldMax`.
 const CHECKS_MAX: usize = 2_000;
-/// Calls of the application at the same time.
+/// The most concurrent calls of the application's callback.
 const CHECK_CONCURRENCY: usize = 16;
 /// How long the application may take for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The application's answer to a check-back.
+/// The application's response to a transaction check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// Consumers get the message.
@@ -48,10 +48,10 @@ impl Decision {
 
 type CheckFuture = Pin<Box<dyn Future<Output = Decision> + Send>>;
 
-/// The check-backs of one producer.
+/// Runs one producer's transaction checks.
 pub(crate) struct TransactionChecker {
     callback: Box<dyn Fn(MessageExt) -> CheckFuture + Send + Sync>,
-    /// Message id → the number of its transactions that the application still has. An application may set equal ids.
+    /// By message id, how many transactions the application still holds open. An application may reuse an id.
     open_transactions: Mutex<BTreeMap<String, usize>>,
     permits: Semaphore,
     checks: Mutex<JoinSet<()>>,
@@ -77,13 +77,13 @@ impl TransactionChecker {
         }
     }
 
-    /// Suspends the checks of a message: the application would not find a transaction that it has yet to commit.
+    /// Suspends a message's checks: the callback would not find a local transaction that is still running.
     pub(crate) fn suspend_checks(self: &Arc<Self>, message_id: &str) -> CheckSuspension {
         *self.open_transactions.lock().entry(message_id.to_owned()).or_default() += 1;
         CheckSuspension { checker: self.clone(), message_id: message_id.to_owned() }
     }
 
-    /// Asks the application, and sends its decision to the broker that asked.
+    /// Runs the callback, and sends its decision to the checking broker.
     pub(crate) fn check(
         self: &Arc<Self>,
         connection: &Arc<Connection>,
@@ -124,7 +124,7 @@ impl TransactionChecker {
         });
     }
 
-    /// Ends the checks that wait or run.
+    /// Aborts the queued and running checks.
     pub(crate) fn stop(&self) {
         self.permits.close();
         self.checks.lock().abort_all();
@@ -143,7 +143,7 @@ impl TransactionChecker {
     }
 }
 
-/// While this exists, the application is not asked about the message.
+/// A guard that suspends a message's transaction checks.
 #[derive(Debug)]
 pub(crate) struct CheckSuspension {
     checker: Arc<TransactionChecker>,

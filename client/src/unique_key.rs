@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use protocol::message_id::UniqueKey;
 use runtime::Runtime;
 
-/// A generator of keys. Two generators of one process differ by their number, two of one machine by the process.
+/// A key generator. Generators of one process differ by a random number, and processes by their id.
 #[derive(Debug)]
 pub struct UniqueKeyGenerator {
     runtime: Runtime,
@@ -40,7 +40,7 @@ impl UniqueKeyGenerator {
     }
 }
 
-/// The id of this process; in a simulation always the same, so that a run can be repeated.
+/// The process id; constant in a simulation, so that runs are reproducible.
 pub fn process_id(runtime: &Runtime) -> u32 {
     if runtime.is_simulated() { 1 } else { std::process::id() }
 }

@@ -1,9 +1,9 @@
-//! Follows a new leader without waiting for the periodic refresh of routes.
+//! Finds a new leader without waiting for the periodic route refresh.
 //!
-//! A leader that died fails its requests, and a leader that handed over marks its responses. A frozen one does neither,
-//! so the client probes every leader at which requests wait.
+//! Requests to a crashed leader fail, and a former leader marks its responses as forwarded. A frozen leader does
+//! neither, so the client probes every leader with pending requests.
 //!
-//! Always true: the client asks the name servers only after a failure or an unanswered probe.
+//! Invariant: name servers are queried only after a failure or a probe timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,16 @@ use crate::error::ClientError;
 use crate::retry::{Failure, RetryDecision, RetryPolicy, may_be_failover};
 use crate::routes::{REFRESH_INTERVAL_MIN, Routes};
 
-/// How often a leader at which requests wait is probed.
+/// How often a leader with pending requests is probed.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// After this silence the name servers are asked. A leader is left only for a successor, so a slow one costs two route requests a second.
+/// After this timeout the route is refreshed. The client leaves a leader only for a successor, so a slow one just costs
+/// two route requests a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a request is repeated after its response was lost.
+/// How often a request is retried after its response was lost.
 const UNKNOWN_OUTCOME_RETRIES_MAX: u32 = 5;
 
 impl ClientInner {
-    /// Sends a request that may be repeated to the leader of `broker`, and to its successors until `budget` is spent.
+    /// Sends an idempotent request to the leader of `broker`, retrying at its successors until `budget` is spent.
     pub(crate) async fn call_leader(
         &self,
         broker: &str,
@@ -61,8 +62,8 @@ impl ClientInner {
         }
     }
 
-    /// Sends a request that may be repeated to `address`, and once more if that fails and `broker` has another leader.
-    /// Unlike [`Self::call_leader`] it does not wait for an election.
+    /// Sends an idempotent request to `address`, and retries once if `broker` has another leader. Unlike
+    /// [`Self::call_leader`], does not wait for an election.
     pub(crate) async fn call_with_failover(
         &self,
         broker: &str,
@@ -82,7 +83,7 @@ impl ClientInner {
         }
     }
 
-    /// The leader of `broker` if it is not `failed`, by a route that is at most `age_max` old.
+    /// The leader of `broker`, unless it is still `failed` in a route at most `age_max` old.
     pub(crate) async fn find_successor(
         &self,
         broker: &str,
@@ -99,7 +100,7 @@ impl ClientInner {
         other()
     }
 
-    /// Pauses after a request to the leader at `failed` failed, but only until `broker` has another leader.
+    /// Backs off after a request to the leader at `failed`, but only until `broker` has another leader.
     pub(crate) async fn wait_for_successor(&self, broker: &str, topic: &str, failed: &str, pause: Duration) {
         let (deadline, step) = (Instant::now() + pause, REFRESH_INTERVAL_MIN.max(pause / 4));
         while self.find_successor(broker, topic, failed, step).await.is_none() && Instant::now() < deadline {
@@ -109,7 +110,7 @@ impl ClientInner {
     }
 }
 
-/// Probes the present and former leaders at which requests wait, until the client stops.
+/// Probes current and former leaders with pending requests, until the client stops.
 pub(crate) async fn probe_leaders(remoting: Arc<RemotingClient>, routes: Arc<Routes>) {
     let mut pause = PROBE_INTERVAL;
     loop {
@@ -122,7 +123,7 @@ pub(crate) async fn probe_leaders(remoting: Arc<RemotingClient>, routes: Arc<Rou
                 probes.spawn(probe(connection, routes.clone(), address, broker));
             }
         }
-        // A leader that is silent is probed again at once: its successor may be elected any moment.
+        // Probe an unresponsive leader again at once: its successor may be elected any moment.
         pause = if probes.join_all().await.contains(&ProbeResult::Unresponsive) {
             Duration::ZERO
         } else {
@@ -137,7 +138,8 @@ enum ProbeResult {
     Unresponsive,
 }
 
-/// Closes the connection to a leader that is silent and has a successor. Its requests then fail, and are repeated there.
+/// Closes the connection to an unresponsive leader that has a successor, so that its requests fail and are retried
+/// there.
 async fn probe(
     connection: Arc<Connection>,
     routes: Arc<Routes>,
@@ -155,9 +157,9 @@ async fn probe(
     ProbeResult::Unresponsive
 }
 
-/// Whether a broker leaves a probe unanswered. A frozen one also stops reading, and then the connection may be too full for a probe.
+/// Whether a probe times out. A frozen broker also stops reading, so the connection may be too full to send one.
 async fn is_unresponsive(connection: &Arc<Connection>) -> bool {
-    // Every broker answers this by itself, and a refusal is a sign of life too.
+    // Every broker handles this request locally, and even an error response shows that it is alive.
     let body = CheckClientRequestBody::default().encode();
     let request = RemotingCommand::request(RequestCode::CheckClientConfig).with_body(body);
     let mut outcome = connection.call(request.clone(), PROBE_TIMEOUT).await;

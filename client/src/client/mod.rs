@@ -58,12 +58,12 @@ impl Client {
         Self::start_on(config, &Runtime::system(), &Network::Tcp)
     }
 
-    /// Starts a client with this clock and random numbers and on this network, for instance those of a simulation.
+    /// Starts a client with this clock, randomness and network, for instance a simulation's.
     pub fn start_on(config: ClientConfig, runtime: &Runtime, network: &Network) -> Result<Self, ClientError> {
         Ok(Self { inner: Arc::new(ClientInner::start(config, runtime, network)?) })
     }
 
-    /// The client's id towards brokers.
+    /// The client id that brokers see.
     pub fn id(&self) -> &str {
         &self.inner.id
     }
@@ -93,7 +93,7 @@ impl Client {
 pub(crate) struct GroupRegistry {
     producers: Mutex<BTreeMap<String, usize>>,
     consumers: Mutex<BTreeMap<String, Arc<Consumer>>>,
-    /// Of the producer groups with transactions.
+    /// The transaction checkers, by producer group.
     checkers: Mutex<BTreeMap<String, Arc<TransactionChecker>>>,
     pub(crate) replies: PendingReplies,
 }
@@ -124,14 +124,14 @@ impl GroupRegistry {
     }
 }
 
-/// The instance name that a broadcasting consumer of Java keeps. Source: RocketMQ 5.3.3 `ClientConfig.instanceName`.
+/// The instance name of Java's broadcasting consumers. Source: RocketMQ 5.3.3 `ClientConfig.instanceName`.
 pub(crate) const DEFAULT_INSTANCE: &str = "DEFAULT";
 
-/// What clones of a client, its producers and consumers share.
+/// The state shared by a client's clones, producers and consumers.
 #[derive(Debug)]
 pub(crate) struct ClientInner {
     pub(crate) id: String,
-    /// Under this name broadcasting consumers keep their offsets. The next process has the same one.
+    /// The name under which broadcasting consumers store their offsets. Stable across restarts.
     pub(crate) offset_store_name: String,
     pub(crate) ip: IpAddr,
     pub(crate) runtime: Runtime,
@@ -202,7 +202,7 @@ impl ClientInner {
         })
     }
 
-    /// Sends a request to a broker; any answer but success is an error.
+    /// Sends a request to a broker; any response code but success is an error.
     pub(crate) async fn call(
         &self,
         address: &str,
@@ -217,7 +217,7 @@ impl ClientInner {
         }
     }
 
-    /// The master of a broker; reads the route of `topic` again if none is known.
+    /// The master of a broker; refreshes the route of `topic` if none is known.
     pub(crate) async fn master_address(&self, broker: &str, topic: &str) -> Result<String, ClientError> {
         if let Some(address) = self.routes.master(broker) {
             return Ok(address);
@@ -253,7 +253,7 @@ impl ClientInner {
         self.groups.producers.lock().contains_key(group)
     }
 
-    /// Adds a producer with transactions; `false` if its group has one.
+    /// Registers a transaction producer; `false` if its group already has one.
     pub(crate) fn add_transaction_producer(&self, group: &str, checker: Arc<TransactionChecker>) -> bool {
         match self.groups.checkers.lock().entry(group.to_owned()) {
             Entry::Occupied(_) => return false,
@@ -263,7 +263,8 @@ impl ClientInner {
         true
     }
 
-    /// Removes a producer with transactions. Brokers must stop asking it: they give up after some checks without an answer.
+    /// Removes a transaction producer. Brokers must stop sending it checks, because they give up on a transaction after
+    /// some unanswered ones.
     pub(crate) fn remove_transaction_producer(&self, group: &str) {
         self.groups.checkers.lock().remove(group);
         self.remove_producer(group);
@@ -287,7 +288,7 @@ impl ClientInner {
 
     /// Unregisters a group of this process at all brokers.
     pub(crate) async fn unregister(&self, producer_group: Option<&str>, consumer_group: Option<&str>) {
-        // The brokers stay in the set: another group that stops now has to unregister there as well.
+        // Leave the brokers in `registered`: another group that stops concurrently must unregister there too.
         let registered = self.heartbeat.registered.lock().clone();
         self.heartbeat.unregister(&registered, producer_group, consumer_group).await;
         self.heartbeat.wakeup.notify_one();
@@ -300,13 +301,13 @@ impl ClientInner {
     }
 }
 
-/// The error of an answer that is no success.
+/// Converts a non-success response into an error.
 pub(crate) fn refusal_error(peer: &str, response: RemotingCommand) -> ClientError {
     ClientError::Refused { peer: peer.to_owned(), code: response.code, remark: response.remark }
 }
 
-/// The least time between two refreshes of old routes: a replica goes on forwarding requests until the name server has the
-/// new route.
+/// The minimum time between refreshes of stale routes: a replica keeps forwarding requests until the name server has
+/// the new route.
 const STALE_ROUTES_REFRESH_DELAY: Duration = Duration::from_millis(100);
 
 async fn poll_routes(routes: Arc<Routes>, interval: Duration) {

@@ -1,4 +1,4 @@
-//! One queue that is assigned to this consumer: its pulled messages, and where the next pull begins.
+//! One queue that is assigned to this consumer: its cached messages and its next pull offset.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,16 +13,15 @@ use tokio::task::AbortHandle;
 use crate::process_queue::ProcessQueue;
 use crate::route::MASTER_ID;
 
-/// How long a lock counts after it was granted; the broker keeps it for 60 s. Source: RocketMQ 5.3.3
+/// How long the client trusts a lock after it was granted; the broker keeps it for 60 s. Source: RocketMQ 5.3.3
 /// `ProcessQueue.REBALANCE_LOCK_MAX_LIVE_TIME`.
 const LOCK_TTL: Duration = Duration::from_secs(30);
 
-/// An assigned queue.
 #[derive(Debug)]
 pub(crate) struct AssignedQueue {
     pub(crate) queue: Arc<MessageQueue>,
     pub(crate) state: Mutex<AssignedQueueState>,
-    /// Wakes the pull, which may have room again.
+    /// Wakes the pull task when the cache may have space again.
     pub(crate) pull_wakeup: Notify,
     /// Wakes the orderly worker, which may have messages.
     pub(crate) worker_wakeup: Notify,
@@ -35,7 +34,7 @@ pub(crate) struct AssignedQueue {
 pub(crate) struct AssignedQueueState {
     pub(crate) process_queue: ProcessQueue,
     pub(crate) next_pull_offset: u64,
-    /// Grows when the queue is set to another offset: answers to older pulls are stale.
+    /// Incremented by each offset reset, so that responses to older pulls are ignored.
     pub(crate) epoch: u64,
     /// The replica that the broker suggests to read from.
     pub(crate) suggested_broker_id: i64,
@@ -64,12 +63,12 @@ impl AssignedQueue {
         }
     }
 
-    /// Whether the queue is not assigned to this consumer any more.
+    /// Whether the queue has been revoked.
     pub(crate) fn is_dropped(&self) -> bool {
         self.dropped.load(Ordering::Acquire)
     }
 
-    /// Gives the queue up: nothing more is pulled, and messages that are being consumed do not count any more.
+    /// Revokes the queue: pulling stops, and messages in flight no longer advance the offset.
     pub(crate) fn mark_dropped(&self) {
         self.dropped.store(true, Ordering::Release);
         if let Some(pull_task) = self.pull_task.lock().take() {
@@ -78,14 +77,14 @@ impl AssignedQueue {
         self.worker_wakeup.notify_one();
     }
 
-    /// Sets the task that pulls, and ends the one before.
+    /// Sets the pull task, and aborts the previous one.
     pub(crate) fn set_pull_task(&self, task: AbortHandle) {
         if let Some(previous) = self.pull_task.lock().replace(task) {
             previous.abort();
         }
     }
 
-    /// Sets the queue to another offset.
+    /// Drops the cached messages, and resumes at `offset`.
     pub(crate) fn reset(&self, offset: u64) {
         let mut state = self.state.lock();
         state.process_queue.reset(offset);
@@ -99,7 +98,7 @@ impl AssignedQueue {
         self.pull_wakeup.notify_one();
     }
 
-    /// Whether a lock that was granted still counts.
+    /// Whether the broker's lock is held and unexpired.
     pub(crate) fn is_locked(&self, now: Instant) -> bool {
         self.state.lock().locked_at.is_some_and(|at| now.saturating_duration_since(at) < LOCK_TTL)
     }
@@ -124,12 +123,12 @@ impl AssignedQueue {
     }
 }
 
-/// Offsets travel as signed numbers; none comes near the limit.
+/// Converts to the wire's signed offsets; none comes near the limit.
 pub(crate) fn signed_offset(offset: u64) -> i64 {
     i64::try_from(offset).unwrap_or(i64::MAX)
 }
 
-/// Queues with messages to take, each once for every batch. There are never more of them than cached messages.
+/// Queues with messages for the workers, listed once per batch. Bounded by the number of cached messages.
 #[derive(Debug)]
 pub(crate) struct ReadyQueues {
     queues: Mutex<VecDeque<Arc<AssignedQueue>>>,
@@ -155,7 +154,7 @@ impl ReadyQueues {
         self.queues.lock().pop_front()
     }
 
-    /// Ends every wait; no more queues are handed out.
+    /// Wakes all waiters, and hands out no more queues.
     pub(crate) fn close(&self) {
         self.permits.close();
         self.queues.lock().clear();

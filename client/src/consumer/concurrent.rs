@@ -1,5 +1,4 @@
-//! Consumption of many batches at once, in no order. Messages that fail are sent back to the broker and come again
-//! later.
+//! Concurrent, unordered consumption. Failed messages are sent back to the broker, which redelivers them later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +13,7 @@ use super::assigned_queue::AssignedQueue;
 use super::listener::{ConsumeOutcome, Delivery, Listener};
 use super::send_back::DEAD_LETTER_LEVEL;
 
-/// Messages that could not even be sent back are consumed again here after this time. Source: RocketMQ 5.3.3
+/// The delay before retrying locally a message that could not be sent back. Source: RocketMQ 5.3.3
 /// `ConsumeMessageConcurrentlyService.submitConsumeRequestLater`.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -34,7 +33,7 @@ async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messag
     let delivery = Delivery::new(restore_topics(messages), assigned.queue.clone());
     let outcome = call_listener(consumer, listener, delivery.clone()).await;
     if assigned.is_dropped() {
-        // The consumer that has the queue now consumes them again.
+        // The queue's new owner consumes these messages again.
         return;
     }
     let offsets: Vec<u64> = delivery.iter().map(|message| message.queue_offset).collect();
@@ -53,7 +52,7 @@ async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messag
     }
 }
 
-/// Calls the application; a call that takes too long counts as a failure.
+/// Calls the listener; a timeout counts as a failure.
 pub(crate) async fn call_listener(
     consumer: &Consumer,
     listener: &Listener,
@@ -95,7 +94,7 @@ async fn send_back_all(
     }
 }
 
-/// Restores the original topics: a retried message bears the name of its group's retry topic.
+/// Restores the original topic of retried messages, which arrive under the group's retry topic.
 pub(crate) fn restore_topics(mut messages: Vec<MessageExt>) -> Vec<MessageExt> {
     for message in &mut messages {
         if topic::is_retry(&message.topic)

@@ -1,4 +1,4 @@
-//! The present failures of a consumer's background work, for an application that polls.
+//! The current failures of a consumer's background tasks, reported to an application that polls.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,9 @@ use tokio::sync::Notify;
 
 use crate::error::ClientError;
 
-/// The work that has failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackgroundTask {
-    /// A heartbeat to this address. It is reported first, because its refusal makes the other work fail.
+    /// A heartbeat to this address. Sorts first, because its refusal makes the other tasks fail.
     Heartbeat(String),
     Pull(MessageQueue),
     Rebalance,
@@ -23,7 +22,7 @@ struct TaskFailure {
     is_urgent: bool,
 }
 
-/// The last failure of each work, until it is tried again.
+/// The last failure of each task, until it is retried.
 #[derive(Debug, Default)]
 pub(crate) struct BackgroundFailures {
     by_task: Mutex<BTreeMap<BackgroundTask, TaskFailure>>,
@@ -31,7 +30,7 @@ pub(crate) struct BackgroundFailures {
 }
 
 impl BackgroundFailures {
-    /// Notes a failure. An urgent one does not pass by itself, and is reported once even while messages arrive.
+    /// Records a failure. An urgent one is not transient, and is reported once even while messages arrive.
     pub(crate) fn record(&self, task: BackgroundTask, error: ClientError, is_urgent: bool) {
         self.by_task.lock().insert(task, TaskFailure { error, is_urgent });
         if is_urgent {
@@ -43,7 +42,7 @@ impl BackgroundFailures {
         self.by_task.lock().remove(task);
     }
 
-    /// One of the present failures.
+    /// The first of the current failures.
     pub(crate) fn any(&self) -> Option<ClientError> {
         self.by_task.lock().values().next().map(|failure| failure.error.clone())
     }

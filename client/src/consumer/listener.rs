@@ -1,4 +1,4 @@
-//! The application's listener, the messages that it gets, and its answer.
+//! The application's listener, with its input and its result.
 
 use std::fmt::Display;
 use std::ops::Deref;
@@ -20,7 +20,7 @@ impl Delivery {
         Self { messages: Arc::new(messages), queue }
     }
 
-    /// The queue from which they were read; of a retried message, a queue of the retry topic.
+    /// The queue that the messages were read from; for a retry, a queue of the retry topic.
     pub fn queue(&self) -> &MessageQueue {
         &self.queue
     }
@@ -42,11 +42,11 @@ impl Deref for Delivery {
 /// What happens to the messages of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConsumeOutcome {
-    /// They are consumed.
+    /// The messages are consumed.
     Success,
-    /// They come again. Concurrent consumers get them back through the retry topic, after the delay of this level (0:
-    /// the broker chooses, −1: to the dead letters at once); orderly ones get the same ones again after a pause. A concurrent
-    /// consumer that broadcasts does not get them again.
+    /// The messages are redelivered. A concurrent consumer gets them through the retry topic, after this delay level
+    /// (0: the broker chooses, −1: dead-letter at once), or not at all if it broadcasts. An orderly consumer gets them
+    /// again after a pause.
     Later {
         /// The delay level.
         delay_level: i32,
@@ -54,10 +54,10 @@ pub enum ConsumeOutcome {
 }
 
 impl ConsumeOutcome {
-    /// They come again after a delay that the broker chooses.
+    /// Redelivers the messages after a delay that the broker chooses.
     pub const LATER: Self = Self::Later { delay_level: 0 };
-    /// They go to the group's dead letter queue at once, and an orderly consumer continues with the next ones.
-    // An orderly consumer repeats messages at the level −1, and a new variant would break the applications' `match`.
+    /// Moves the messages to the group's dead letter queue at once. An orderly consumer continues with the next ones.
+    // Not level −1, at which an orderly consumer retries. A new variant would break applications' `match`.
     pub const DEAD_LETTER: Self = Self::Later { delay_level: i32::MIN };
 }
 
@@ -84,7 +84,7 @@ impl From<()> for ConsumeOutcome {
 /// let consumer = PushConsumer::start_concurrent(&client, config, fallible(print)).await?;
 /// # Ok(()) }
 /// ```
-// If the consumers accepted both kinds of listeners, the compiler could no longer infer a listener's return type from them.
+// An adapter, because consumers that accepted both kinds of listeners would break return type inference.
 pub fn fallible<L, F, T, E>(listen: L) -> impl Fn(Delivery) -> ListenerFuture + Send + Sync + 'static
 where
     L: Fn(Delivery) -> F + Send + Sync + 'static,

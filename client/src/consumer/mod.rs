@@ -1,8 +1,9 @@
-//! The parts that push and pull consumers share: subscriptions, queues, offsets, tasks.
+//! The core of push and pull consumers: subscriptions, assigned queues, offsets and tasks.
 //!
-//! `rebalance` decides which queues this consumer has, `pull` fills them, `concurrent` and `orderly` (or the
-//! application's own `poll`) empty them, and the offsets here follow. Always true: an offset is sent to the broker only
-//! when every message before it was consumed or sent back to the broker.
+//! `rebalance` assigns the queues, `pull` fills their caches, and `concurrent`, `orderly` or the application's `poll`
+//! drains them.
+//!
+//! Invariant: an offset is committed only when every message before it was consumed or sent back to the broker.
 
 pub(crate) mod assigned_queue;
 pub(crate) mod concurrent;
@@ -40,25 +41,25 @@ use failures::BackgroundFailures;
 use listener::Listener;
 use pull::{PullResult, PullStatus};
 
-/// The group under which consumers send messages back by themselves.
-/// Source: RocketMQ 5.3.3 `MixAll.CLIENT_INNER_PRODUCER_GROUP`.
+/// The producer group under which consumers send retry copies. Source: RocketMQ 5.3.3
+/// `MixAll.CLIENT_INNER_PRODUCER_GROUP`.
 const INNER_PRODUCER_GROUP: &str = "CLIENT_INNER_PRODUCER";
 
 /// How long `stop` waits for listeners to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For how many queues a consumer has requests in flight when it commits or rebalances. They share round trips and syncs.
+/// How many queues a commit or rebalance handles concurrently, so that they share round trips and syncs.
 const QUEUE_CONCURRENCY: usize = 64;
 
-/// How long a stream waits for a message before it reports a failure that may pass, such as a failover.
+/// How long a stream waits for a message before it reports a transient failure, such as a failover.
 pub(crate) const STREAM_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How messages reach the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConsumerKind {
-    /// A listener, many at once.
+    /// A listener, called concurrently.
     Concurrent,
-    /// A listener, one batch of a queue after the other.
+    /// A listener, called sequentially for each queue.
     Orderly,
     /// The application polls.
     Pull,
@@ -77,7 +78,7 @@ pub(crate) struct Consumer {
     pub(crate) ready: ReadyQueues,
     pub(crate) failures: BackgroundFailures,
     pub(crate) rebalance_needed: Notify,
-    /// Sends messages back when brokers do not take them back.
+    /// Sends a retry copy when the send-back request fails.
     pub(crate) sender: MessageSender,
     pub(crate) consumed: AtomicU64,
     pub(crate) failed: AtomicU64,
@@ -85,11 +86,11 @@ pub(crate) struct Consumer {
     local_offsets: Option<Mutex<LocalOffsets>>,
     stopping: AtomicBool,
     started_millis: i64,
-    /// Ended at once by `stop`.
+    /// Aborted at once by `stop`.
     loops: Mutex<JoinSet<()>>,
-    /// Ended by `stop` after their listeners have finished.
+    /// Awaited by `stop`, so that their listeners can finish.
     workers: Mutex<JoinSet<()>>,
-    /// Workers of orderly queues; one may run on after its queue was given up.
+    /// The workers of orderly queues; one may outlive its queue's assignment.
     orderly_workers: Mutex<BTreeMap<MessageQueue, AbortHandle>>,
 }
 
@@ -109,7 +110,7 @@ impl Consumer {
         client.add_consumer(consumer.clone());
         let topics: Vec<String> = consumer.subscriptions.read().keys().cloned().collect();
         for topic in &topics {
-            // Heartbeats are sent to the brokers of known routes. A topic without a route gets one later.
+            // Heartbeats go only to brokers in cached routes. A missing route is fetched later.
             if let Err(error) = client.routes.route(topic).await {
                 tracing::debug!(topic, %error, "no route at start");
             }
@@ -191,12 +192,13 @@ impl Consumer {
             workers.shutdown().await;
         }
         self.persist(true).await;
+        // Leave only after the commit, so that the next owners of the queues resume at these offsets.
         self.assignment.lock().clear();
         self.client.remove_consumer(self.group());
         self.client.unregister(None, Some(self.group())).await;
     }
 
-    /// Ends everything at once, for a handle that was dropped without `stop`.
+    /// Aborts all tasks, for a handle that was dropped without `stop`.
     pub(crate) fn abort(&self) {
         self.stopping.store(true, Ordering::Release);
         self.loops.lock().abort_all();
@@ -213,12 +215,12 @@ impl Consumer {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Runs a loop of this consumer.
+    /// Spawns a background task that `stop` aborts.
     pub(crate) fn spawn_loop(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         spawn(&self.loops, task)
     }
 
-    /// Runs a task that may be in the application's code.
+    /// Spawns a task that may run application code, and that `stop` waits for.
     pub(crate) fn spawn_worker(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         spawn(&self.workers, task)
     }
@@ -230,7 +232,7 @@ impl Consumer {
         self.orderly_workers.lock().insert(queue, worker);
     }
 
-    /// Whether a worker has not finished with an orderly queue, even if the queue was given up.
+    /// Whether an orderly queue's worker is still running, even if the queue was revoked.
     pub(crate) fn has_orderly_worker(&self, queue: &MessageQueue) -> bool {
         let mut workers = self.orderly_workers.lock();
         workers.retain(|_, worker| !worker.is_finished());
@@ -252,10 +254,10 @@ impl Consumer {
         self.kind != ConsumerKind::Pull || self.config.auto_commit
     }
 
-    /// Notes that consumption of a queue begins at `offset`.
+    /// Records that consumption of a queue starts at `offset`.
     pub(crate) fn record_start_offset(&self, queue: &MessageQueue, offset: u64) {
-        // The queue may be given up before its first message comes. Without a stored offset it would begin at its new
-        // end when it returns, and the messages in between would be missed. So would the first messages after a crash.
+        // Persist it at once. If the queue is revoked or the process crashes before the first message, it would
+        // otherwise restart at the new end, and skip the messages in between.
         if self.local_offsets.is_some() && self.is_auto_commit() {
             self.offsets.lock().advance(queue, offset);
             self.persist_needed.notify_one();
@@ -284,14 +286,14 @@ impl Consumer {
         })
     }
 
-    /// The consumer offset that a pull sends along.
+    /// The offset to commit with a pull request.
     pub(crate) fn offset_to_commit(&self, queue: &MessageQueue) -> Option<u64> {
         let is_stored_at_broker =
             self.config.model == MessageModel::Clustering && self.kind != ConsumerKind::Pull;
         if is_stored_at_broker { self.offsets.lock().get(queue).filter(|offset| *offset > 0) } else { None }
     }
 
-    /// Takes over the result of a pull, unless the queue was set to another offset meanwhile.
+    /// Applies a pull's result, unless the queue was revoked or reset meanwhile.
     pub(crate) fn apply_pull_result(&self, assigned: &Arc<AssignedQueue>, epoch: u64, result: PullResult) {
         let mut state = assigned.state.lock();
         if assigned.is_dropped() || state.epoch != epoch {
@@ -310,6 +312,7 @@ impl Consumer {
         }
         let added = state.process_queue.put(result.messages);
         state.process_queue.skip_to(next);
+        // With an empty cache no listener will advance the offset, so move it past filtered messages here.
         let may_commit = self.is_auto_commit() && state.process_queue.is_empty();
         // Under the lock, so that a reset is not overwritten.
         if let Some(offset) = state.process_queue.commit_offset().filter(|_| may_commit) {
@@ -327,7 +330,7 @@ impl Consumer {
         }
     }
 
-    /// Notes that messages were consumed.
+    /// Marks messages as consumed, and advances the offset.
     pub(crate) fn mark_consumed(&self, assigned: &AssignedQueue, offsets: impl IntoIterator<Item = u64>) {
         let mut state = assigned.state.lock();
         let commit = state.process_queue.complete(offsets);
@@ -340,7 +343,7 @@ impl Consumer {
         assigned.pull_wakeup.notify_one();
     }
 
-    /// Sets these queues to other offsets.
+    /// Resets the assigned queues among these to the given offsets.
     pub(crate) fn reset(self: &Arc<Self>, offsets: &BTreeMap<MessageQueue, u64>) {
         for (queue, offset) in offsets {
             let assigned = self.assignment.lock().get(queue).cloned();
@@ -352,9 +355,8 @@ impl Consumer {
         }
     }
 
-    /// Sends changed offsets to the brokers, or writes them to the file. With `surely` it waits for the brokers'
-    /// answers, and repeats offsets that were sent without one: they may be lost, and this is the last chance to send
-    /// them.
+    /// Sends changed offsets to the brokers, or writes them to the file. With `await_ack`, waits for the responses, and
+    /// also resends offsets that were sent one-way: those may have been lost, and this may be the last chance.
     pub(crate) async fn try_persist(self: &Arc<Self>, await_ack: bool) -> Result<(), ClientError> {
         let unsent = {
             let offsets = self.offsets.lock();
@@ -375,7 +377,7 @@ impl Consumer {
         }
         let failed = &Mutex::new(BTreeMap::new());
         let send = |(queue, offset): (MessageQueue, u64)| async move {
-            // Further requests to a broker that has failed would only time out as well.
+            // Further requests to a failed broker would only time out as well.
             let has_failed = failed.lock().contains_key(&queue.broker_name);
             if !has_failed && let Err(error) = self.send_offset(&queue, offset, await_ack).await {
                 failed.lock().entry(queue.broker_name).or_insert(error);
@@ -392,7 +394,7 @@ impl Consumer {
         }
     }
 
-    /// Sends one offset. Succeeds if it arrived or, without `surely`, if it was sent.
+    /// Sends one offset. Without `await_ack`, success means only that it was sent.
     async fn send_offset(
         &self,
         queue: &MessageQueue,
@@ -409,10 +411,10 @@ impl Consumer {
         Ok(())
     }
 
-    /// Sends the offset of a queue that this consumer gives up, and forgets it then.
+    /// Commits the offset of a revoked queue, and removes it from the table.
     pub(crate) async fn commit_revoked_queue(self: &Arc<Self>, queue: &MessageQueue) {
         if self.local_offsets.is_some() {
-            // No other consumer has the queue meanwhile: only this file knows where it goes on.
+            // Keep a broadcasting consumer's offset: only its file knows where to resume.
             self.persist(true).await;
             return;
         }
@@ -425,7 +427,7 @@ impl Consumer {
         self.offsets.lock().remove(queue);
     }
 
-    /// Writes the file. One thread at a time writes, each with the latest offsets, so the last write is right.
+    /// Writes the offset file. Offsets are read under the file's lock, so the last write has the latest.
     fn save_local_offsets(&self) -> Result<(), ClientError> {
         let Some(file) = &self.local_offsets else { return Ok(()) };
         let file = file.lock();

@@ -1,5 +1,5 @@
-//! Consumption of a queue in order: one batch after the other, and only while this consumer holds the broker's lock.
-//! Messages that fail are consumed again before any later one.
+//! Orderly consumption: one batch of a queue at a time, and only while this consumer holds the broker's lock. Failed
+//! messages are retried before any later one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::listener::{ConsumeOutcome, Delivery};
 use super::rebalance::unlock_queue;
 use super::send_back::DEAD_LETTER_LEVEL;
 
-/// How often the worker checks its lock, which may run out without a notice.
+/// How often the worker checks its lock, which may expire without notice.
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Consumes a queue until it is given up, then releases its lock.
+/// Consumes a queue until it is revoked, then releases its lock.
 pub(crate) async fn consume_loop(consumer: Arc<Consumer>, assigned: Arc<AssignedQueue>) {
     while !assigned.is_dropped() && !consumer.is_stopping() {
         let messages = if consumer.may_consume(&assigned, consumer.client.runtime.now()) {
@@ -54,8 +54,8 @@ async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messag
     }
 }
 
-/// Counts the failure. Messages go to the dead letters if the listener asks for that or they failed too often, so that the rest
-/// can go on.
+/// Returns the messages to retry. Dead-letters those that the listener rejected or that failed too often, so that the
+/// queue can continue.
 async fn handle_failure(
     consumer: &Consumer,
     assigned: &AssignedQueue,

@@ -24,7 +24,7 @@ const FLOW_CONTROL_BACKOFF: Duration = Duration::from_millis(20);
 /// The first pause after a failure; it doubles up to the configured one, so that a failover is noticed early.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 
-/// How often a pull that may not go on checks again, besides being woken.
+/// How often a paused pull rechecks without being woken.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One pull.
@@ -34,15 +34,15 @@ pub(crate) struct PullRequest<'a> {
     pub(crate) queue: &'a MessageQueue,
     pub(crate) offset: u64,
     pub(crate) count: i32,
-    /// The consumer offset that is sent along.
+    /// The offset to commit with this pull.
     pub(crate) commit_offset: Option<u64>,
-    /// How long the broker may hold the pull; `None`: it answers at once.
+    /// How long the broker may hold the pull; with `None` it responds at once.
     pub(crate) hold_timeout: Option<Duration>,
     pub(crate) subscription: &'a SubscriptionData,
     pub(crate) is_lite: bool,
 }
 
-/// The status of an answer.
+/// The status of a pull response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullStatus {
     /// There are messages.
@@ -51,16 +51,16 @@ pub enum PullStatus {
     NoNewMessage,
     /// There are messages, but none that the subscription matches.
     NoMatchedMessage,
-    /// The offset is outside of what the broker has; go on at the next offset.
+    /// The offset is outside the queue's range; continue at `next_offset`.
     OffsetIllegal,
 }
 
-/// An answer to a pull.
+/// The response to a pull.
 #[derive(Debug, Clone)]
 pub struct PullResult {
     /// The status.
     pub status: PullStatus,
-    /// Where the next pull begins.
+    /// The offset for the next pull.
     pub next_offset: u64,
     /// The first offset of the queue.
     pub offset_min: u64,
@@ -102,7 +102,7 @@ pub(crate) async fn send_pull(
     let code = if request.is_lite { RequestCode::LitePullMessage } else { RequestCode::PullMessage };
     let response =
         client.remoting.call(address, RemotingCommand::request_with(code, &header), timeout).await?;
-    // A replica that the leader has suggested may forward a pull although the route is right.
+    // Check only the leader's responses: a suggested replica may forward a pull although the route is current.
     if client.routes.master(&request.queue.broker_name).is_some_and(|master| master == address) {
         client.routes.check_forwarded(&response);
     }
@@ -136,22 +136,22 @@ fn decode_response(
     })
 }
 
-/// Pulls a queue until it is given up.
+/// Pulls a queue until it is revoked.
 pub(crate) async fn pull_loop(consumer: Arc<Consumer>, assigned: Arc<AssignedQueue>) {
     let (mut failures, task) = (0, BackgroundTask::Pull((*assigned.queue).clone()));
     while !assigned.is_dropped() {
         if !may_pull(&consumer, &assigned) {
-            // Woken when messages were consumed or the lock was granted; a lock may also run out without a notice.
+            // Woken when messages are consumed or the lock is granted. A lock may also expire without notice.
             let _ = tokio::time::timeout(RECHECK_INTERVAL, assigned.pull_wakeup.notified()).await;
             continue;
         }
-        // The broker may hold a pull that succeeds, so its end is too late for this.
+        // Clear it now: the broker may hold a successful pull for a long time.
         consumer.failures.clear(&task);
         let leader = consumer.client.routes.master(&assigned.queue.broker_name).unwrap_or_default();
         match pull_once(&consumer, &assigned).await {
             Ok(()) => failures = 0,
             Err(error) => {
-                // A heartbeat is the cure for a broker that does not know this client, if there is one.
+                // A heartbeat usually fixes an unknown client, so only a repeated failure is permanent.
                 let is_permanent = !may_be_failover(&error) && (failures > 0 || !is_client_unknown(&error));
                 if is_permanent && failures <= 1 {
                     tracing::warn!(queue = ?assigned.queue, %error, "pull failed; retrying");
@@ -182,7 +182,7 @@ pub(crate) async fn pull_loop(consumer: Arc<Consumer>, assigned: Arc<AssignedQue
     }
 }
 
-/// Whether the broker lacks a heartbeat of this client.
+/// Whether the broker has no current heartbeat from this client.
 fn is_client_unknown(error: &ClientError) -> bool {
     let unknown = [
         ResponseCode::SubscriptionNotExist,

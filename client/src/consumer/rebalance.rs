@@ -1,5 +1,5 @@
-//! Rebalancing: the brokers list the members of the group, `allocation` computes each member's queues, and this module
-//! takes and gives up queues.
+//! Rebalancing: fetches the group's members from a broker, computes this member's share with `allocation`, and assigns
+//! and revokes queues.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::error::ClientError;
 use crate::queue_offsets;
 use crate::retry::may_be_failover;
 
-/// How soon queues that could not be taken are tried again.
+/// The retry interval for queues that could not be assigned.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often granted locks are renewed. Source: RocketMQ 5.3.3 `rocketmq.client.rebalance.lockInterval`.
@@ -92,7 +92,7 @@ async fn rebalance_all(consumer: &Arc<Consumer>) -> bool {
     is_done
 }
 
-/// Takes and gives up queues of one topic; `false` if some could not be taken yet.
+/// Assigns and revokes the queues of one topic; `false` if some could not be assigned yet.
 async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, ClientError> {
     let route = consumer.client.routes.route(topic).await?;
     let desired = match consumer.config.model {
@@ -100,7 +100,7 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
         MessageModel::Clustering => {
             let members = fetch_members(consumer, topic).await?;
             if !members.contains(&consumer.client.id) {
-                // The broker does not know this client yet. It keeps its queues until the broker does.
+                // The broker does not list this client yet. Keep the current queues until it does.
                 consumer.client.heartbeat.send().await;
                 return Ok(false);
             }
@@ -108,8 +108,8 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
         }
     };
     let diff = diff_assignment(topic, &consumer.assignment.lock(), &desired);
-    // A stop can interrupt this, and a queue that is locked but not taken yet stays locked for a minute. Each queue that a
-    // broadcasting consumer gives up writes its file.
+    // One at a time with locks: a stop can interrupt this, and a locked but unassigned queue stays locked for a minute.
+    // Also when broadcasting, because each revocation writes the offset file.
     let concurrency =
         if consumer.needs_lock() || consumer.local_offsets.is_some() { 1 } else { QUEUE_CONCURRENCY };
     let revoke = |queue| async move { revoke_queue(consumer, &queue).await };
@@ -117,7 +117,7 @@ async fn rebalance_topic(consumer: &Arc<Consumer>, topic: &str) -> Result<bool, 
     let assign = |queue| async move { assign_queue(consumer, &queue, None).await };
     let mut outcomes = stream::iter(diff.added).map(assign).buffered(concurrency);
     let mut all_assigned = Ok(true);
-    // One failure does not keep the other queues from being taken.
+    // One failure must not block the other queues.
     while let Some(is_assigned) = outcomes.next().await {
         all_assigned = all_assigned.and_then(|before| Ok(is_assigned? && before));
     }
@@ -147,7 +147,7 @@ async fn fetch_members(consumer: &Consumer, topic: &str) -> Result<Vec<String>, 
     Err(last_error)
 }
 
-/// Begins to consume a queue, at `from` or at the group's offset; `false` if it cannot be taken yet.
+/// Starts consuming a queue, at `from` or at the group's offset; `false` if it cannot be assigned yet.
 pub(crate) async fn assign_queue(
     consumer: &Arc<Consumer>,
     queue: &MessageQueue,
@@ -188,12 +188,12 @@ pub(crate) async fn assign_queue(
     Ok(true)
 }
 
-/// Starts to pull, or starts again at another offset.
+/// Starts or restarts the queue's pull task.
 pub(crate) fn start_pull(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>) {
     assigned.set_pull_task(consumer.spawn_loop(pull_loop(consumer.clone(), assigned.clone())));
 }
 
-/// Stops consuming a queue and sends its offset.
+/// Stops consuming a queue, and commits its offset.
 pub(crate) async fn revoke_queue(consumer: &Arc<Consumer>, queue: &MessageQueue) {
     let Some(assigned) = consumer.assignment.lock().remove(queue) else { return };
     assigned.mark_dropped();
@@ -202,7 +202,7 @@ pub(crate) async fn revoke_queue(consumer: &Arc<Consumer>, queue: &MessageQueue)
     tracing::debug!(group = consumer.group(), ?queue, "queue given up");
 }
 
-/// Where consumption of a queue begins.
+/// The offset at which to start consuming a queue.
 async fn start_offset(consumer: &Consumer, queue: &MessageQueue) -> Result<u64, ClientError> {
     let (client, stored) = (&consumer.client, consumer.offsets.lock().get(queue));
     let stored = match (consumer.config.model, stored) {
@@ -246,8 +246,8 @@ async fn lock_queues(
     Ok(body.lock_ok_mq_set)
 }
 
-/// Releases a lock, so that another member need not wait until it runs out. Waits for the answer: after it the lock can be
-/// requested again without being released by this request.
+/// Releases a lock, so that another member need not wait for its expiry. Awaits the response, so that this request
+/// cannot release a later lock.
 pub(crate) async fn unlock_queue(consumer: &Consumer, queue: &MessageQueue) {
     let body = UnlockBatchRequestBody {
         client_id: consumer.client.id.clone(),

@@ -1,4 +1,4 @@
-//! Sends a message back that was not consumed: by the broker's own request, or else as a copy.
+//! Returns a failed message to the broker for a retry: with CONSUMER_SEND_MSG_BACK, or else by sending a copy.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::assigned_queue::signed_offset;
 use crate::error::ClientError;
 use crate::message::Message;
 
-/// Time for the request. Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl.sendMessageBack`.
+/// Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl.sendMessageBack`.
 const SEND_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Failures after which a message goes to the dead letters. Source: RocketMQ 5.3.3 `getMaxReconsumeTimes`.
+/// Retries before a message is dead-lettered. Source: RocketMQ 5.3.3 `getMaxReconsumeTimes`.
 const RECONSUME_TIMES_MAX: i32 = 16;
 
 /// The delay level of a first retry: 10 s. Source: RocketMQ 5.3.3 `DefaultMQPushConsumerImpl`.
@@ -25,7 +25,7 @@ const FIRST_DELAY_LEVEL: i32 = 3;
 pub(crate) const DEAD_LETTER_LEVEL: i32 = -1;
 
 impl Consumer {
-    /// Sends a message back; it comes again through the group's retry topic, unless a negative level makes it a dead letter.
+    /// Sends a message back for redelivery through the group's retry topic. A negative level dead-letters it.
     pub(crate) async fn send_back(
         &self,
         message: &MessageExt,
@@ -56,7 +56,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Sends a copy to the group's retry topic; the broker moves it to the dead letters when it has failed more often than allowed.
+    /// Sends a copy to the group's retry topic. The broker dead-letters it beyond `reconsume_times_max`.
     pub(crate) async fn send_retry(
         &self,
         message: &MessageExt,
@@ -66,7 +66,7 @@ impl Consumer {
         let mut copy = Message::new(topic::retry_topic(self.group()), message.body.clone());
         copy.flag = message.flag;
         copy.properties = message.properties.clone();
-        // The copy is another message.
+        // The copy needs its own id.
         copy.properties.remove(properties::UNIQ_KEY);
         if !copy.properties.contains(properties::RETRY_TOPIC) {
             copy.properties.set(properties::RETRY_TOPIC, message.topic.as_str());

@@ -1,7 +1,7 @@
-//! The messages that a consumer has popped and the application has not got yet.
+//! Buffers popped messages until the application receives them.
 //!
-//! Always true: if a `receive` takes only a part of an ordered queue's delivery, the rest waits until that part is acknowledged.
-//! A broker keeps the order only between deliveries.
+//! Invariant: if a `receive` takes only part of an ordered queue's delivery, the rest waits until that part is
+//! acknowledged. A broker guarantees order only between deliveries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ pub(super) struct PopBuffer {
     postponed: Vec<PostponedMessages>,
 }
 
-/// The rest of an ordered queue's delivery.
+/// The remainder of an ordered queue's delivery.
 #[derive(Debug)]
 struct PostponedMessages {
-    /// Whether each message before it is acknowledged.
+    /// Whether each earlier message of the delivery is acknowledged.
     predecessors_acked: Vec<Arc<AtomicBool>>,
-    /// Empty while a message before it changes their invisible time, and after that has failed.
+    /// Empty while an earlier message's `change_invisible_time` has borrowed them, and after that call has failed.
     messages: Arc<MessageBacklog>,
 }
 
@@ -35,12 +35,12 @@ impl PopBuffer {
         self.ready.is_empty()
     }
 
-    /// Drops the messages that the broker may deliver again.
+    /// Drops the messages whose invisible time may have expired.
     pub(super) fn drop_expired(&mut self) {
         self.ready.retain(|item| !item.as_ref().is_ok_and(Received::may_be_visible));
     }
 
-    /// Releases each rest whose earlier messages are acknowledged, and drops those that the broker may deliver again.
+    /// Releases each remainder whose predecessors are acknowledged, and drops those that may have expired.
     pub(super) fn release(&mut self) {
         self.postponed.retain(|remainder| {
             let messages = remainder.messages.lock();

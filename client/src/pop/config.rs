@@ -1,4 +1,4 @@
-//! The settings of a consumer that pops.
+//! The settings of a POP consumer.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub struct PopConfig {
 }
 
 impl PopConfig {
-    /// All messages of `topic` for `group`, in no order, each invisible for a minute. A new group begins at the first message.
+    /// The defaults: all messages of `topic`, unordered, each invisible for a minute. A new group starts at the first
+    /// message.
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
         Self {
             group: group.into(),
@@ -48,14 +49,14 @@ impl PopConfig {
         Self { invisible_time, ..self }
     }
 
-    /// FIFO: a queue delivers nothing new until its last delivery is acknowledged. Every member of the group must set this, and
-    /// process the messages of one `receive` in their order.
+    /// FIFO: a queue delivers nothing new until its last delivery is acknowledged. Every member of the group must set
+    /// this, and process each `receive`'s messages in order.
     pub fn ordered(self) -> Self {
         Self { is_ordered: true, ..self }
     }
 
-    /// A new group begins at the last message of each queue, as of its first `receive`. While the first message of a queue is recent,
-    /// the broker begins there instead, unless it has `initPopOffsetByCheckMsgInMem=false`.
+    /// A new group starts at the last message of each queue, as of its first `receive`. If a queue's first message is
+    /// recent, the broker starts there instead, unless it has `initPopOffsetByCheckMsgInMem=false`.
     pub fn starting_at_end(self) -> Self {
         Self { starts_at_end: true, ..self }
     }

@@ -1,10 +1,10 @@
 //! A consumer that pops from all broker names of its topic.
 //!
-//! Always true:
-//! - At most one pop is in flight, and it does not wait. So no message is hidden that the application has not asked for. The
-//!   consumer waits with NOTIFICATION, which takes nothing, at all broker names at once.
-//! - Each broker name is either due for a pop or has one task. Tasks outlive a cancelled `receive`, and the next one gets their
-//!   messages.
+//! Invariants:
+//! - At most one pop is in flight, and it does not long-poll, so no message becomes invisible unless the application
+//!   asked for it. The consumer long-polls all broker names with NOTIFICATION, which takes no message.
+//! - Each broker name is either due for a pop or has one task. Tasks outlive a cancelled `receive`, and the next call
+//!   gets their messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::unique_key::UniqueKeyGenerator;
 
 /// How long a broker holds a notification. A pop follows in any case, for messages that the broker does not announce.
 const NOTIFICATION_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after each further pop that found nothing, and its limit: a broker may announce messages that others take.
+/// The backoff per consecutive empty pop, and its limit: other consumers may take the announced messages.
 const EMPTY_POP_BACKOFF: Duration = Duration::from_millis(10);
 const EMPTY_POP_BACKOFF_MAX: Duration = Duration::from_millis(100);
-/// The same after failures.
+/// The backoff per consecutive failure, and its limit.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
 const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How often a waiting `receive` looks for new broker names in the cached route.
@@ -42,7 +42,7 @@ const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Any number of them share the queues of a topic, without a rebalance. There is nothing to stop: drop it, and what it has not
 /// acknowledged is delivered again after the invisible time. Until a minute after it is dropped, members with another filter do not
-/// skip the messages that it wants.
+/// skip the messages that its filter matches.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -60,7 +60,7 @@ pub struct PopConsumer {
     source: Arc<PopSource>,
     attempt_ids: UniqueKeyGenerator,
     brokers: BTreeMap<String, BrokerPopState>,
-    /// Broker names that may have messages, in the order of their turns.
+    /// Broker names that may have messages, in round-robin order.
     due: VecDeque<String>,
     tasks: JoinSet<(String, PopTaskResult)>,
     is_popping: bool,
@@ -71,13 +71,13 @@ pub struct PopConsumer {
 
 #[derive(Debug, Default)]
 struct BrokerPopState {
-    /// The id of the next pop. It stays until a pop is answered.
+    /// The attempt id of the next pop. Reused until a pop gets a response.
     attempt_id: String,
-    /// Pops in a row that found nothing, and requests in a row that failed.
+    /// Consecutive empty pops, and consecutive failed requests.
     empty_pops: u32,
     failures: u32,
     failure: Option<ClientError>,
-    /// It is not in the route any more, and is forgotten when its task ends.
+    /// The broker name has left the route, and is removed when its task ends.
     has_left: bool,
 }
 
@@ -114,20 +114,20 @@ impl PopConsumer {
         })
     }
 
-    /// Up to `count` messages (1 to 32) as soon as there are any; none if none came within `wait`. A broker name that does not respond
-    /// may prolong the call by the client's `call_timeout`.
+    /// Returns up to `count` messages (1 to 32) as soon as there are any; none if none arrive within `wait`. An
+    /// unresponsive broker may prolong the call by the client's `call_timeout`.
     ///
-    /// Cancel safe: messages that were on their way are returned by the next call, if their invisible time is not over. If that
-    /// call takes only some messages of an ordered queue, the others follow when those are acknowledged.
+    /// Cancel safe: the next call returns the messages that were in flight, unless their invisible time has expired. If
+    /// it takes only some messages of an ordered queue, the others follow once those are acknowledged.
     ///
     /// # Errors
     ///
-    /// At once: a broker refuses the consumer, or a message is [`Error::Undecodable`]. After `wait`, if no message came: the topic
-    /// has no route, or a broker name cannot be reached. The consumer stays usable after every error.
+    /// At once: a broker refuses the consumer, or a message is [`Error::Undecodable`]. After `wait`, if no message
+    /// arrived: the topic has no route, or a broker is unreachable. The consumer stays usable after every error.
     pub async fn receive(&mut self, count: usize, wait: Duration) -> Result<Vec<Received>, Error> {
         let (count, started) = (count.clamp(1, POP_BATCH_MAX), Instant::now());
         if wait.is_zero() {
-            // A loop of such calls might never wait, and starve the tasks.
+            // A loop of zero-wait calls might never yield, and starve the tasks.
             tokio::task::yield_now().await;
         }
         while let Some(joined) = self.tasks.try_join_next() {
@@ -148,7 +148,7 @@ impl PopConsumer {
                 }
                 Err(error) => return Err(error.into()),
             }
-            // Even without time to wait, every broker name gets its turn.
+            // Even after `wait` has elapsed, pop once from every broker name.
             if !self.is_popping && late_pops < self.brokers.len() && self.pop_next(count) {
                 late_pops += usize::from(remaining.is_zero());
             }
@@ -204,7 +204,7 @@ impl PopConsumer {
         )
     }
 
-    /// Adds the broker names that are new in the route, and forgets those that have left it when they are due.
+    /// Adds the broker names that are new in the route, and removes departed ones that have no task.
     async fn sync_with_route(&mut self) -> Result<(), ClientError> {
         let (routes, topic) = (&self.source.client.routes, &self.source.config.topic);
         let route = routes.existing_route(topic).await?;
@@ -240,7 +240,7 @@ impl PopConsumer {
         true
     }
 
-    /// Takes the result of a broker name's task, and makes the name due or starts its next task.
+    /// Handles the result of a broker name's task, and makes the name due or starts its next task.
     fn handle_task_result(&mut self, joined: Result<(String, PopTaskResult), JoinError>) {
         let (name, event) = match joined.map_err(JoinError::try_into_panic) {
             Ok(joined) => joined,
@@ -278,7 +278,7 @@ impl PopConsumer {
         }
     }
 
-    /// Forgets all tasks and broker names, because the runtime of the tasks has shut down.
+    /// Clears all tasks and broker names, because their runtime has shut down.
     fn handle_shutdown(&mut self) {
         (self.tasks, self.is_popping) = (JoinSet::new(), false);
         self.brokers.clear();
@@ -286,7 +286,7 @@ impl PopConsumer {
         self.ready.push(Err(ClientError::Stopped.into()));
     }
 
-    /// Waits for messages at a broker name. After a failure it waits for any response: a pop would hold up the other names.
+    /// Long-polls a broker name. After a failure, only checks that it responds: a pop would block the other names.
     fn spawn_watch(&mut self, name: String) {
         let (source, state) = (self.source.clone(), &self.brokers[&name]);
         let (attempt_id, has_failed) = (state.attempt_id.clone(), state.failure.is_some());

@@ -1,4 +1,4 @@
-//! A popped message, and the receipt with which the consumer answers for it.
+//! A popped message, and the receipt that acknowledges it or changes its invisible time.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,7 @@ pub struct Received {
     requested_at: Instant,
     invisible_time: Duration,
     pub(super) is_acknowledged: Arc<AtomicBool>,
-    /// The later messages of its ordered delivery, which the consumer postpones.
+    /// The postponed later messages of the same ordered delivery.
     pub(super) successors: Weak<MessageBacklog>,
 }
 
@@ -52,7 +52,7 @@ impl Received {
         let receipt = Receipt::from_message(&message, &source.config.topic, popped);
         message.properties.remove(properties::POP_CK);
         message.topic.clone_from(&source.config.topic);
-        // An ordered queue delivers the stored message again, and counts in the response.
+        // An ordered queue redelivers the stored message itself, so the retry count is in the response.
         let message_key = format!("qo{}%{}", receipt.queue_id, receipt.offset);
         let count = lookup_entry(popped.order_count_info.as_deref(), receipt.topic_kind, &message_key);
         message.reconsume_times = message.reconsume_times.max(count.unwrap_or(0));
@@ -98,7 +98,7 @@ impl Received {
     ///
     /// # Errors
     ///
-    /// As for [`Received::ack`]. After an error the message may be a dead letter and be delivered again as well.
+    /// As for [`Received::ack`]. After an error, the message may be both dead-lettered and redelivered.
     pub async fn dead_letter(&self) -> Result<(), Error> {
         let group = &self.source.config.group;
         self.call_with_receipt(send_back::build_request(group, &self.message, DEAD_LETTER_LEVEL, None))
@@ -106,13 +106,13 @@ impl Received {
         self.ack().await
     }
 
-    /// Hides the message for this long from now on: to gain time for it, or to have it delivered again sooner. Later messages of
-    /// an ordered queue that the consumer still postpones come sooner too, unless this one is acknowledged in time.
+    /// Hides the message for this long from now, to gain time or to have it redelivered sooner. Postponed later
+    /// messages of an ordered queue are redelivered sooner too, unless this one is acknowledged in time.
     ///
     /// # Errors
     ///
-    /// As for [`Received::ack`]. If the call fails or is cancelled, RocketMQ's brokers may deliver the message again in spite of a
-    /// later acknowledgement.
+    /// As for [`Received::ack`]. If the call fails or is cancelled, RocketMQ's brokers may redeliver the message
+    /// despite a later acknowledgement.
     pub async fn change_invisible_time(&mut self, invisible_time: Duration) -> Result<(), Error> {
         self.request_invisible_time(invisible_time).await?;
         let Some(successors) = self.successors.upgrade() else { return Ok(()) };
@@ -143,7 +143,7 @@ impl Received {
         (self.requested_at, self.invisible_time) = (requested_at, invisible_time);
         let ChangeInvisibleTimeResponseHeader { pop_time, invisible_time, revive_qid } =
             response.header().map_err(|source| ClientError::Header { peer: self.broker.clone(), source })?;
-        // RocketMQ has made a new delivery of this one message.
+        // RocketMQ has created a new delivery of just this message.
         self.receipt = Receipt {
             start_offset: self.receipt.offset,
             pop_time,
@@ -176,7 +176,8 @@ impl Received {
         Ok(response)
     }
 
-    /// RocketMQ delivers a message again from a retry topic. Source: RocketMQ 5.3.3 `ExtraInfoUtil.getRealTopic`.
+    /// The topic that stores the message: RocketMQ redelivers from a retry topic. Source: RocketMQ 5.3.3
+    /// `ExtraInfoUtil.getRealTopic`.
     fn stored_topic(&self) -> String {
         let config = &self.source.config;
         match self.receipt.topic_kind {
@@ -214,7 +215,8 @@ struct Receipt {
 
 impl Receipt {
     fn from_message(message: &MessageExt, topic: &str, popped: &PopMessageResponseHeader) -> Self {
-        // RocketMQ adds the receipt to a message from a retry topic. One of another pop was copied by an application.
+        // RocketMQ embeds the receipt in a message from a retry topic. Ignore another pop's receipt, which an
+        // application has copied.
         let embedded = message.properties.get(properties::POP_CK).and_then(Self::parse);
         if let Some(embedded) = embedded.filter(|embedded| embedded.pop_time == popped.pop_time) {
             return embedded;

@@ -1,4 +1,4 @@
-//! The requests with which a consumer takes messages from one broker name, and waits for them.
+//! The POP and NOTIFICATION requests to one broker name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::subscription;
 pub(super) const POP_BATCH_MAX: usize = 32;
 /// The queue id that stands for all queues.
 const ALL_QUEUES: i32 = -1;
-/// The broker then takes its own time as that of the request. It would drop the requests of a client whose clock is late.
+/// Makes the broker use its own clock. Otherwise it would drop the requests of a client whose clock is behind.
 const BORN_TIME_UNSET: i64 = 0;
-/// The pause after a broker has said that it can hold no more requests.
+/// The backoff after a broker reports that it can hold no more requests.
 const POLLING_FULL_BACKOFF: Duration = Duration::from_millis(500);
-/// How often a consumer renews its filter. A broker counts a filter for a minute after the last request with it.
+/// How often a consumer renews its filter, which a broker remembers for a minute after its last use.
 const FILTER_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What a consumer, its tasks and its messages share.
@@ -45,7 +45,8 @@ pub(super) struct PopSource {
 pub(super) type PoppedMessages = Vec<Result<Received, Error>>;
 
 impl PopSource {
-    /// Takes the messages that are there, without waiting. An ordered queue repeats its last delivery for the same `attempt`.
+    /// Pops the available messages without waiting. An ordered queue repeats its last delivery for the same
+    /// `attempt_id`.
     pub(super) async fn pop(
         self: &Arc<Self>,
         broker: &str,
@@ -85,11 +86,12 @@ impl PopSource {
                 Ok(other) if !subscription::matches(&self.subscription, &other) => {
                     let is_first_delivery = other.reconsume_times == 0 && !has_redelivered;
                     if is_first_delivery && subscription::matches_tag_hash(&self.subscription, &other) {
-                        // If the acknowledgement fails, the message ends as a dead letter.
+                        // A tag hash collision: skip the message. If the ack fails, it ends as a dead letter.
                         drop(other.ack().await);
                         continue;
                     }
-                    // Brokers do not filter a redelivery. The member that first got the message wanted it.
+                    // Brokers do not filter redeliveries. The message matched the filter of the member that first got
+                    // it.
                     let (group, id) = (&config.group, other.message_id());
                     tracing::warn!(
                         group,
@@ -106,7 +108,7 @@ impl PopSource {
         Ok(popped)
     }
 
-    /// Waits until the broker may have messages, at most for `hold`. Takes none.
+    /// Waits up to `hold` until the broker may have messages, without popping any.
     pub(super) async fn watch(
         &self,
         broker: &str,
@@ -120,11 +122,11 @@ impl PopSource {
         Ok(())
     }
 
-    /// Keeps the filter in force at every broker name while the application is busy and does not pop. Otherwise members with
-    /// another filter would skip the messages that only this one wants.
+    /// Renews the filter at every broker name while the application is busy and does not pop. Otherwise members with
+    /// another filter would skip the messages that only this one matches.
     ///
-    /// A heartbeat would also make the client a member in the rebalance of the group's pull consumers, and it can name only one
-    /// filter for each group and topic.
+    /// A heartbeat would not do: it would add the client to the rebalance of the group's pull consumers, and carries
+    /// only one filter per group and topic.
     pub(super) async fn renew_filter(self: Arc<Self>) {
         let mut request =
             self.notification(Duration::ZERO, None).with_ext("exp", &self.subscription.sub_string);
@@ -203,7 +205,7 @@ impl PopSource {
     }
 }
 
-/// Milliseconds, few enough for a broker to add them to its time.
+/// Milliseconds, capped so that a broker can add them to its clock.
 pub(super) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX).min(i64::MAX / 2)
 }

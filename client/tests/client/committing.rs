@@ -1,4 +1,4 @@
-//! What a consumer that polls commits, and what comes again, against the cluster of `support`.
+//! What a pull consumer commits, and what is redelivered, against the mock cluster.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -66,7 +66,7 @@ async fn a_batch_comes_again_after_its_consumer_was_killed() {
     wait_until("it has the second batch", || directory.path().join("polled").exists()).await;
     wait_until("it has committed", || committed(&cluster) >= Some(4)).await;
     child.kill().await.unwrap();
-    // This broker keeps the members whose connections have closed.
+    // Remove the killed member now, without waiting for the broker to notice its closed connection.
     cluster.brokers[0].members.lock().clear();
     expect_batch(&start(&cluster, batches_of_four()).await, 4..8).await;
 }
@@ -168,7 +168,7 @@ async fn a_broadcasting_consumer_skips_nothing_in_any_working_directory() {
     std::fs::create_dir_all(&folder).unwrap();
     let offsets = r#"{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"T"}:3}}"#;
     std::fs::write(folder.join("offsets.json"), offsets).unwrap();
-    // One consumer moves twice. Then the directories turn out to be those of three processes.
+    // One consumer moves twice. Then each directory acts as a separate process.
     for (directory, first) in [(&a, "3"), (&b, "4"), (&c, "5"), (&a, "4"), (&b, "5"), (&c, "6")] {
         send(&cluster, 1).await;
         let test = "committing::a_broadcasting_consumer_skips_nothing_in_any_working_directory";

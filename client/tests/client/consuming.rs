@@ -496,7 +496,7 @@ fn has_topic(consumer: &PushConsumer, topic: &str) -> bool {
     consumer.queues().iter().any(|queue| queue.topic == topic)
 }
 
-/// A broadcasting consumer that begins at the end, so that messages are missed if it forgets its offset.
+/// A broadcasting consumer that starts at the end, so that it misses messages if it loses its offset.
 fn broadcasting(directory: &tempfile::TempDir) -> ConsumerConfig {
     ConsumerConfig {
         model: MessageModel::Broadcasting,
@@ -580,7 +580,7 @@ async fn the_file_of_a_broadcasting_member_keeps_revoked_queues() {
     wait_until("the first ones are consumed", || offset("T") == Some(5)).await;
     set_readable(&cluster, &client, "T", false).await;
     wait_until("the queue is gone", || !has_topic(&consumer, "T")).await;
-    // Another queue, taken after the first was given up for good, goes on: the file is written again.
+    // Consume another queue after the first was revoked, so that the file is written again.
     set_readable(&cluster, &client, "U", true).await;
     wait_until("the other queue is ours", || has_topic(&consumer, "U")).await;
     let producer = Producer::start(&cluster.client(), ProducerConfig::new("PG")).unwrap();
@@ -640,7 +640,7 @@ async fn an_orderly_queue_is_not_reassigned_while_its_listener_still_runs() {
     for topic in ["T", "U"] {
         set_readable(&cluster, &client, topic, true).await;
     }
-    // Topics are rebalanced in their order: a consumer that took U has checked T.
+    // Topics are rebalanced in order, so a consumer that has U has already checked T.
     wait_until("queues are shared again", || has_topic(&consumer, "U")).await;
     assert!(!has_topic(&consumer, "T"), "taken while its listener runs");
     gate.add_permits(1000);

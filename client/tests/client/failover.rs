@@ -1,4 +1,4 @@
-//! Tests of following a new leader. Their clients have no periodic refresh, and no timeout that could help them.
+//! Tests of finding a new leader. The clients have no periodic refresh and no timeout that could do it for them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ fn config_without_timeouts(group: &str) -> ConsumerConfig {
     ConsumerConfig { pull_timeout: NEVER, rebalance: NEVER, ..consumer_config(group).subscribe("T", "*") }
 }
 
-/// Has every kind of consumer wait at the leader, applies `fault`, and expects them all to get the next message.
+/// Connects every kind of consumer to the leader, injects `fault`, and expects them all to get the next message.
 async fn assert_all_continue_after(fault: impl AsyncFnOnce(&mut MockCluster)) {
     let mut cluster = MockCluster::start(1, &[("T", 1)]);
     let config = ProducerConfig { send_timeout: NEVER, ..producer_config("PG") };
@@ -95,7 +95,7 @@ async fn an_unresponsive_leader_without_a_successor_keeps_its_requests() {
 #[tokio::test]
 async fn one_way_sends_and_recalls_find_the_new_leader() {
     let mut cluster = MockCluster::start(1, &[("T", 1)]);
-    // They have the old route and no connection, into which a one-way send could vanish.
+    // These clients have the stale route, but no connection in which a one-way send could be lost.
     let clients = [cluster.client(), cluster.client()];
     for client in &clients {
         client.routes().route("T").await.unwrap();

@@ -1,4 +1,4 @@
-//! Producers and consumers against the brokers of `support`, which fail on request.
+//! Tests of producers and consumers against the mock brokers of `support`, which inject faults.
 
 mod committing;
 mod consuming;

@@ -72,7 +72,7 @@ async fn a_refused_commit_is_reported_and_the_next_one_stores_the_offset() {
     assert_eq!(broker.offset("G", "T", 0), Some(1));
 }
 
-/// A consumer of T that waits for each response without end, and commits only when it is called to.
+/// A consumer of T without request timeouts or periodic commits.
 async fn waiting_consumer(cluster: &MockCluster) -> PullConsumer {
     let client = ClientConfig { call_timeout: NEVER, ..ClientConfig::new(&cluster.name_server()) };
     let config = ConsumerConfig { persist: NEVER, ..consumer_config("G").subscribe("T", "*") };

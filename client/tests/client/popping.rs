@@ -178,7 +178,7 @@ async fn a_group_has_the_queue_of_the_5x_clients_also_while_another_broker_has_n
     let cluster = MockCluster::start(2, &[("T", 4)]);
     cluster.namesrv.set_no_master("broker-a");
     let producer = Producer::start(&cluster.client(), producer_config("PG")).unwrap();
-    // Guava gives this group the last of eight queues.
+    // Guava's hash maps this group to the last of eight queues.
     let sent = producer.send_fifo(Message::new("T", "m"), "customer-4711-eu-west").await.unwrap();
     assert_eq!(sent.queue, MessageQueue::new("T", "broker-b", 3));
     assert_eq!(
@@ -277,7 +277,7 @@ async fn a_receive_fails_without_a_panic_when_the_runtime_of_its_tasks_has_shut_
     assert!(matches!(received, Err(Error::Client(ClientError::Stopped))));
 }
 
-/// Guava gives this group the last of eight queues.
+/// A message group that Guava's hash maps to the last of eight queues.
 const LAST_OF_EIGHT: &str = "customer-4711-eu-west";
 
 #[tokio::test]

@@ -213,7 +213,7 @@ async fn sends_by_callback_all_end_and_are_bounded() {
             outcomes.lock().push(outcome.is_ok())
         })
     };
-    // Nothing runs on this single thread before the test waits, so the sixth send finds five in flight.
+    // The runtime has one thread, so no send completes before the test awaits, and the sixth finds five in flight.
     for n in 0..5 {
         send(n).unwrap();
     }

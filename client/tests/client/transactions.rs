@@ -10,7 +10,7 @@ use trireme_client::{Client, Decision, Error, Message, ProducerConfig, Transacti
 
 use crate::support::{BodyRecorder, MockCluster, producer_config, wait_until};
 
-/// A producer whose check-backs do what the body says.
+/// A producer whose transaction checks decide by the message body.
 async fn producer(client: &Client, checked: &BodyRecorder) -> TransactionProducer {
     let checked = checked.clone();
     let check = move |half: trireme_client::MessageExt| {

@@ -1,4 +1,4 @@
-//! Launchers for `cargo install`: each one becomes the `mqlocal` in its directory, called by the launcher's name.
+//! Launchers for `cargo install`: each execs the `mqlocal` in its directory, with the launcher's name as `argv[0]`.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};

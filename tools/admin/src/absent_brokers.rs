@@ -1,7 +1,7 @@
-//! The broker names that a command would pass over: those that are down, have no master, or do not respond.
+//! Tracks the broker names that a command cannot reach: down, without a master, or unresponsive.
 //!
-//! Always true: the session notes them whenever it finds the brokers of a topic or cluster, and `mqadmin` names them when the command
-//! ends. So a command needs no code for them.
+//! Invariant: the session records them whenever it looks up the brokers of a topic or cluster, and `mqadmin` reports
+//! them when the command ends. So commands need no code for them.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -11,17 +11,17 @@ use protocol::body::BrokerData;
 
 use crate::session::preferred_address;
 
-/// What one session has seen of broker names.
+/// The absent broker names of one session.
 #[derive(Debug, Default)]
 pub(crate) struct AbsentBrokers(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The address at which each listed name is asked.
+    /// The address that requests go to, by broker name.
     addresses: BTreeMap<String, String>,
-    /// By name: the description of each absent one.
+    /// A description of each broker name without a master.
     down: BTreeMap<String, String>,
-    /// The same for the names whose last request was not served, each after the code of that request.
+    /// By broker name: the request code and description of its last failed request.
     unresponsive: BTreeMap<String, (i32, String)>,
 }
 
@@ -32,12 +32,12 @@ impl Inner {
 }
 
 impl AbsentBrokers {
-    /// Notes names that are down, or lack the master that a command needs.
+    /// Records broker names that are down or have no master.
     pub fn record_down(&self, names: impl IntoIterator<Item = String>) {
         self.lock().down.extend(names.into_iter().map(|name| (name.clone(), describe_absent(&name))));
     }
 
-    /// Notes the brokers that a name server lists.
+    /// Records the addresses that a name server lists.
     pub fn record_listed<'a>(&self, brokers: impl IntoIterator<Item = &'a BrokerData>) {
         let listed = brokers
             .into_iter()
@@ -45,7 +45,7 @@ impl AbsentBrokers {
         self.lock().addresses.extend(listed);
     }
 
-    /// Notes a request that a broker could not serve now.
+    /// Records that a broker was unavailable for a request.
     pub fn record_unresponsive(&self, address: &str, request_code: i32, cause: &dyn Display) {
         let mut inner = self.lock();
         if let Some(name) = inner.name_at(address) {
@@ -53,7 +53,8 @@ impl AbsentBrokers {
         }
     }
 
-    /// A name that serves again, also after a failover, is not absent. A follower without a leader refuses some requests by itself.
+    /// Clears the broker name's failure after a success, or any response to the same request code. Other errors prove
+    /// nothing: a follower without a leader rejects some requests locally.
     pub fn record_response(&self, address: &str, request_code: i32, is_success: bool) {
         let mut inner = self.lock();
         let name = inner.name_at(address);
@@ -62,7 +63,7 @@ impl AbsentBrokers {
         });
     }
 
-    /// The absent names since the last call, each with its description. The caller reports them, or knows that they do not matter.
+    /// Removes and returns the absent names with their descriptions. The caller must report those that matter.
     pub fn take(&self) -> BTreeMap<String, String> {
         let Inner { down, unresponsive, .. } = &mut *self.lock();
         std::mem::take(unresponsive)
@@ -87,14 +88,14 @@ impl AbsentBrokers {
     }
 }
 
-/// A broker name without a master, with what ends that.
+/// Describes a broker name without a master, with the remedy.
 pub(crate) fn describe_absent(name: &str) -> String {
     format!(
         "{name} (it has no leader or master: start it, or run mqadmin forgetBroker -b {name} if it is gone for good)"
     )
 }
 
-/// The sentence about these descriptions, if there are any.
+/// Joins the descriptions into one message; `None` if there are none.
 pub(crate) fn absence_message(absent: impl Iterator<Item = String>) -> Option<String> {
     let names = Vec::from_iter(absent).join(", ");
     (!names.is_empty()).then(|| format!("not every broker name was reached: {names}"))

@@ -1,6 +1,7 @@
-//! Options that name a broker: its name and its address are both accepted, and the command gets the one that it needs.
+//! Resolves options that identify a broker: the user gives a name or an address, and the command gets the form that it
+//! needs.
 //!
-//! Always true: a value that has the needed form already asks no name server.
+//! Invariant: a value that already has that form causes no name server request.
 
 use anyhow::{Context, bail, ensure};
 use daemon::suggestion;
@@ -12,7 +13,7 @@ use crate::options::{Opt, ParsedArgs, ValueKind};
 use crate::session::{MASTER_ID, Session, lost_brokers_request, parse_waiting_replicas, preferred_address};
 use crate::warn;
 
-/// The options with each broker in the form that its [`ValueKind`] asks for.
+/// Converts each broker option to the form that its [`ValueKind`] requires.
 pub(crate) async fn resolve(
     session: &Session,
     options: &[Opt],
@@ -32,7 +33,7 @@ pub(crate) async fn resolve(
     Ok(args)
 }
 
-/// The one broker that the options name.
+/// The value of the first option that identifies a broker.
 pub(crate) fn selected_broker<'a>(options: &[Opt], args: &'a ParsedArgs) -> Option<&'a str> {
     let is_broker =
         |option: &&Opt| matches!(option.kind, ValueKind::Broker | ValueKind::BrokerName | ValueKind::Process);
@@ -64,7 +65,7 @@ pub(crate) async fn find_broker(session: &Session, name: &str) -> anyhow::Result
     bail!("{name} is not registered at the name server: start it, or see mqadmin clusterList{hint}")
 }
 
-/// The views of the replicas that wait. They may be in no route.
+/// The group views of replicas that are waiting to start, which may be in no route.
 pub(crate) async fn waiting_replicas(session: &Session) -> Vec<GroupView> {
     session
         .call_name_server(lost_brokers_request())
@@ -103,7 +104,8 @@ pub(crate) async fn resolve_name(session: &Session, address: &str) -> anyhow::Re
     {
         return Ok(name);
     }
-    // Another spelling of a registered address, such as localhost. A broker of another installation may have the same name.
+    // The address may be an alias, such as localhost. Look up the broker's configured address, not its name, which a
+    // broker of another installation may share.
     let unknown = || format!("no broker is registered at {address}: see mqadmin clusterList");
     let settings = session.fetch_settings(address).await.with_context(unknown)?;
     let [host, port] = ["brokerIP1", "listenPort"].map(|key| settings.get(key).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The table of commands: `mqadmin` without arguments lists it, and finds a command by its name in it.
+//! The table of commands, for lookup by name and for the help.
 
 use crate::command::*;
 use crate::command_context::Command;
@@ -180,14 +180,14 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
     COMMON.iter().map(|(command, _)| *command).chain(others)
 }
 
-/// The commands that show a state, or send: they warn of an absent broker name. Every other one exits with 1 then.
+/// Commands that only warn of an absent broker name, because they show state or send messages. All others exit with 1.
 const TOLERATE_ABSENT_BROKERS: &str = "\
     allocateMQ brokerStatus checkMsgSendRT clusterAclConfigVersion clusterList clusterRT consumerConnection consumerProgress \
     consumerStatus doctor getAcl getAclConfig getBrokerConfig getBrokerLiteInfo getConsumerConfig getLiteClientInfo \
     getLiteGroupInfo getLiteTopicInfo getParentTopicInfo getUser haStatus listAcl listUser produce producerConnection queryCq \
     queryMsgById raftStatus sendMessage startMonitoring statsAll tieredStatus topicClusterList topicList topicRoute topicStatus";
 
-/// Whether the command succeeds without an absent broker name.
+/// Whether the command may succeed although a broker name is absent.
 pub(crate) fn tolerates_absent_brokers(command: &Command) -> bool {
     TOLERATE_ABSENT_BROKERS.split(' ').any(|name| name == command.name)
 }
@@ -196,7 +196,7 @@ pub(crate) fn tolerates_absent_brokers(command: &Command) -> bool {
 const ALIASES: &[(&str, &str)] =
     &[("deleteAccessConfig", "deleteAclConfig"), ("getAccessConfigSubCommand", "getAclConfig")];
 
-/// The command with this name; RocketMQ's documents write some in small letters.
+/// Finds a command, ignoring case: RocketMQ's documents write some in lowercase.
 pub(crate) fn find(name: &str) -> Option<&'static Command> {
     let alias = ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(name));
     let name = alias.map_or(name, |(_, command)| command);

@@ -1,6 +1,7 @@
-//! Overlaps requests, so that a long list costs few round trips.
+//! Runs requests concurrently, so that a long list costs few round trips.
 //!
-//! Always true: results have the order of their items. A session has at most `IN_FLIGHT_MAX` requests in flight to a server.
+//! Invariants: results keep the order of their items, and a session has at most `IN_FLIGHT_MAX` requests in flight per
+//! server.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -15,46 +16,46 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::session::Session;
 
-/// Few, because a response may hold messages.
+/// Low, because a response may contain messages.
 const CALL_CONCURRENCY: usize = 16;
-/// The least and the most items in one batch of [`BatchedLookups`].
+/// The bounds of a [`BatchedLookups`] batch.
 const BATCH_MIN: usize = 32;
 const BATCH_MAX: usize = 512;
-/// A batch that takes longer has waited for a server, and not only for its round trips. In RocketMQ, locks wait with it.
+/// A slower batch has queued at a server. In RocketMQ, that also delays lock requests.
 const FAST_BATCH_DURATION_MAX: Duration = Duration::from_millis(400);
 /// A Trireme broker queues 2,500 requests of one connection, and RocketMQ's broker 10,000 of all tools.
 const IN_FLIGHT_MAX: usize = 1_024;
 
-/// Calls `ask` for each item, some at a time.
+/// Runs `call` for each item, with bounded concurrency.
 pub async fn call_all<T, F: Future>(
     items: impl IntoIterator<Item = T>,
     call: impl Fn(T) -> F,
 ) -> Vec<F::Output> {
-    // Collected first: a lazy iterator would be part of the future, and bind it to one thread.
+    // Collect first: a lazy iterator would become part of the future, and make it `!Send`.
     let calls: Vec<F> = items.into_iter().map(call).collect();
     stream::iter(calls).buffered(CALL_CONCURRENCY).collect().await
 }
 
-/// Replaces a loop that asks the same servers about many topics, groups or queues. Its requests must change nothing, and must
-/// not be for clients: RocketMQ's broker blocks one of its 16 threads for tools and locks while it asks a client.
+/// Looks up many topics, groups or queues in concurrent batches. The requests must be read-only, and must not be
+/// relayed to clients: for each of those, RocketMQ's broker blocks one of its 16 threads for admin and lock requests.
 ///
-/// It asks about a batch of items at once, and batches grow while they are quick. A server may be too slow for one, and commands count a
-/// failed request as zero or skip it. So after a sign of overload it asks about those items again: in the least batches, and then alone.
+/// Batches grow while they are fast. Commands skip a failed lookup or count it as zero, so after a sign of overload the
+/// batch is retried: at the minimum size, then one item at a time.
 ///
-/// No request is in flight while the caller has a result, so a reader that blocks the output causes no timeout.
+/// No request is in flight while the caller handles a result, so blocked output causes no timeout.
 pub(crate) struct BatchedLookups<'a, T, A, R> {
     session: &'a Session,
     lookup: A,
     pending: VecDeque<T>,
-    /// The results for the first waiting items; `None` for one that must be asked about alone.
+    /// The results for the front of `pending`; `None` for an item to retry alone.
     batch: VecDeque<Option<R>>,
-    /// The size of the next batch, and the most that it may grow to.
+    /// The size of the next batch, and its upper bound.
     size: usize,
     size_max: usize,
 }
 
 impl<'a, T: Copy, A: Fn(T) -> F, F: Future<Output = R>, R> BatchedLookups<'a, T, A, R> {
-    /// `ask` must make its requests through `session`.
+    /// `lookup` must make its requests through `session`.
     pub fn new(session: &'a Session, items: impl IntoIterator<Item = T>, lookup: A) -> Self {
         let pending = items.into_iter().collect();
         Self { session, lookup, pending, batch: VecDeque::new(), size: BATCH_MIN, size_max: BATCH_MAX }
@@ -77,7 +78,9 @@ impl<'a, T: Copy, A: Fn(T) -> F, F: Future<Output = R>, R> BatchedLookups<'a, T,
         let (overloads, started_at) = (self.session.overloads.count(), Instant::now());
         let calls = Vec::from_iter(self.pending.iter().copied().take(self.size).map(&self.lookup));
         let results = join_all(calls).await;
+        // A lookup may swallow its error, so any overload invalidates the whole batch.
         let is_valid = self.session.overloads.count() == overloads;
+        // An invalid large batch is dropped and rerun smaller. A small one is retried item by item.
         if is_valid || results.len() <= BATCH_MIN {
             self.batch = results.into_iter().map(|result| is_valid.then_some(result)).collect();
         }
@@ -105,7 +108,7 @@ impl<T: Copy, A: Fn(T) -> F, F: Future<Output = Result<V, E>>, V, E> BatchedLook
 pub(crate) struct InFlightLimiter(Mutex<BTreeMap<String, Arc<Semaphore>>>);
 
 impl InFlightLimiter {
-    /// Waits until one more request may go to this server. The request keeps the result until it has ended.
+    /// Waits for a permit for one request to this server. Hold it until the request completes.
     pub async fn acquire(&self, address: &str) -> Option<OwnedSemaphorePermit> {
         let semaphore = {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -117,7 +120,7 @@ impl InFlightLimiter {
     }
 }
 
-/// Counts the failed requests that may succeed when they are made alone.
+/// Counts failures that suggest overload: the request may succeed if sent alone.
 #[derive(Debug, Default)]
 pub(crate) struct OverloadCounter {
     count: AtomicU64,
@@ -126,7 +129,7 @@ pub(crate) struct OverloadCounter {
 }
 
 impl OverloadCounter {
-    /// Notes the outcome of a request that was made at `began`.
+    /// Records the outcome of a request sent at `started_at`.
     pub fn record(
         &self,
         address: &str,
@@ -139,7 +142,7 @@ impl OverloadCounter {
                 last_responses.insert(address.to_owned(), Instant::now());
                 ResponseCode::SystemBusy == response.code
             }
-            // A server that has responded to nothing meanwhile hangs, and a second request would wait as long.
+            // A server that responded to nothing meanwhile is hung, and a retry would time out too.
             Err(RemotingError::Timeout { .. }) => {
                 last_responses.get(address).is_some_and(|at| *at > started_at)
             }

@@ -1,7 +1,7 @@
-//! The format of the console's `usersFile`. The console reads that file, and `initCluster` gives it to every machine.
+//! The format of the console's `usersFile`, which `initCluster` distributes to every machine.
 //!
-//! The file has the format of RocketMQ's dashboard, `name=password` or `name=password,role`. Always true: no error quotes the file,
-//! because any word of it may be a password.
+//! As in RocketMQ's dashboard, a line is `name=password` or `name=password,role`. Invariant: no error quotes the file,
+//! because any word in it may be a password.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ pub type ConsoleAccounts = BTreeMap<String, ConsoleAccount>;
 /// One line of the file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ConsoleAccount {
-    /// Empty for a user whom only a sign-on proxy can name.
+    /// Empty for a user who signs in only through a sign-on proxy.
     pub password: String,
     /// What the user may do.
     pub role: ConsoleRole,
 }
 
-/// What a user may do. Each role may do everything that those before it may.
+/// A user's permissions. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsoleRole {
     /// Sees topics, lag and clients, and no body or property of a message.
@@ -49,7 +49,7 @@ pub fn parse(bytes: &[u8]) -> Result<ConsoleAccounts, String> {
         if name.is_empty() || value.is_empty() {
             return Err(format!("line {line}: write a user as name=password or name=password,role"));
         }
-        // The word would be a password, and its user would read messages.
+        // Without the comma, "observer" would be part of the password, and the user could read messages.
         if !value.contains(',') && value.trim_end().ends_with("observer") {
             return Err(format!("line {line}: write a comma before the role observer"));
         }

@@ -1,10 +1,10 @@
-//! The open dead letters of a consumer group: lists, resends and dismisses them (docs/design/consumers.md#retries-and-dead-letters).
+//! Lists, resends and dismisses a consumer group's open dead letters
+//! (docs/design/consumers.md#retries-and-dead-letters).
 //!
-//! Each queue of a dead-letter topic has one position, which is the offset of [`DEAD_LETTERS_GROUP`]. The dead letters from there on are
-//! open.
+//! A dead letter is open if it is at or after its queue's position: the committed offset of [`DEAD_LETTERS_GROUP`].
 //!
-//! Invariant: a resend moves the position past a dead letter only after a broker has confirmed its redelivery. A tool sends a dead
-//! letter or moves the position only while it holds the queue's lock, and has read the position since it took that lock.
+//! Invariants: a resend advances the position only after a broker has acknowledged the redelivery. A tool resends or
+//! advances only while it holds the queue's lock, and has reread the position under that lock.
 
 use std::io;
 use std::ops::Range;
@@ -29,7 +29,7 @@ use crate::{offsets, topics};
 /// A larger body is compressed. Source: RocketMQ `DefaultMQProducer.compressMsgBodyOverHowmuch`.
 const UNCOMPRESSED_BYTES_MAX: usize = 4 << 10;
 
-/// One queue of a group's dead-letter topic. As a rule a broker name has one.
+/// One queue of a group's dead-letter topic; usually one per broker name.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DeadLetterQueue {
@@ -38,20 +38,20 @@ pub struct DeadLetterQueue {
     lock: QueueLock,
     /// The queue.
     pub queue: MessageQueue,
-    /// The offsets of its open dead letters. The end does not grow, so a resend ends even if its messages fail again.
+    /// The offsets of its open dead letters. The end is fixed, so a resend terminates even if its messages fail again.
     pub open: Range<i64>,
 }
 
 /// How a dead letter is resent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResendMode {
-    /// Nothing changes, and the outcome is a forecast.
+    /// Only predicts the outcome.
     DryRun,
-    /// It is sent unless it is closed, or its broker shows that it was resent before.
+    /// Sends it unless it is closed, or its broker shows an earlier resend.
     Once,
-    /// It is sent in any case.
+    /// Sends it unconditionally.
     Force,
-    /// It is not sent, because the caller has resent it before.
+    /// Does not send it, because the caller already has.
     Skip,
 }
 
@@ -99,8 +99,9 @@ impl DeadLetterQueue {
         Ok(all)
     }
 
-    /// Takes or renews the queue's lock, and removes from [`Self::open`] what other tools have closed meanwhile. Every change does
-    /// this itself. Call [`Self::unlock`] afterwards, also after an error: otherwise other tools are locked out for a minute.
+    /// Takes or renews the queue's lock, and removes from [`Self::open`] what other tools have closed meanwhile.
+    /// Mutating methods call this themselves. Always call [`Self::unlock`] afterwards, even on error, or other tools
+    /// are locked out for a minute.
     pub async fn lock(&mut self, session: &Session) -> Result<(), AdminError> {
         if self.lock.is_fresh() {
             return Ok(());
@@ -142,7 +143,7 @@ impl DeadLetterQueue {
             let message_offset =
                 message.as_ref().map_or(pulled.next_offset, |message| message.queue_offset.cast_signed());
             if self.open.start == *offset {
-                // The queue has no message before this one: retention has deleted them, or their offsets were skipped.
+                // Advance past the gap before this message, left by retention or skipped offsets.
                 self.open.start = message_offset.min(self.open.end);
             }
             *offset = pulled.next_offset;
@@ -153,7 +154,7 @@ impl DeadLetterQueue {
         Ok(None)
     }
 
-    /// Calls `show` with each open dead letter. One pull brings many, and only one is decoded at a time.
+    /// Calls `show` with each open dead letter. Pulls in batches, but decodes one at a time.
     pub(crate) async fn list(
         &self,
         session: &Session,
@@ -296,7 +297,8 @@ impl DeadLetterQueue {
             }
             outcome => outcome?,
         }
-        // After an operator has reset the position, a broker ignores commits until the next pull, and this group never pulls.
+        // After an offset reset, a broker ignores commits until the next pull. This group never pulls, so fall back to
+        // a reset.
         if first_open_offset(session, address, queue).await? < offset {
             let reset = OffsetReset {
                 group: DEAD_LETTERS_GROUP,

@@ -1,6 +1,6 @@
-//! What a command line may leave out: the name server and the cluster.
+//! The defaults for the name server and the cluster.
 //!
-//! Always true: no default chooses the brokers at which a command deletes something, except for `applyResources --prune`.
+//! Invariant: no default selects the brokers for a deletion, except in `applyResources --prune`.
 
 use anyhow::bail;
 
@@ -27,7 +27,7 @@ pub(crate) fn name_server<'a>(command: &Command, args: &ParsedArgs, home: &'a Ad
     (!is_explicit && !deletes_everywhere).then(|| home.name_servers().unwrap_or(DEFAULT_NAME_SERVER))
 }
 
-/// The options with the only cluster, where the command needs a cluster and may take that.
+/// Fills in the cluster option if the command allows a default and only one cluster exists.
 pub(crate) async fn with_default_cluster(
     session: &Session,
     command: &Command,

@@ -1,9 +1,9 @@
-//! What can go wrong between mqadmin and the servers. Commands add words of their own with `anyhow`.
+//! The errors of requests to brokers and name servers. Commands add context with `anyhow`.
 
 use protocol::{BodyError, HeaderError, MessageError, RemotingCommand, ResponseCode};
 use remoting::RemotingError;
 
-/// Why a request to a server, or its answer, was of no use.
+/// Why an admin request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
     /// No name server is given, neither with `-n` nor in the environment.
@@ -12,30 +12,30 @@ pub enum AdminError {
     /// The network failed.
     #[error(transparent)]
     Remoting(#[from] RemotingError),
-    /// The peer answered with a code that is no success.
+    /// The peer responded with an error code.
     #[error("{peer} answered {code} {name}: {remark}", name = response_code_name(*code))]
     Refused {
-        /// The server that answered.
+        /// The server's address.
         peer: String,
         /// The response code.
         code: i32,
-        /// Its text, on one line.
+        /// The response's remark, on one line.
         remark: String,
     },
-    /// The answer's body cannot be read.
+    /// The response body is malformed.
     #[error("the response of {peer} is malformed: {source}")]
     Body {
-        /// The server that answered.
+        /// The server's address.
         peer: String,
-        /// What is wrong with it.
+        /// The decoding error.
         source: BodyError,
     },
-    /// The answer's header cannot be read.
+    /// The response header is malformed.
     #[error("the response of {peer} is malformed: {source}")]
     Header {
-        /// The server that answered.
+        /// The server's address.
         peer: String,
-        /// What is wrong with it.
+        /// The decoding error.
         source: HeaderError,
     },
     /// A message or an id cannot be read.
@@ -44,9 +44,9 @@ pub enum AdminError {
     /// The name server knows no such cluster.
     #[error("cluster {cluster} is unknown to the name server; known: {known}")]
     ClusterUnknown {
-        /// The name that was asked for.
+        /// The requested cluster.
         cluster: String,
-        /// Those that exist.
+        /// The existing clusters.
         known: String,
     },
     /// No broker has the group, or its retry topic.
@@ -54,13 +54,13 @@ pub enum AdminError {
     GroupUnknown {
         /// The group's name.
         group: String,
-        /// The topic that its first member would have made.
+        /// The retry topic that its first member would have created.
         retry_topic: String,
     },
     /// No broker that a name server lists has the message.
     #[error("no broker that the name server lists has the message {id}")]
     MessageUnknown {
-        /// The id that says where it lies.
+        /// The message id.
         id: String,
     },
     /// A message would not arrive at the group to which it should be redelivered.
@@ -82,7 +82,7 @@ pub enum AdminError {
         /// The broker name.
         broker: String,
     },
-    /// What a change would do cannot be found out.
+    /// The impact of a change cannot be determined.
     #[error("{reason}")]
     EffectUnknown {
         /// Why.
@@ -104,14 +104,14 @@ impl AdminError {
         Self::Refused { peer: peer.to_owned(), code: response.code, remark }
     }
 
-    /// Whether the server did not respond or cannot respond now, so that its last response may still hold.
+    /// Whether the server is unreachable or temporarily unable to serve, so that its last response may still be valid.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, Self::Remoting(_) | Self::BrokerUnknown { .. })
             || self.has_code(ResponseCode::SystemBusy)
             || self.has_code(ResponseCode::ServiceNotAvailable)
     }
 
-    /// Whether the peer refused the user, or the lack of one.
+    /// Whether authentication or authorization failed.
     pub(crate) fn is_denial(&self) -> bool {
         matches!(self, Self::Refused { code, remark, .. } if auth::is_denial(*code, remark))
     }

@@ -1,4 +1,4 @@
-//! What the export commands share: the topics and groups that users made, and the files that they write.
+//! Helpers for the export commands: fetching non-system topics and groups, and writing files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -37,7 +37,7 @@ const SYSTEM_GROUPS: &[&str] = &[
     "CID_DefaultHeartBeatSyncerTopic",
 ];
 
-/// The topics of a broker that users made, on request with retry and dead letter topics.
+/// A broker's non-system topics. `with_retry` includes retry and dead letter topics.
 pub(crate) async fn user_topics(
     session: &Session,
     address: &str,
@@ -69,7 +69,7 @@ pub(crate) async fn all_topics(
     Ok((all, system))
 }
 
-/// The consumer groups of a broker that users made.
+/// A broker's non-system consumer groups.
 pub(crate) async fn user_groups(
     session: &Session,
     address: &str,
@@ -85,7 +85,7 @@ pub(crate) fn is_system_group(name: &str) -> bool {
     name.starts_with(topic::SYSTEM_GROUP_PREFIX) || SYSTEM_GROUPS.contains(&name)
 }
 
-/// Writes `content` into the directory that `-f` names, and says so.
+/// Writes `content` into the directory that `-f` names, and prints the path.
 pub(crate) fn write(ctx: &mut CommandContext<'_>, name: &str, content: JsonObject) -> anyhow::Result<()> {
     let directory = Path::new(ctx.args.value("f").unwrap_or(DEFAULT_DIRECTORY));
     let path = directory.join(name);

@@ -1,4 +1,4 @@
-//! Consumer groups as all their brokers together see them.
+//! Queries about consumer groups, at one broker or merged across brokers.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ async fn brokers_with_config(session: &Session, group: &str) -> Result<BTreeMap<
     Ok(found)
 }
 
-/// The group as the broker has it. This reads all groups: the request for one would create it.
+/// The group's configuration at one broker. Fetches all groups, because the single-group request would create it.
 pub(crate) async fn config_at(
     session: &Session,
     address: &str,
@@ -171,7 +171,7 @@ pub fn is_system_group(group: &str) -> bool {
     group.starts_with(topic::SYSTEM_GROUP_PREFIX) || group == "CID_ONSAPI_PULL" || NAMES.contains(&group)
 }
 
-/// A group as Java shows it.
+/// Formats a group like Java's `toString`.
 pub fn config_text(config: &SubscriptionGroupConfig) -> String {
     format!(
         "SubscriptionGroupConfig{{groupName={}, consumeEnable={}, consumeFromMinEnable={}, \
@@ -200,7 +200,7 @@ fn json_or_null(value: Option<&Value>) -> String {
     value.map_or_else(|| "null".to_owned(), |value| String::from_utf8_lossy(&value.encode()).into_owned())
 }
 
-/// A retry policy as Java shows it.
+/// Formats a retry policy like Java's `toString`.
 pub fn policy_text(policy: &GroupRetryPolicy) -> String {
     format!(
         "GroupRetryPolicy{{type={}, exponentialRetryPolicy={}, customizedRetryPolicy={}}}",

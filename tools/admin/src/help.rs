@@ -1,4 +1,4 @@
-//! The help texts, laid out as RocketMQ's tools lay them out. Pure.
+//! The help texts, in RocketMQ's layout. No I/O.
 
 use std::fmt::Write;
 
@@ -26,7 +26,7 @@ pub(crate) fn overview() -> String {
     text + "See 'mqadmin help <command>' for more information on a specific command.\n"
 }
 
-/// How one command is called.
+/// The usage text of one command.
 pub(crate) fn usage(command: &Command) -> String {
     let mut options: Vec<Opt> = command.options.iter().copied().chain([HELP, NAME_SERVERS]).collect();
     options.sort_by_key(|option| option.key().to_lowercase());

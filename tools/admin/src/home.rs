@@ -1,6 +1,6 @@
-//! The directory whose `conf` has the credentials of mqadmin, and may have its name servers and its certificate authority.
+//! Finds the `conf` directory with mqadmin's credentials and, optionally, its name servers and CA.
 //!
-//! Always true: these all come from one directory, so that two clusters are never mixed.
+//! Invariant: all come from one directory, so that two clusters' settings are never mixed.
 
 use std::path::{Path, PathBuf};
 
@@ -19,19 +19,19 @@ const SETTINGS_FILE: &str = "mqadmin.properties";
 /// Where to look when neither ROCKETMQ_HOME nor the working directory has a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HomeFallback {
-    /// In `~/.trireme`, which a job of cron finds too.
+    /// `~/.trireme`, which also works for cron jobs.
     UserHome,
     Disabled,
 }
 
-/// The files of this run.
+/// The configuration directory in use, and its settings.
 pub(crate) struct AdminHome {
     conf: PathBuf,
     settings: Properties,
 }
 
 impl AdminHome {
-    /// ROCKETMQ_HOME, or without it the working directory. If that has neither file, the fallback.
+    /// Uses ROCKETMQ_HOME, or the working directory if that is unset. Tries `fallback` if neither file is there.
     pub fn find(fallback: HomeFallback) -> anyhow::Result<Self> {
         let primary = std::env::var_os("ROCKETMQ_HOME").map(PathBuf::from).unwrap_or_default().join("conf");
         let has_files = [CREDENTIALS_FILE, SETTINGS_FILE].iter().any(|name| primary.join(name).exists());
@@ -39,7 +39,8 @@ impl AdminHome {
         let is_mistyped = primary != Path::new("conf") && !primary.is_dir();
         let user_home = std::env::home_dir().filter(|_| fallback == HomeFallback::UserHome);
         let conf = match user_home.map(|home| home.join(".trireme/conf")) {
-            // Earlier installations have only credentials there, and sign with them only if ROCKETMQ_HOME says so.
+            // Require the settings file: older installations have only credentials there, to be used only through
+            // ROCKETMQ_HOME.
             Some(user_conf) if !has_files && !is_mistyped && user_conf.join(SETTINGS_FILE).exists() => {
                 user_conf
             }
@@ -80,7 +81,7 @@ impl AdminHome {
         (!origins.is_empty()).then(|| format!("mqadmin took {}", origins.join(", and ")))
     }
 
-    /// TLS that trusts `caFile`, or without that key the TLS of RocketMQ's settings.
+    /// TLS that trusts `caFile`, or else TLS from RocketMQ's settings.
     pub fn tls(&self) -> anyhow::Result<Option<ClientTls>> {
         let Some(name) = self.setting("caFile") else {
             return daemon::tls::client_from_environment()

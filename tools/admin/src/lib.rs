@@ -1,10 +1,11 @@
-//! mqadmin: what an operator types, word for word as in RocketMQ, with output that scripts written for RocketMQ can read.
+//! mqadmin: RocketMQ's admin CLI, with the same command lines and script-compatible output.
 //!
-//! `commands` is the one table of commands. Their code is in `command/`: it asks brokers and name servers through a
-//! `session::Session` and prints what pure functions made of the answers. Always true: an error is one line on standard error and a
-//! non-zero exit; tables come in a fixed order (RocketMQ shows some in the order of a hash table). `main.rs` calls [`run_program`].
+//! `main.rs` calls [`run_program`]. `commands` lists the commands, and `command/` implements them: each queries brokers
+//! and name servers through a `session::Session`, and formats the responses with pure functions. The public modules are
+//! the requests that the console uses too.
 //!
-//! The public modules are the requests themselves, which the console makes too.
+//! Invariants: an error is one line on standard error and a non-zero exit code. Tables have a fixed order, where
+//! RocketMQ may use hash order.
 
 mod absent_brokers;
 mod backup;
@@ -68,7 +69,7 @@ use crate::output::{JsonLinesOutput, TextOutput};
 use crate::printable::{PrintableWriter, printable};
 use crate::session::Session;
 
-/// Exit codes: success, a command that failed, a wrong command line. `applyResources` keeps 2 for a difference.
+/// Exit codes. `applyResources` reserves 2 for a difference found.
 const EXIT_SUCCESS: u8 = 0;
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
@@ -78,7 +79,7 @@ pub fn run_program(argv: impl IntoIterator<Item = String>) -> ExitCode {
     run_to_stdout(&Vec::from_iter(argv), HomeFallback::UserHome)
 }
 
-/// The same for `mqlocal mqadmin`. It ignores `~/.trireme`, whose files lead to another cluster than that of `mqlocal`.
+/// Like [`run_program`], for `mqlocal mqadmin`. Ignores `~/.trireme`, which configures a different cluster.
 pub fn run_local_program(argv: impl IntoIterator<Item = String>) -> ExitCode {
     run_to_stdout(&Vec::from_iter(argv), HomeFallback::Disabled)
 }
@@ -95,7 +96,7 @@ fn run_to_stdout(argv: &[String], fallback: HomeFallback) -> ExitCode {
     code.into()
 }
 
-/// Runs one command line, without the program's name; writes what it prints to `out` and complaints to standard error.
+/// Runs one command line, without the program's name. Output goes to `out`, errors to standard error.
 pub fn run(argv: &[String], out: &mut dyn Write) -> ExitCode {
     ExitCode::from(run_argv(argv, HomeFallback::UserHome, out))
 }
@@ -201,7 +202,7 @@ async fn execute_in_session(
         (command.run)(CommandContext { session, args, out: &mut TextOutput(out) }).await
     };
     let mut absent = session.absent_brokers.take();
-    // A command about one broker does not lack the others.
+    // A command about one broker is unaffected by other absent brokers.
     if let Some(broker) = broker_options::selected_broker(command.options, args) {
         absent.retain(|name, _| name == broker);
     }
@@ -229,7 +230,7 @@ fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// The error with its causes on one line; a cause that the words before it name already is left out.
+/// The error chain on one line, without causes that are already part of the text.
 fn error_line(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -262,11 +263,11 @@ fn report_unknown_command(name: &str, argv: &[String]) -> u8 {
         Some(suggested) => print_stderr(&format!("Did you mean {suggested}?\n")),
         None => print_stderr("mqadmin help lists all commands.\n"),
     }
-    // A pipeline takes 2 for the difference that a dry run has found.
+    // A pipeline would mistake exit code 2 for a dry run's difference.
     if argv.iter().any(|arg| arg.to_lowercase().starts_with("--dry")) { EXIT_FAILURE } else { EXIT_USAGE }
 }
 
-/// Tells of a likely mistake on standard error. Output and exit code stay as they are, because scripts read those.
+/// Prints a warning to standard error, leaving the output and exit code that scripts read unchanged.
 fn warn(text: &str) {
     print_stderr(&format!("warning: {text}\n"));
 }

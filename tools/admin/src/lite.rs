@@ -1,4 +1,4 @@
-//! Lite topics, their parents and their groups, asked of one broker or of all.
+//! Queries about lite topics, their parent topics and their groups.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub async fn topic_at(
     session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetLiteTopicInfo, &header)).await
 }
 
-/// The lag of a lite group at one broker: in one lite topic, or in all with rankings of `ranks` of them.
+/// The lag of a lite group at one broker: in one lite topic, or in all with the `top_k` ranked.
 pub async fn group_at(
     session: &Session,
     address: &str,
@@ -58,7 +58,7 @@ pub async fn group_at(
     session.fetch_body(address, RemotingCommand::request_with(RequestCode::GetLiteGroupInfo, &header)).await
 }
 
-/// The parent of each lite group, as far as brokers tell.
+/// The parent topic of each lite group, from the brokers that respond.
 pub(crate) async fn parents_of_groups(session: &Session) -> BTreeMap<String, String> {
     let brokers = session.registered_brokers().await.unwrap_or_default();
     let addresses: Vec<String> = brokers.values().filter_map(preferred_address).collect();
@@ -69,8 +69,8 @@ pub(crate) async fn parents_of_groups(session: &Session) -> BTreeMap<String, Str
         .collect()
 }
 
-/// The offset of a message in the queue of this topic. A message of a light queue bears the offset of its parent's queue, and has the
-/// others in a property.
+/// A message's offset in this topic. For a light queue it comes from a property, since `queue_offset` is the parent
+/// queue's.
 pub(crate) fn offset_in(topic: &str, message: &MessageExt) -> Option<i64> {
     if !light_queue::is_light(topic) {
         return i64::try_from(message.queue_offset).ok();

@@ -1,4 +1,4 @@
-//! `mqadmin`: RocketMQ's administration tool, over the wire protocol. Everything is in the library beside this file.
+//! `mqadmin`: RocketMQ's administration tool. The code is in the library.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,8 @@
-//! A message as one line of JSON: what `mqadmin tail --json` and the console's download write, and `mqadmin produce --json` reads.
+//! A message as one line of JSON, written by `mqadmin tail --json` and the console's download, and read by
+//! `mqadmin produce --json`. No I/O.
 //!
-//! Always true: reading a written line gives the same body, flag, id, tag, keys, message group and user properties. What a broker
-//! added, such as the state of a delay or a transaction, is written for the reader and never sent again. Pure.
+//! Invariant: a round trip preserves the body, flag, id, tag, keys, message group and user properties. Broker-added
+//! state, such as a delay or transaction, is written for information and never resent.
 
 use std::collections::BTreeMap;
 
@@ -58,10 +59,10 @@ pub(crate) struct MessageJson {
     pub flag: Option<i32>,
     pub properties: Option<BTreeMap<String, String>>,
     pub system_properties: Option<BTreeMap<String, String>>,
-    /// Whether the body, which the line has expanded, is stored compressed.
+    /// Whether the body is stored compressed. The line has it decompressed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compressed: Option<bool>,
-    /// The compression type of a body that cannot be expanded. The line has the stored bytes.
+    /// The compression type, if decompression failed and the line has the stored bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw_compression: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,12 +89,12 @@ impl MessageKeys {
     }
 }
 
-/// The line of a message that this broker name has, with its newline.
+/// A message as a JSON line, including the newline.
 pub fn line(broker: &str, message: &MessageExt) -> String {
     MessageJson::from_message(broker, message).to_line()
 }
 
-/// Decodes a stored record. A body that cannot be expanded stays as it is stored, and the second value is its compression type.
+/// Decodes a stored record. If decompression fails, keeps the stored body and also returns its compression type.
 pub(crate) fn decode(record: &Bytes) -> Result<(MessageExt, Option<u8>), MessageError> {
     match MessageExt::decode(record) {
         Err(MessageError::Inflate { .. } | MessageError::Compression(_)) => {

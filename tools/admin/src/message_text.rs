@@ -1,4 +1,4 @@
-//! A message as RocketMQ's tools show it: on one line, or one field a line. Pure but for the file of its body.
+//! Formats messages as RocketMQ's tools do, and saves their bodies to files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -49,7 +49,7 @@ pub(crate) fn print_line(broker: &str, message: &MessageExt, show_body: bool) ->
     format!("MSGID: {} {} BODY: {body}\n", message.message_id(), one_line(broker, message))
 }
 
-/// The message for `--json`. A body that is no text is given in hexadecimal.
+/// The message for `--json`. A body that is not UTF-8 is hex-encoded.
 pub(crate) fn to_json_object(message: &MessageExt) -> JsonObject {
     let properties: BTreeMap<String, String> =
         message.properties.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -106,12 +106,12 @@ pub(crate) fn offset_id(message: &MessageExt) -> String {
 /// Writes the body to a file in the system's temporary directory, and returns its path. `suffix` distinguishes several bodies of one
 /// message.
 pub(crate) fn save_body(message: &MessageExt, suffix: &str) -> std::io::Result<PathBuf> {
-    // The id came from a peer: only what an id is made of may become part of a path.
+    // The id is untrusted, so only alphanumerics may enter the path.
     let id: String = message.message_id().chars().filter(char::is_ascii_alphanumeric).collect();
     save_under(&std::env::temp_dir(), &(id + suffix), &message.body)
 }
 
-/// RocketMQ's directory belongs to the first user who has saved a body. The commands of other users get directories of their own.
+/// Saves into RocketMQ's directory, or into a per-process one if another user owns that.
 fn save_under(temporary: &Path, name: &str, body: &[u8]) -> std::io::Result<PathBuf> {
     let save = |directory: &str| {
         let directory = temporary.join(directory).join("msgbodys");

@@ -1,7 +1,7 @@
-//! Messages by an id, which says where a message lies or is its unique key, and by their keys.
+//! Looks up messages by offset message id, unique key or key.
 //!
-//! Always true: requests go only to brokers that a name server lists. An id may come from anywhere, such as a page or a chat, and the
-//! server that it names would get a request with the operator's signature.
+//! Invariant: requests go only to brokers that a name server lists. An id is untrusted, and the address in it must not
+//! receive a request signed by the operator.
 
 use std::net::SocketAddr;
 
@@ -18,9 +18,10 @@ use crate::{lite, message_json};
 
 /// Marks a query for a unique key. Source: RocketMQ 5.3.3 `MixAll.UNIQUE_MSG_QUERY_FLAG`.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
-/// Messages that a query for a unique key brings. Source: RocketMQ 5.3.3 `MessageStoreConfig.defaultQueryMaxNum`.
+/// The result limit of a unique key query. Source: RocketMQ 5.3.3 `MessageStoreConfig.defaultQueryMaxNum`.
 pub(crate) const UNIQUE_KEY_RESULTS_MAX: i32 = 32;
-/// Marks a message whose body cannot be expanded, and has its compression type. Brokers store no property with this prefix.
+/// A property with the compression type of a body that cannot be decompressed. Brokers store no property with this
+/// prefix.
 pub(crate) const RAW_COMPRESSION: &str = "__RMQ.TRANSIENT.RAW_COMPRESSION";
 
 /// A message and the broker that has it.
@@ -28,14 +29,14 @@ pub(crate) const RAW_COMPRESSION: &str = "__RMQ.TRANSIENT.RAW_COMPRESSION";
 pub struct LocatedMessage {
     /// The broker's name.
     pub broker: String,
-    /// The address that answered.
+    /// The address that responded.
     pub address: String,
     /// The message.
     pub message: MessageExt,
 }
 
-/// The message of a topic with this id: the one that lies at the place which the id names, else the one with this unique key, of the
-/// brokers that have the topic or, if one is named, of a cluster.
+/// Finds a message by treating `id` as an offset message id, then as a unique key. The key search covers the brokers of
+/// the topic, or of `cluster` if given.
 pub async fn by_id(
     session: &Session,
     topic: &str,
@@ -54,9 +55,8 @@ pub async fn by_id(
     by_key.into_iter().next().ok_or(offset_error)
 }
 
-/// The message that lies at a place. The request goes first to the broker that stored it, then to every other that the name server lists: a
-/// broker may have moved to another address, its old one may belong to another broker, a broker may be listed by a host name, and in a
-/// group every replica has the same bytes.
+/// Finds a message by its offset message id. Tries the broker that stored it, then every other listed one: a broker may
+/// have changed its address or be listed by host name, and all replicas of a group have the same bytes.
 pub async fn by_offset_id(
     session: &Session,
     topic: Option<&str>,
@@ -73,13 +73,13 @@ pub async fn by_offset_id(
         let response = match session.call(&address, request).await {
             Ok(response) => response,
             Err(error) => {
-                // Brokers without the message refuse. One that does not answer may have it, so its error explains more.
+                // Brokers without the message reject the request. An unreachable one may have it, so prefer its error.
                 let is_refusal = matches!(error, AdminError::Refused { .. });
                 if is_refusal { &mut refusal } else { &mut unavailable }.get_or_insert(error);
                 continue;
             }
         };
-        // Another broker may have another message there, or something that is none.
+        // At that offset, another broker may have a different message, or no record boundary.
         let Ok(message) = decode(&response.body) else { continue };
         if message.offset_message_id().eq_ignore_ascii_case(&offset_id.text()) {
             return Ok(LocatedMessage { broker, address, message });
@@ -88,8 +88,8 @@ pub async fn by_offset_id(
     Err(unavailable.or(refusal).unwrap_or_else(not_found))
 }
 
-/// The messages with a unique key, of the brokers that have the topic or, if one is named, of a cluster. A broker that does not
-/// answer is an error only when no other has the message.
+/// The messages with a unique key at the brokers of the topic, or of `cluster` if given. A failing broker is an error
+/// only if no other has the message.
 pub async fn by_unique_key(
     session: &Session,
     topic: &str,
@@ -152,8 +152,7 @@ pub async fn query_at(
     Ok(found)
 }
 
-/// Calls `each` with every message as soon as it is decoded, so that a body that the caller does not keep takes no memory beside the
-/// answer.
+/// Calls `on_message` with each message as it is decoded, so that dropped bodies do not accumulate in memory.
 pub async fn query_each(
     session: &Session,
     address: &str,
@@ -178,7 +177,7 @@ pub async fn search_each(
     Ok(read_query(session, address, query_request(header, is_unique), on_message).await?.partial)
 }
 
-/// What the response to a query says besides its messages.
+/// The metadata of a query response.
 #[derive(Debug, Default)]
 pub(crate) struct QueryOutcome {
     /// The broker's reason for a partial result.
@@ -192,7 +191,7 @@ pub(crate) fn query_request(header: &QueryMessageRequestHeader, is_unique: bool)
         .with_ext(UNIQUE_KEY_QUERY, if is_unique { "true" } else { "false" })
 }
 
-/// Sends a request from [`query_request`], and calls `each` with every message that has its key.
+/// Sends a request from [`query_request`], and calls `on_message` with each message that has its key.
 pub(crate) async fn read_query(
     session: &Session,
     address: &str,
@@ -206,7 +205,7 @@ pub(crate) async fn read_query(
         Err(error) if error.has_code(ResponseCode::QueryNotFound) => return Ok(QueryOutcome::default()),
         Err(error) => return Err(error),
     };
-    // The index holds hashes: other keys of the same hash come along.
+    // The index stores hashes, so filter out collisions.
     for message in decode_each(&response.body) {
         let message = message?;
         let is_match = match is_unique {
@@ -221,14 +220,14 @@ pub(crate) async fn read_query(
     Ok(QueryOutcome { partial: response.remark.filter(|remark| !remark.is_empty()), next_before })
 }
 
-/// The compression type of a message whose body cannot be expanded. Its body then is the stored bytes, and must not be sent as if it
-/// were the producer's.
+/// The compression type, if the body cannot be decompressed. The body is then the stored bytes, and must not be resent
+/// as the original.
 pub fn raw_compression(message: &MessageExt) -> Option<u8> {
     message.properties.get(RAW_COMPRESSION)?.parse().ok()
 }
 
-/// Decodes the first of these records. Brokers store bodies unchecked, so one that cannot be expanded is no error: it would hide all
-/// messages around it.
+/// Decodes the first record. Brokers store bodies unchecked, so a decompression failure is not an error, which would
+/// hide the surrounding messages.
 fn decode(records: &Bytes) -> Result<MessageExt, MessageError> {
     let record = records.slice(..MessageView::parse(records)?.bytes.len());
     let (mut message, raw_compression) = message_json::decode(&record)?;

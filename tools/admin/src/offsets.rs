@@ -1,4 +1,4 @@
-//! Offsets of queues and of groups, and pulls from a queue, asked of the broker that has it.
+//! Requests for queue offsets, consumer offsets and pulls.
 
 use protocol::body::{MessageQueue, ResetOffsetBody, TopicRouteData};
 use protocol::header::{
@@ -14,13 +14,13 @@ use crate::error::AdminError;
 use crate::messages::decode_each;
 use crate::session::Session;
 
-/// The group in whose name tools read. Source: RocketMQ `MixAll.TOOLS_CONSUMER_GROUP`.
+/// The consumer group of tools. Source: RocketMQ `MixAll.TOOLS_CONSUMER_GROUP`.
 pub const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
 
 /// Bit of a pull's `sysFlag`: the request carries its subscription. Source: RocketMQ `PullSysFlag`.
 const PULL_HAS_SUBSCRIPTION: i32 = 0x4;
 
-/// Messages of one pull at most. Source: RocketMQ `pullBatchMaxMessageCount` takes no more.
+/// The maximum messages per pull. Source: RocketMQ `pullBatchMaxMessageCount`.
 const PULL_MESSAGES_MAX: i32 = 32;
 
 /// The readable queues of a route, sorted. A light queue has the route of its parent, and only queue 0.
@@ -37,7 +37,7 @@ pub fn readable_queues(topic: &str, route: &TopicRouteData) -> Vec<MessageQueue>
     queues
 }
 
-/// A queue as Java shows it.
+/// Formats a queue like Java's `toString`.
 pub fn queue_text(queue: &MessageQueue) -> String {
     format!(
         "MessageQueue [topic={}, brokerName={}, queueId={}]",
@@ -45,7 +45,7 @@ pub fn queue_text(queue: &MessageQueue) -> String {
     )
 }
 
-/// The first offset that is kept.
+/// The first retained offset.
 pub async fn min(session: &Session, address: &str, queue: &MessageQueue) -> Result<i64, AdminError> {
     let header = GetMinOffsetRequestHeader { topic: queue.topic.as_str().into(), queue_id: queue.queue_id };
     let request = RemotingCommand::request_with(RequestCode::GetMinOffset, &header);
@@ -118,7 +118,7 @@ pub async fn commit_offset(
     session.call(address, commit_offset_request(group, queue, offset)).await.map(drop)
 }
 
-/// The request that does that.
+/// The request that commits a group's offset.
 pub(crate) fn commit_offset_request(group: &str, queue: &MessageQueue, offset: i64) -> RemotingCommand {
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group: group.into(),
@@ -139,12 +139,12 @@ pub async fn reset(
     session.fetch_body(address, request).await
 }
 
-/// What one pull brought.
+/// The result of one pull.
 #[derive(Debug)]
 pub struct PullResult {
     /// `FOUND`, `NO_NEW_MSG`, `NO_MATCHED_MSG` or `OFFSET_ILLEGAL`, as RocketMQ's clients say.
     pub status: PullStatus,
-    /// The messages, with the limits of their queue among the properties, as RocketMQ's clients put them there.
+    /// The messages, with the queue's minimum and maximum offset as properties, as in RocketMQ's clients.
     pub messages: Vec<MessageExt>,
     /// The offset of the next pull.
     pub next_offset: i64,
@@ -157,7 +157,7 @@ pub enum PullStatus {
     LocatedMessage,
     /// The end of the queue.
     NoNewMessage,
-    /// Only messages that the expression leaves out.
+    /// The filter expression matched no message.
     NoMatchedMessage,
     /// The offset is outside the queue.
     OffsetIllegal,
@@ -211,8 +211,8 @@ pub async fn pull(
     Ok(PullResult { status, messages, next_offset })
 }
 
-/// Pulls once, and calls `each` with every message as soon as it is decoded, so that a body that the caller does not keep takes no memory
-/// beside the answer, however well it was compressed. Returns how the pull ended, and the offset of the next one.
+/// Pulls once, and calls `on_message` with each message as it is decoded, so that decompressed bodies do not accumulate
+/// in memory. Returns the status and the next offset.
 pub async fn pull_each(
     session: &Session,
     address: &str,

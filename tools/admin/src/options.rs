@@ -1,7 +1,7 @@
-//! Command line options as RocketMQ's tools take them: `-t T`, `-tT`, `--topic T`, `--topic=T` and `-topic T` are the same.
-//! A word without an option is the value of the only required one, as in `tail orders`.
+//! Parses options as RocketMQ's tools do: `-t T`, `-tT`, `--topic T`, `--topic=T` and `-topic T` are equivalent. A
+//! positional argument sets the only required option, as in `tail orders`.
 //!
-//! Pure; `help` prints the same declarations.
+//! No I/O. `help` prints the same declarations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,35 +14,33 @@ use daemon::suggestion::nearest;
 /// Whether an option has to be given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Requirement {
-    /// It may be left out.
     Optional,
-    /// It may not.
     Required,
-    /// Of all options with this need, at least one has to be given.
+    /// At least one of the command's `OneOf` options is required.
     OneOf,
 }
 
 /// What the value of an option stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueKind {
-    /// The command reads it as it was typed.
+    /// Passed to the command as typed.
     Text,
     /// `true` or `false`.
     Boolean,
-    /// A broker, of which the command gets the name.
+    /// A broker's name or address, resolved to its name.
     BrokerName,
-    /// A broker, of which the command gets an address: for a name, that of its leader or master.
+    /// A broker's name or address, resolved to an address: for a name, the leader's or master's.
     Broker,
-    /// One process of a broker, of which the command gets the address.
+    /// One broker process, resolved to its address.
     Process,
 }
 
 /// One option of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Opt {
-    /// Its letter; some have none and are known by their long name alone.
+    /// The letter; empty if there is only a long name.
     pub short: &'static str,
-    /// Its long name.
+    /// The long name.
     pub long: &'static str,
     /// Whether a value follows.
     pub takes_value: bool,
@@ -50,11 +48,11 @@ pub(crate) struct Opt {
     pub kind: ValueKind,
     /// Whether it has to be given.
     pub requirement: Requirement,
-    /// Whether it names a cluster, and stands for the only one when it is needed and left out.
+    /// Whether a missing value defaults to the only cluster.
     pub defaults_to_only_cluster: bool,
-    /// Whether a word without an option is its value, although it is not required.
+    /// Whether a positional argument sets it, although it is not required.
     pub is_positional: bool,
-    /// Whether every word without an option is one more value of it, as after `-f *.yaml`.
+    /// Whether every positional argument adds a value, as after `-f *.yaml`.
     pub is_list: bool,
     /// One line for the help.
     pub about: &'static str,
@@ -96,7 +94,7 @@ impl Opt {
         Self { kind: ValueKind::Process, ..Self::value(short, long, about) }
     }
 
-    /// An option that is given or not. `--flag=false` counts as not given.
+    /// An option without a value. `--flag=false` counts as absent.
     pub const fn flag(short: &'static str, long: &'static str, about: &'static str) -> Self {
         Self { takes_value: false, ..Self::value(short, long, about) }
     }
@@ -106,37 +104,37 @@ impl Opt {
         Self { requirement: Requirement::Required, ..self }
     }
 
-    /// This option, made one of several of which at least one has to be given.
+    /// Marks the option as [`Requirement::OneOf`].
     pub const fn one_of(self) -> Self {
         Self { requirement: Requirement::OneOf, ..self }
     }
 
-    /// This option for a cluster, with the only cluster as its default. Not for commands that delete, or that cannot be undone.
+    /// Defaults to the only cluster. Not for deletions or other irreversible commands.
     pub const fn or_only_cluster(self) -> Self {
         Self { defaults_to_only_cluster: true, ..self }
     }
 
-    /// This option, with any number of values.
+    /// Accepts any number of values.
     pub const fn list(self) -> Self {
         Self { is_list: true, ..self }
     }
 
-    /// The name by which commands ask for it.
+    /// The key for lookups in [`ParsedArgs`].
     pub fn key(&self) -> &'static str {
         if self.short.is_empty() { self.long } else { self.short }
     }
 }
 
-/// Of every command.
+/// Accepted by every command.
 pub(crate) const HELP: Opt = Opt::flag("h", "help", "Print help");
-/// Of every command.
+/// Accepted by every command.
 pub(crate) const NAME_SERVERS: Opt =
     Opt::value("n", "namesrvAddr", "Name server address list, eg: '192.168.0.1:9876;192.168.0.2:9876'");
 
-/// Of every command. RocketMQ's tool has no such option; the overview names it at its end.
+/// Accepted by every command. Trireme only, so the help mentions it only in the overview.
 pub(crate) const JSON: Opt = Opt::flag("", "json", "Print one JSON value a line instead of text");
 
-/// A command line that the command cannot take.
+/// An invalid command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UsageError {
     /// No such option.
@@ -145,7 +143,7 @@ pub(crate) enum UsageError {
     ValueMissing(&'static str),
     /// The option's value is neither true nor false.
     NotBoolean { key: &'static str, value: String },
-    /// Options that have to be given.
+    /// Required options are missing.
     Missing(Vec<&'static str>),
     /// A word that belongs to no option.
     UnexpectedArgument(String),
@@ -171,14 +169,14 @@ impl fmt::Display for UsageError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ParsedArgs {
     values: BTreeMap<&'static str, String>,
-    /// The values that a later one of the same option has replaced.
+    /// The earlier values of repeated options.
     replaced: Vec<(&'static str, String)>,
-    /// The flags that were set to false. They have no value, unless a later word has set them to true.
+    /// The flags explicitly set to false. They are not in `values`, unless set to true later.
     false_flags: BTreeSet<&'static str>,
 }
 
 impl ParsedArgs {
-    /// Reads the words after the command's name.
+    /// Parses the arguments after the command's name.
     pub fn parse(options: &[Opt], argv: &[String]) -> Result<Self, UsageError> {
         let mut args = Self::default();
         let (mut argv, mut positional) = (argv.iter(), None);
@@ -251,13 +249,13 @@ impl ParsedArgs {
         missing
     }
 
-    /// The key of the option that has to get the only cluster, if there is one.
+    /// The key of the cluster option, if it is missing and needs its default.
     pub fn missing_cluster_key(&self, options: &[Opt]) -> Option<&'static str> {
         let key = options.iter().find(|option| option.defaults_to_only_cluster)?.key();
         self.missing(options).contains(&key).then_some(key)
     }
 
-    /// These options, and one more.
+    /// Returns a copy with this option set.
     pub fn with(&self, key: &'static str, value: &str) -> Self {
         let mut args = self.clone();
         args.values.insert(key, value.to_owned());
@@ -295,7 +293,7 @@ impl ParsedArgs {
         value.parse().map(Some).with_context(|| format!("invalid value {value:?} for option -{key}"))
     }
 
-    /// The value as a number, of an option that the command requires.
+    /// A required option's value as a number.
     pub fn required_number<T>(&self, key: &str) -> anyhow::Result<T>
     where
         T: FromStr,
@@ -311,8 +309,8 @@ impl ParsedArgs {
     }
 }
 
-/// An empty value is false, as in RocketMQ's tool. A flag refuses it, because `--dryRun=$UNSET` must not make the change.
-/// That tool also reads `yes` and `1` as false, so they can mean neither here.
+/// Parses a boolean value. Empty is false, as in RocketMQ's tool; flags reject it instead, because `--dryRun=$UNSET`
+/// must not make the change. `yes` and `1` are rejected, because RocketMQ reads them as false.
 fn boolean(text: &str) -> Option<bool> {
     if text.is_empty() {
         return Some(false);
@@ -320,7 +318,7 @@ fn boolean(text: &str) -> Option<bool> {
     flags::parse_bool(text).filter(|is_true| !is_true || text.trim().eq_ignore_ascii_case("true"))
 }
 
-/// The long name of the option that a mistyped word of a refused command line is nearest to.
+/// The long name of the option closest to a mistyped argument.
 pub(crate) fn suggest_option(options: &[Opt], argv: &[String]) -> Option<&'static str> {
     let all = || options.iter().chain([&NAME_SERVERS, &HELP, &JSON]);
     let names = argv.iter().filter(|arg| arg.starts_with('-'));
@@ -332,7 +330,7 @@ pub(crate) fn suggest_option(options: &[Opt], argv: &[String]) -> Option<&'stati
     })
 }
 
-/// The option that a word names, and the value that is part of the word.
+/// The option that an argument names, and any attached value.
 fn find(options: &[Opt], arg: &str) -> Result<(Opt, Option<String>), UsageError> {
     let Some(name) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|name| !name.is_empty())
     else {

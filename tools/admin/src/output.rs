@@ -1,6 +1,6 @@
-//! Where a command's output goes: RocketMQ's text, or with `--json` one JSON value a line, which `jq` and scripts read as they come.
+//! A command's output: RocketMQ's text, or JSON lines with `--json`.
 //!
-//! Always true: with `--json` nothing else is written. What has no better form than its text becomes `{"message":"…"}`.
+//! Invariant: with `--json`, only JSON is written. Plain text becomes `{"message":"…"}`.
 
 use std::io::{self, Write};
 
@@ -8,10 +8,10 @@ use protocol::json::{Json, Value, parse};
 
 /// What commands write to.
 pub(crate) trait Output: Write {
-    /// Shows a thing, either as this text or as this value.
+    /// Prints one item, as `text` or as `json`.
     fn show(&mut self, text: &str, json: JsonObject) -> io::Result<()>;
 
-    /// Writes what only people need: the names of columns, rules between sections.
+    /// Writes column headings or separators, which JSON output omits.
     fn heading(&mut self, text: &str) -> io::Result<()>;
 
     /// Writes a line that is JSON already.
@@ -56,7 +56,7 @@ impl<'a> JsonLinesOutput<'a> {
         Self { out, partial_line: Vec::new() }
     }
 
-    /// Writes what is left of the text.
+    /// Writes any incomplete last line.
     pub fn finish(&mut self) -> io::Result<()> {
         let line = std::mem::take(&mut self.partial_line);
         self.message(&line)
@@ -100,12 +100,12 @@ impl Output for JsonLinesOutput<'_> {
     }
 }
 
-/// One thing as JSON: an object whose members keep their order.
+/// A JSON object builder that preserves member order.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct JsonObject(Vec<(Value, Value)>);
 
 impl JsonObject {
-    /// A body under the names that RocketMQ gives its members.
+    /// Converts a body, with RocketMQ's member names.
     pub fn from_body(body: &impl Json) -> Self {
         match to_value(body) {
             Value::Object(members) => Self(members),
@@ -113,22 +113,22 @@ impl JsonObject {
         }
     }
 
-    /// With a member that is a text.
+    /// Adds a string member.
     pub fn text(self, name: &str, text: &str) -> Self {
         self.member(name, Value::String(text.to_owned()))
     }
 
-    /// With a member of any other kind.
+    /// Adds a member of any type.
     pub fn value(self, name: &str, body: &impl Json) -> Self {
         self.member(name, to_value(body))
     }
 
-    /// With an object as a member.
+    /// Adds an object member.
     pub fn object(self, name: &str, Self(members): Self) -> Self {
         self.member(name, Value::Object(members))
     }
 
-    /// With several objects as one member.
+    /// Adds an array of objects.
     pub fn list(self, name: &str, items: impl IntoIterator<Item = Self>) -> Self {
         self.member(
             name,
@@ -153,14 +153,14 @@ impl JsonObject {
     }
 }
 
-/// A body as a value that every JSON reader takes.
+/// Converts a body to standard JSON.
 fn to_value(body: &impl Json) -> Value {
     // Every body encodes to valid JSON.
     to_standard_json(parse(&body.to_json()).unwrap_or(Value::Null))
 }
 
-/// RocketMQ writes maps whose keys are numbers or objects. Numbers become texts; a map by objects, such as the offsets of queues,
-/// becomes a list of objects that have the members of key and value.
+/// Converts RocketMQ's non-standard map keys. Numeric keys become strings. A map keyed by objects, such as queues,
+/// becomes a list of objects with the members of key and value.
 fn to_standard_json(value: Value) -> Value {
     match value {
         Value::Array(items) => Value::Array(items.into_iter().map(to_standard_json).collect()),

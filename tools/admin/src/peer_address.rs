@@ -1,9 +1,9 @@
-//! Finds the member of a Raft group for a registered address, if the process there cannot be asked for its id.
+//! Matches a registered address to a Raft member, for when the process cannot be queried for its id.
 
 use protocol::body::RaftPeerStatus;
 
-/// Whether this is the member's address. Name servers keep a host name, but the group knows the member's `brokerIP1` only as an IP
-/// address. Its Raft address usually has the name.
+/// Whether `registered` is the member's address. Name servers may list a host name, while the group knows `brokerIP1`
+/// only as an IP address, so the host of the Raft address is tried too.
 pub fn is_address_of(peer: &RaftPeerStatus, registered: &str) -> bool {
     let host = peer.address.rsplit_once(':').map(|(host, _)| host);
     let port = peer.broker_address.rsplit_once(':').map(|(_, port)| port);

@@ -1,11 +1,10 @@
-//! JSON over several lines, as RocketMQ's tools show routes and subscriptions: tabs, and short arrays on one line. Pure.
+//! Pretty-prints JSON as RocketMQ's tools do: tab indentation, and arrays without objects on one line.
 
 use protocol::body::Body;
 use protocol::json::{Json, Value, parse};
 
 use crate::output::JsonObject;
 
-/// The body over several lines.
 pub(crate) fn body<B: Body>(body: &B) -> String {
     let mut text = String::new();
     // Every body encodes to valid JSON.
@@ -14,7 +13,6 @@ pub(crate) fn body<B: Body>(body: &B) -> String {
     text
 }
 
-/// The object over several lines.
 pub(crate) fn object(json: JsonObject) -> String {
     let mut text = String::new();
     write(&json.into_value(), 0, &mut text);
@@ -41,7 +39,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
             }
             end('}', depth, text);
         }
-        // Maps with numbers as keys stay on one line, but for their end.
+        // A map with numeric keys stays on one line, except for its closing brace.
         Value::Object(members) if !members.is_empty() => {
             let inline = one_line(value);
             text.push_str(&inline[..inline.len() - 1]);

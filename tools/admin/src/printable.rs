@@ -1,9 +1,9 @@
-//! Output that a terminal only shows. What clients stored, such as names, tags and bodies, may hold control characters, which would
-//! move the cursor, hide lines, or type into the operator's shell.
+//! Escapes control characters in the output. Client-supplied names, tags and bodies could otherwise move the cursor,
+//! hide lines, or inject input into the operator's shell.
 
 use std::io::{self, Write};
 
-/// Passes text on; control characters but ends of lines and tabs become `\u001b` and the like, which JSON readers turn back.
+/// Escapes control characters other than newline and tab as `\u001b` and the like, which JSON parsers decode.
 pub(crate) struct PrintableWriter<'a>(pub &'a mut dyn Write);
 
 impl Write for PrintableWriter<'_> {
@@ -23,16 +23,16 @@ impl Write for PrintableWriter<'_> {
     }
 }
 
-/// A text as it can be shown.
+/// The text with its control characters escaped.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
-    // Memory takes everything, and text stays text.
+    // Writing to a `Vec` cannot fail, and escaping preserves UTF-8.
     _ = PrintableWriter(&mut out).write_all(text.as_bytes());
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// The first control character in UTF-8: where it begins, its bytes, its number. Those above ASCII have two bytes, of which the first
-/// is 0xC2.
+/// The position, byte length and code of the first control character. In UTF-8, those above ASCII have two bytes,
+/// starting with 0xC2.
 fn next_control(bytes: &[u8]) -> Option<(usize, usize, u8)> {
     let is_printable = |byte: u8| matches!(byte, b'\n' | b'\t' | b' '..=b'~');
     bytes.iter().enumerate().find_map(|(at, &byte)| match (byte, bytes.get(at + 1)) {

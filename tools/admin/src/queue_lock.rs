@@ -20,15 +20,15 @@ use crate::text::now_millis;
 const RENEWAL_INTERVAL_MS: u64 = 10_000;
 /// The pause between two attempts to take a lock that has another owner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// These attempts outlast the last request of a resend that was cancelled in the console.
+/// Enough to outlast the last request of a resend that was cancelled in the console.
 const ATTEMPTS_MAX: usize = 8;
 
 /// One contender for the lock of a queue.
 #[derive(Debug)]
 pub(crate) struct QueueLock {
-    /// Two requests of one console must exclude each other too, so each contender has its own client id.
+    /// Unique per contender, so that two requests of one console also exclude each other.
     client_id: String,
-    /// When the last successful request for the lock was sent. It is the wall clock's time, which also runs during a suspend.
+    /// When the last successful lock request was sent. Wall-clock time, which advances during a suspend.
     renewed_ms: Option<i64>,
 }
 

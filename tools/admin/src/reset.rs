@@ -16,21 +16,21 @@ use crate::{offsets, topics};
 
 /// All queues of a topic. Source: RocketMQ `ResetOffsetRequestHeader.queueId`.
 pub(crate) const ALL_QUEUES: i32 = -1;
-/// As a time: the end of each queue.
+/// The timestamp that means the end of each queue.
 pub const AT_END: i64 = -1;
 
-/// In GET_CONSUME_STATS: asks for the positions of a group that pops. The response has them by queue, as JSON.
+/// The GET_CONSUME_STATS field that requests a POP group's positions, and returns them as JSON by queue.
 const POP_POSITIONS: &str = "popPositions";
 
-/// Where a group stands in a queue. The committed offset of a group that pops rests at its oldest open message.
+/// A POP group's position in a queue. Its committed offset lags behind, at the oldest unacked message.
 #[derive(Clone, Copy, Debug, Default, serde::Deserialize)]
 struct PopPosition {
-    /// The next new message of the group.
+    /// The first offset not yet delivered.
     next: i64,
-    /// How many messages before it a POP consumer holds, or wait for their retry.
+    /// How many delivered messages are in flight or await a retry.
     #[serde(rename = "open")]
     unacked: i64,
-    /// Whether those block the queue.
+    /// Whether unacked messages block the queue.
     is_ordered: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct QueueReset {
     pub current: Option<i64>,
     /// The new offset.
     pub new: i64,
-    /// The offsets of the messages that the queue has.
+    /// The offsets that the queue retains.
     retained: Range<i64>,
     unacked: i64,
     targets_end: bool,
@@ -60,7 +60,7 @@ impl QueueReset {
         if self.current.is_some() { 0 } else { (self.retained.end - self.new).max(0).unsigned_abs() }
     }
 
-    /// How many messages it skips. Only a reset that goes forward, or to the end, skips the open ones.
+    /// How many messages the reset skips. Unacked ones count only if it moves forward, or to the end.
     pub fn skipped(&self) -> u64 {
         let ahead = self.new - self.next_offset();
         let is_to_end = self.targets_end && self.new >= self.retained.end;
@@ -77,7 +77,7 @@ impl QueueReset {
 pub struct ResetPreview {
     /// The queues. A lite group has none.
     pub queues: Vec<QueueReset>,
-    /// What the broker says of a lite group.
+    /// The broker's estimate for a lite group.
     lite: ResourceUsage,
 }
 
@@ -87,23 +87,23 @@ impl ResetPreview {
         self.queues.iter().map(QueueReset::redelivered).sum::<u64>() + self.lite.repeated
     }
 
-    /// How many messages it gives to the group in queues where it has no offset yet.
+    /// How many messages the reset delivers from queues where the group has no offset yet.
     pub fn first_deliveries(&self) -> u64 {
         self.queues.iter().map(QueueReset::first_deliveries).sum()
     }
 
-    /// How many messages it skips.
+    /// How many messages the reset skips.
     pub fn skipped(&self) -> u64 {
         self.queues.iter().map(QueueReset::skipped).chain(self.lite.unread.values().copied()).sum()
     }
 
-    /// Whether the group has a position that a reset could pass.
+    /// Whether the group has a position in the topic yet.
     pub(crate) fn has_started(&self) -> bool {
         self.queues.iter().any(|reset| reset.current.is_some()) || !self.lite.unread.is_empty()
     }
 }
 
-/// A group, a topic, and where the group continues in it.
+/// A reset of a group's offsets in a topic.
 #[derive(Clone, Copy, Debug)]
 pub struct OffsetReset<'a> {
     /// The group.
@@ -112,7 +112,7 @@ pub struct OffsetReset<'a> {
     pub topic: &'a str,
     /// The first message stored at or after this time, in milliseconds since 1970; [`AT_END`] is the end.
     pub timestamp: i64,
-    /// Whether the group may be taken forward too.
+    /// Whether offsets may also move forward.
     pub is_force: bool,
     /// At the brokers of this cluster instead of those of the topic.
     pub cluster: Option<&'a str>,
@@ -127,7 +127,7 @@ impl OffsetReset<'_> {
         self.reset_queues_at(session, None).await
     }
 
-    /// The same at one broker name, or at all.
+    /// Resets all queues at the broker name `only`, or at all, and returns the new offsets.
     pub async fn reset_queues_at(
         &self,
         session: &Session,
@@ -197,7 +197,8 @@ impl OffsetReset<'_> {
         }
     }
 
-    /// What the reset would do at one broker: in all queues, or in one and then to `offset` if there is one. Changes nothing.
+    /// Previews the reset at one broker: for all queues, or for `only_queue` with an optional `offset`. Changes
+    /// nothing.
     pub async fn preview(
         &self,
         session: &Session,
@@ -221,7 +222,7 @@ impl OffsetReset<'_> {
                 return Ok(ResetPreview { queues: Vec::new(), lite });
             }
         }
-        // A broker that applies resets itself ignores the lack of force.
+        // With server-side resets, a broker moves forward even without force.
         let may_skip = self.is_force
             || session.fetch_settings(address).await?.get("useServerSideResetOffset") == Some("true");
         let mut queues = topics::stats_at(session, address, topic).await?.offset_table;
@@ -260,7 +261,8 @@ impl OffsetReset<'_> {
         Ok(ResetPreview { queues: resets, lite: ResourceUsage::default() })
     }
 
-    /// The group's offsets at one broker, and its positions in the queues in which it has open messages. RocketMQ names no positions.
+    /// The group's offsets at one broker, and its POP positions in queues with unacked messages. RocketMQ reports no
+    /// positions.
     async fn fetch_positions(
         &self,
         session: &Session,

@@ -1,4 +1,4 @@
-//! The running info of a consumer group's member, and what is wrong with the member. Pure.
+//! Formats a consumer's running info, and detects stuck queues and differing subscriptions.
 
 use jiff::tz::TimeZone;
 use protocol::body::{ConsumerRunningInfo, MessageQueue, ProcessQueueInfo};
@@ -11,10 +11,10 @@ const TYPE: &str = "PROP_CONSUME_TYPE";
 const PUSH: &str = "CONSUME_PASSIVELY";
 const ORDERLY: &str = "PROP_CONSUMEORDERLY";
 
-/// A queue is stuck when it has messages and the member consumed none of them for so long. Source: the same.
+/// How long a queue with cached messages may go unconsumed before it is stuck. Source: RocketMQ 5.3.3
+/// `ConsumerRunningInfo`.
 const STUCK_TIMEOUT_MS: i64 = 60_000;
 
-/// Whether all members subscribe to the same.
 pub(crate) fn is_same_subscription(members: &[(String, ConsumerRunningInfo)]) -> bool {
     let subscribed = |info: &ConsumerRunningInfo| {
         let mut found: Vec<_> = info
@@ -28,7 +28,7 @@ pub(crate) fn is_same_subscription(members: &[(String, ConsumerRunningInfo)]) ->
     members.windows(2).all(|pair| subscribed(&pair[0].1) == subscribed(&pair[1].1))
 }
 
-/// The queues of a push consumer that do not move, each with RocketMQ's line about it.
+/// The stuck queues of a push consumer, each with RocketMQ's message.
 pub(crate) fn stuck_queues(
     client: &str,
     info: &ConsumerRunningInfo,
@@ -81,7 +81,7 @@ pub(crate) fn text(info: &ConsumerRunningInfo, zone: &TimeZone) -> String {
     text
 }
 
-/// The queues that a member has: offsets, what it holds of each, and those that it pops from.
+/// Formats a member's offsets, process queues and POP queues.
 fn queues_text(info: &ConsumerRunningInfo, zone: &TimeZone) -> String {
     let mut text = format!(
         "\n\n#Consumer Offset#\n{:<64}  {:<32}  {:<4}  {:<20}\n",

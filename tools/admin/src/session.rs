@@ -1,6 +1,6 @@
-//! Connections to brokers and name servers: one [`Session`] a run of mqadmin.
+//! Connections to brokers and name servers: one [`Session`] per run of mqadmin.
 //!
-//! Requests for a name server go to one after the other until one answers. Nothing is cached: an operator wants what is true now.
+//! Name servers are tried in order until one responds. Nothing is cached, because an operator needs the current state.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -31,13 +31,13 @@ use crate::error::AdminError;
 /// The id of a master. Source: RocketMQ `MixAll.MASTER_ID`.
 pub const MASTER_ID: i64 = 0;
 
-/// Time for one answer. Source: RocketMQ `DefaultMQAdminExt`, 5 s, and more for what a broker has to search for.
+/// Source: RocketMQ `DefaultMQAdminExt`, 5 s, doubled for requests that make a broker search.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The environment variable with the name servers' addresses, for when `-n` is not given.
 pub(crate) const NAME_SERVERS_VARIABLE: &str = "NAMESRV_ADDR";
 
-/// Finds out that a server hangs, sooner than a request times out.
+/// Detects a hung server before its requests time out.
 pub trait HangDetector: Debug + Send + Sync {
     /// Completes when the server is found to hang.
     fn wait_for_hang<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()>;
@@ -49,20 +49,19 @@ pub struct Session {
     client: RemotingClient,
     name_servers: Vec<String>,
     tls: Option<ClientTls>,
-    /// The credentials that sign its requests.
     credentials: Option<Credentials>,
-    /// The file that they come from.
+    /// Where `credentials` came from.
     pub(crate) credentials_file: Option<PathBuf>,
     has_sent_request: AtomicBool,
     has_response: AtomicBool,
     in_flight: InFlightLimiter,
     pub(crate) overloads: OverloadCounter,
     pub(crate) absent_brokers: AbsentBrokers,
-    /// The first request that a server has denied, until that is reported. Commands skip what fails, and must not hide this.
+    /// The first unreported denial. Commands skip failed requests, but must not hide a denial.
     denial: Mutex<Option<AdminError>>,
     /// The zone in which times are shown and read.
     pub zone: TimeZone,
-    /// Ends the requests to a server that hangs.
+    /// Aborts the requests to a hung server.
     pub hang_detector: Option<Arc<dyn HangDetector>>,
 }
 
@@ -118,7 +117,7 @@ impl Session {
         self.client.connected(address).is_some()
     }
 
-    /// Whether servers were asked, and none is known to have responded. Wrong settings are the likely cause then.
+    /// Whether requests were sent and no response was seen, which suggests wrong settings.
     pub(crate) fn has_no_responses(&self) -> bool {
         self.has_sent_request.load(Relaxed) && !self.has_response.load(Relaxed)
     }
@@ -128,12 +127,12 @@ impl Session {
         if self.name_servers.is_empty() { Err(AdminError::NoNameServer) } else { Ok(&self.name_servers) }
     }
 
-    /// The same, with each address of a host name that has several.
+    /// All name servers, with each host name that has several addresses expanded.
     pub(crate) async fn resolve_name_servers(&self) -> Result<Vec<String>, AdminError> {
         Ok(resolve_servers(Resolver::System, self.name_servers()?).await)
     }
 
-    /// For a producer or consumer of the same cluster.
+    /// The configuration for a producer or consumer of the same cluster.
     pub fn client_config(&self) -> Result<trireme_client::ClientConfig, AdminError> {
         let name_servers = self.name_servers()?.join(";");
         self.has_sent_request.store(true, Relaxed);
@@ -144,12 +143,12 @@ impl Session {
         })
     }
 
-    /// Asks one server; every answer but success is an error.
+    /// Sends a request. Any response code but success is an error.
     pub async fn call(&self, address: &str, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
         ensure_success(address, self.call_unchecked(address, command).await?)
     }
 
-    /// Asks one server, and returns any answer, a refusal too.
+    /// Sends a request, and returns the response whatever its code.
     pub async fn call_unchecked(
         &self,
         address: &str,
@@ -198,12 +197,12 @@ impl Session {
         self.denial.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(denial);
     }
 
-    /// The first denial since the last call. The caller reports it, or knows that it does not matter.
+    /// Takes the first denial since the last call. The caller must report it if it matters.
     pub(crate) fn take_denial(&self) -> Option<AdminError> {
         self.denial.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Fails if a request was denied. For a command whose output would otherwise pass for that of an idle cluster.
+    /// Fails if a request was denied. For commands whose empty output would look like an idle cluster.
     pub(crate) fn fail_on_denial(&self) -> Result<(), AdminError> {
         self.take_denial().map_or(Ok(()), Err)
     }
@@ -215,7 +214,7 @@ impl Session {
         }
     }
 
-    /// The end of a line that reports a denial.
+    /// A suffix for a denial message that says which credentials were used.
     pub(crate) fn denial_advice(&self) -> String {
         if !self.is_signed() {
             return " (mqadmin found no credentials in conf/tools.yml under ROCKETMQ_HOME)".to_owned();
@@ -224,7 +223,7 @@ impl Session {
         self.credentials_file.as_ref().map(origin).unwrap_or_default()
     }
 
-    /// Asks one server for a body.
+    /// Sends a request, and decodes the response body.
     pub async fn fetch_body<B: Body>(
         &self,
         address: &str,
@@ -233,7 +232,7 @@ impl Session {
         read_body(address, &self.call(address, command).await?)
     }
 
-    /// Asks one server for a header.
+    /// Sends a request, and decodes the response header.
     pub async fn fetch_header<H: Header>(
         &self,
         address: &str,
@@ -243,7 +242,7 @@ impl Session {
         response.header().map_err(|source| AdminError::Header { peer: address.to_owned(), source })
     }
 
-    /// Asks the name servers until one answers.
+    /// Tries the name servers in order until one responds.
     pub async fn call_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
         let (address, response) = self.call_name_server_unchecked(command).await?;
         ensure_success(address, response)
@@ -263,12 +262,12 @@ impl Session {
         Err(last)
     }
 
-    /// Asks the name servers for a body.
+    /// Queries the name servers, and decodes the response body.
     pub async fn fetch_name_server_body<B: Body>(&self, command: RemotingCommand) -> Result<B, AdminError> {
         read_body("the name server", &self.call_name_server(command).await?)
     }
 
-    /// The route of a topic. Notes its absent broker names, also if they are all that it has.
+    /// The route of a topic. Records its absent broker names, even if no route remains.
     pub async fn route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let (address, response) = self.route_response(topic).await?;
         self.absent_brokers.record_down(parse_lost_brokers(&response).into_keys());
@@ -277,7 +276,7 @@ impl Session {
         Ok(route)
     }
 
-    /// The same for a caller that repeats its requests until the brokers of its first route respond.
+    /// Like [`Self::route`], but records no absent names: the caller retries until its brokers respond.
     pub(crate) async fn refresh_route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let route: TopicRouteData = self.fetch_name_server_body(route_request(topic)).await?;
         self.absent_brokers.record_listed(&route.broker_datas);
@@ -296,7 +295,8 @@ impl Session {
         self.call_name_server_unchecked(route_request(topic).with_ext(LOST_BROKERS, "true")).await
     }
 
-    /// The route by which a key chooses its queue: it also has the write queues of an ordered topic's broker names that are down.
+    /// The route for mapping keys to queues. For an ordered topic, it includes the write queues of broker names that
+    /// are down.
     pub async fn route_for_keys(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let response = self.call_name_server(route_request(topic).with_ext(DOWN_BROKERS, "true")).await?;
         let mut route: TopicRouteData = read_body("the name server", &response)?;
@@ -318,12 +318,12 @@ impl Session {
         Ok(broker_addresses(&self.route(topic).await?))
     }
 
-    /// All clusters and brokers. Notes the absent broker names.
+    /// All clusters and brokers. Records the absent broker names.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, AdminError> {
         Ok(self.cluster_members(None).await?.0)
     }
 
-    /// The same with the broker names that are down: those of one cluster, or of all.
+    /// The brokers of one cluster or of all, and the broker names that are down.
     pub(crate) async fn cluster_members(
         &self,
         cluster: Option<&str>,
@@ -343,7 +343,7 @@ impl Session {
         Ok((info, lost.into_keys().collect()))
     }
 
-    /// The registered brokers, for a caller that looks for one of them: no other name is absent for it.
+    /// The registered brokers, for looking up a single one. Records no absent names.
     pub(crate) async fn registered_brokers(&self) -> Result<BTreeMap<String, BrokerData>, AdminError> {
         let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo);
         Ok(self.fetch_name_server_body::<ClusterInfo>(request).await?.broker_addr_table)
@@ -371,7 +371,7 @@ impl Session {
         Ok(brokers.values().filter_map(|broker| self.master_address(broker)).collect())
     }
 
-    /// The master's address, for a caller that cannot ask a slave. Without one the broker name is absent.
+    /// The master's address. Without a master, records the broker name as absent.
     pub(crate) fn master_address(&self, broker: &BrokerData) -> Option<String> {
         let master = broker.broker_addrs.get(&MASTER_ID).cloned();
         self.absent_brokers.record_down(master.is_none().then(|| broker.broker_name.clone()));
@@ -409,17 +409,17 @@ async fn resolve_servers(resolver: Resolver<'_>, addresses: &[String]) -> Vec<St
     all
 }
 
-/// Asks a name server for all brokers, and for the broker names that are down.
+/// The name server request for all brokers, including the names that are down.
 pub(crate) fn lost_brokers_request() -> RemotingCommand {
     RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true")
 }
 
-/// The broker names that are down, in the response to that.
+/// The broker names that a name server's response reports as down.
 pub(crate) fn parse_lost_brokers(response: &RemotingCommand) -> BTreeMap<String, LostBroker> {
     response.ext_fields.get(LOST_BROKERS).and_then(|lost| serde_json::from_str(lost).ok()).unwrap_or_default()
 }
 
-/// What the replicas that wait have reported, in the same response.
+/// The group views of waiting replicas in the response to [`lost_brokers_request`].
 pub(crate) fn parse_waiting_replicas(response: &RemotingCommand) -> Vec<GroupView> {
     let reports = response
         .ext_fields
@@ -430,7 +430,7 @@ pub(crate) fn parse_waiting_replicas(response: &RemotingCommand) -> Vec<GroupVie
 
 /// The credentials in a `tools.yml`, if the file exists.
 pub(crate) fn read_credentials(path: &Path) -> Option<Credentials> {
-    // A server that expects a signature refuses the request, and this line names the cause.
+    // Continue unsigned. If a server then denies the request, this line explains why.
     let report_error = |error: &dyn Display| {
         crate::print_stderr(&format!("{} is not read: {error}\n", path.display()));
         None
@@ -450,7 +450,7 @@ fn ensure_success(peer: &str, response: RemotingCommand) -> Result<RemotingComma
     }
 }
 
-/// Reads a body.
+/// Decodes a response body.
 pub fn read_body<B: Body>(peer: &str, response: &RemotingCommand) -> Result<B, AdminError> {
     B::decode(&response.body).map_err(|source| AdminError::Body { peer: peer.to_owned(), source })
 }

@@ -1,6 +1,6 @@
-//! Who still signs as a user: the brokers' records, and the check before a user or a password is taken away.
+//! Checks whether clients still sign as a user, before the user or a password is revoked.
 //!
-//! Always true: a password counts as unused only if every replica and slave has said so.
+//! Invariant: a password counts as unused only if every replica and slave confirms it.
 
 use protocol::body::{LastSignature, LastSignatures, PasswordKind};
 use protocol::header::UserRequestHeader;
@@ -10,10 +10,11 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::error::AdminError;
 use crate::session::{MASTER_ID, Session};
 
-/// A password is in use for so long after a signature. Idle clients sign a heartbeat every 30 s, and brokers forget a client after 120 s.
+/// How long after a signature a password counts as in use. Idle clients sign a heartbeat every 30 s, and brokers evict
+/// a client after 120 s.
 const IN_USE_WINDOW_MS: i64 = 120_000;
 
-/// What a change takes away from the clients of a user: the user, or some of its passwords.
+/// What a change revokes: a user, or some of its passwords.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Revocation {
     User,
@@ -22,8 +23,8 @@ pub(crate) enum Revocation {
     FormerPassword,
 }
 
-/// Why a client may still sign with what ends at one of these masters; `None` if none does. The broker names in `down` have no
-/// master, and their slaves or followers may still serve the user.
+/// Why the revoked credentials may still be in use at these masters; `None` if they are not. The broker names in `down`
+/// have no master, but their slaves or followers may still serve the user.
 pub(crate) async fn in_use_reason(
     session: &Session,
     masters: &[String],
@@ -33,7 +34,7 @@ pub(crate) async fn in_use_reason(
 ) -> Option<String> {
     use PasswordKind::{Current, Former};
     let key = configured_by(session, masters, user).await;
-    // The session's own requests hide those of other clients, and brokers keep accepting the password in their own files.
+    // The session's own signatures mask other clients', and brokers keep accepting the password in their own files.
     let is_own = session.user() == Some(user) || key == "innerClientAuthenticationCredentials";
     let (subject, passwords) = match (revoked, is_own) {
         (Revocation::User, _) if key.is_empty() => (format!("user {user}"), &[Current, Former][..]),
@@ -73,7 +74,8 @@ pub(crate) async fn in_use_reason(
     })
 }
 
-/// The key in the first master's file that creates a user, or nothing. The broker would refuse its deletion even if it is forced.
+/// The setting of the first master that creates this user, or an empty string. The broker refuses to delete such a
+/// user, even if forced.
 pub(crate) async fn configured_by(session: &Session, masters: &[String], user: &str) -> String {
     let header = UserRequestHeader { username: Some(user.into()) };
     let request =

@@ -1,4 +1,4 @@
-//! Numbers, times and names as RocketMQ's tools print them. Pure: the time zone is an argument.
+//! Formats numbers, times and names as RocketMQ's tools do, and parses times.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +18,7 @@ pub(crate) fn java_fixed(value: f64, precision: usize) -> String {
     if !value.is_finite() {
         return format!("{value}");
     }
-    // Java rounds the shortest decimal that means the number, not the number itself.
+    // Java rounds the shortest decimal representation, not the binary value.
     let shortest = format!("{value}");
     let decimals = shortest.split_once('.').map_or(0, |(_, decimals)| decimals.len());
     if decimals <= precision || !shortest.ends_with('5') {
@@ -72,9 +72,9 @@ fn format_time(millis: i64, zone: &TimeZone, format: &str) -> String {
     }
 }
 
-/// The words for the time before all messages.
+/// The keywords for the time before all messages.
 pub(crate) const START_KEYWORDS: [&str; 3] = ["start", "beginning", "earliest"];
-/// The words for the time after all messages.
+/// The keywords for the time after all messages.
 pub(crate) const END_KEYWORDS: [&str; 2] = ["end", "latest"];
 
 /// Reads a time as operators type it: a word, milliseconds since 1970, RocketMQ's `2026-11-22#19:38:44:140`, ISO 8601, or an age.
@@ -115,7 +115,7 @@ pub(crate) fn java_map<'a>(
     format!("{{{}}}", pairs.join(", "))
 }
 
-/// The lines `key=value` of a properties text: what GET_BROKER_CONFIG and GET_NAMESRV_CONFIG answer.
+/// Parses the `key=value` lines of a GET_BROKER_CONFIG or GET_NAMESRV_CONFIG response.
 pub(crate) fn properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| line.split_once('=').unwrap_or((line, "")))

@@ -12,7 +12,7 @@ use crate::offsets::queue_text;
 use crate::output::JsonObject;
 use crate::session::Session;
 
-/// How long the name servers may take to list the brokers whose names are looked up in advance.
+/// The timeout for listing the brokers, whose host names are resolved in advance.
 const BROKER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A producer with a client of its own.
@@ -24,7 +24,8 @@ pub(crate) struct ToolProducer {
 impl ToolProducer {
     /// Starts a producer of this group.
     pub async fn start(session: &Session, group: &str) -> anyhow::Result<Self> {
-        // A lookup may take longer than a send's timeout. The producer reports a name server that fails.
+        // Resolve host names first: DNS may take longer than a send's timeout. The producer reports name server
+        // failures.
         Resolver::System.await_first_lookups(session.name_servers()?).await;
         if let Ok(Ok(brokers)) = tokio::time::timeout(BROKER_LIST_TIMEOUT, session.registered_brokers()).await
         {
@@ -108,7 +109,7 @@ pub(crate) fn to_json_object(sent: &SendResult) -> JsonObject {
         .value("queueOffset", &i64::try_from(sent.queue_offset).unwrap_or(i64::MAX))
 }
 
-/// Milliseconds as RocketMQ counts them.
+/// Whole milliseconds, saturating.
 pub(crate) fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }

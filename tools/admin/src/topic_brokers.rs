@@ -1,6 +1,6 @@
 //! The brokers of one topic, for commands that run long enough to see a leader change.
 //!
-//! Always true: a request that may succeed later is repeated at the address that the name servers list then, until the timeout.
+//! Invariant: a transient failure is retried at the broker's current address until the timeout.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
@@ -22,9 +22,9 @@ pub(crate) const TIMEOUT: Opt =
 
 /// The queues of a topic that a send creates. Source: RocketMQ 5.3.3 `DefaultMQProducer.defaultTopicQueueNums`.
 pub(crate) const NEW_TOPIC_QUEUES: i32 = 4;
-/// The time between two attempts, and the least between two requests for the route.
+/// The delay between attempts, and the minimum between route refreshes.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A failover takes less. A longer outage is reported while the retries continue.
+/// Longer than a failover, so that only real outages are reported.
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The route of a topic, kept current.
@@ -32,7 +32,7 @@ pub(crate) struct TopicBrokers<'a> {
     pub session: &'a Session,
     pub topic: &'a str,
     timeout: Duration,
-    /// Whether sends create the topic. Its own route then lacks the brokers that have had none.
+    /// Whether sends create the topic. Its own route then omits the brokers that have received none.
     is_new: bool,
     route: RefCell<TopicRouteData>,
     refreshed_at: Cell<Instant>,
@@ -40,7 +40,7 @@ pub(crate) struct TopicBrokers<'a> {
     unavailable: RefCell<BTreeSet<String>>,
 }
 
-/// The failures of one request.
+/// When a request was first attempted.
 pub(crate) struct RetryTimer(Instant);
 
 impl<'a> TopicBrokers<'a> {
@@ -100,7 +100,7 @@ impl<'a> TopicBrokers<'a> {
         self.route.borrow()
     }
 
-    /// Reads the route again. Without a response the old one stays.
+    /// Refreshes the route, keeping the old one on failure.
     pub async fn refresh(&self) {
         if self.refreshed_at.get().elapsed() < RETRY_INTERVAL {
             return;
@@ -121,7 +121,7 @@ impl<'a> TopicBrokers<'a> {
         found.ok_or_else(|| AdminError::BrokerUnknown { broker: broker.to_owned() })
     }
 
-    /// Makes a request that may be repeated without harm.
+    /// Makes an idempotent request, retrying transient errors.
     pub async fn call_with_retries<T>(
         &self,
         broker: &str,
@@ -161,7 +161,7 @@ impl<'a> TopicBrokers<'a> {
 }
 
 impl RetryTimer {
-    /// Before the first attempt.
+    /// Must be called before the first attempt.
     pub fn start() -> Self {
         Self(Instant::now())
     }

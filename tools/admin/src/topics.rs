@@ -19,7 +19,7 @@ use crate::text;
 /// Where the name server keeps the queues of ordered topics. Source: RocketMQ `NamesrvUtil`.
 pub const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
 
-/// All topics that the name server knows. Notes the absent broker names, which may have others.
+/// All topics that the name server knows. Records the absent broker names, which may have more.
 pub async fn all(session: &Session) -> Result<TopicList, AdminError> {
     session.cluster_info().await?;
     fetch_list(session).await
@@ -30,13 +30,13 @@ async fn fetch_list(session: &Session) -> Result<TopicList, AdminError> {
     session.fetch_name_server_body(request).await
 }
 
-/// The end of an error's text that names the topic nearest to an unknown one; empty without one.
+/// An error suffix that suggests the closest topic name; empty if none is close.
 pub(crate) async fn hint(session: &Session, unknown: &str) -> String {
     let known = fetch_list(session).await.map(|list| list.topic_list).unwrap_or_default();
     suggestion::hint(unknown, known.iter().map(String::as_str))
 }
 
-/// The topic with its attributes as a request must name them: with a `+`. Source: RocketMQ `AttributeUtil.alterCurrentAttributes`.
+/// Prefixes each attribute with `+`, as requests require. Source: RocketMQ `AttributeUtil.alterCurrentAttributes`.
 pub(crate) fn with_signed_attributes(topic: TopicConfig) -> TopicConfig {
     let attributes =
         topic.attributes.iter().map(|(name, value)| (format!("+{name}"), value.clone())).collect();
@@ -70,7 +70,7 @@ pub(crate) async fn config_at(
     match session.fetch_body(address, request).await {
         Ok(config) => Ok(Some(config)),
         Err(error) if error.has_code(ResponseCode::TopicNotExist) => Ok(None),
-        // RocketMQ 4 lacks the request, and a user who may create a topic need not be allowed to read it.
+        // RocketMQ 4 does not support the request, and a user who may create a topic may not be allowed to read it.
         Err(AdminError::Refused { .. }) => {
             let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
             let mut all: TopicConfigSerializeWrapper = session.fetch_body(address, request).await?;
@@ -102,9 +102,9 @@ pub(crate) fn put_request(config: &TopicConfig) -> RemotingCommand {
     RemotingCommand::request_with(RequestCode::UpdateAndCreateTopic, &header)
 }
 
-/// Checks that these masters and all name servers respond and accept the session's user, so that the deletion of a topic does not
-/// stop halfway. Changes nothing. Returns the servers that delete the topic's route and order for this user: the name servers, or a
-/// master that passes the requests on to them.
+/// Checks, without changing anything, that these masters and all name servers respond and accept the user, so that a
+/// topic deletion does not stop halfway. Returns where to delete the route and order configuration: at the name
+/// servers, or through a master that forwards to them.
 pub(crate) async fn check_deletion(
     session: &Session,
     masters: &[String],
@@ -113,7 +113,7 @@ pub(crate) async fn check_deletion(
     for address in masters {
         session.call(address, RemotingCommand::request(RequestCode::GetSystemTopicListFromBroker)).await?;
     }
-    // No topic has such a name, and deleting its order needs the same permission as deleting a route.
+    // Probe by deleting a key that no topic can have. That needs the same permission as deleting a route.
     let key = format!("check before deleting {topic}").into();
     let header = DeleteKVConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key };
     let probe = RemotingCommand::request_with(RequestCode::DeleteKvConfig, &header);
@@ -222,7 +222,7 @@ pub(crate) fn broker_queues_in(conf: &str, broker: &str) -> i32 {
     entry.and_then(|(_, queues)| queues.parse().ok()).unwrap_or(0)
 }
 
-/// A topic as Java shows it.
+/// Formats a topic like Java's `toString`.
 pub fn config_text(config: &TopicConfig) -> String {
     format!(
         "TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}, topicFilterType={}, \
@@ -238,7 +238,7 @@ pub fn config_text(config: &TopicConfig) -> String {
     )
 }
 
-/// Attributes as operators type them: `+a=b,+c=d,-e`. The sign stays part of the name: the broker wants it.
+/// Parses `+a=b,+c=d,-e`. The sign stays in the name, as the broker expects.
 pub fn parse_attributes(input: &str) -> BTreeMap<String, String> {
     let parts = input.split(',').map(str::trim).filter(|part| !part.is_empty());
     parts

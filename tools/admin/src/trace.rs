@@ -1,4 +1,4 @@
-//! Message traces: what RocketMQ's clients write into the trace topic about each message, and how it is read. Pure.
+//! Encodes and parses the records that RocketMQ's clients write to the trace topic.
 //!
 //! Source: RocketMQ 5.3.3 `TraceDataEncoder`. Fields are separated by U+0001, records by U+0002.
 
@@ -7,22 +7,22 @@ use protocol::message::MessageExt;
 const FIELD_END: char = '\u{1}';
 const RECORD_END: char = '\u{2}';
 
-/// Ordinals of RocketMQ's `MessageType`: a message like any other.
+/// The ordinal of a normal message in RocketMQ's `MessageType`.
 const NORMAL_MESSAGE: &str = "0";
 
-/// What a record is about.
+/// The traced event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TraceType {
     /// A message was sent.
     Pub,
-    /// It was consumed.
+    /// A message was consumed.
     SubAfter,
 }
 
-/// One record of a message.
+/// One trace record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceRecord {
-    /// What it is about.
+    /// The traced event.
     pub kind: TraceType,
     /// The group of the producer or of the consumer.
     pub group: String,
@@ -30,13 +30,13 @@ pub struct TraceRecord {
     pub client_host: String,
     /// When the message was sent, or its consumption ended. The latter is 0 for clients before 4.9, which do not record it.
     pub timestamp: i64,
-    /// How long it took.
+    /// The duration of the send or consumption.
     pub cost_ms: i64,
-    /// Whether it went well.
+    /// Whether the operation succeeded.
     pub is_success: bool,
 }
 
-/// The records about one message in a message of the trace topic. What cannot be read is left out.
+/// The records about message `id` in a trace message. Skips malformed records.
 pub fn read(message: &MessageExt, id: &str) -> Vec<TraceRecord> {
     let text = String::from_utf8_lossy(&message.body);
     let client_host = message.born_host.ip().to_string();
@@ -49,7 +49,7 @@ fn parse_record(record: &str, id: &str, client_host: &str) -> Option<TraceRecord
     let number = |at: usize| field(at).parse::<i64>().unwrap_or_default();
     // (kind, id, timestamp, group, cost, success)
     let (kind, id_at, time_at, group_at, cost_at, success_at) = match field(0) {
-        // Before 4.9 the offset's id was missing, and success stood in its place.
+        // Before 4.9 there is no offset message id, so success is one field earlier.
         "Pub" => (TraceType::Pub, 5, 1, 3, 10, if fields.len() == 13 { 12 } else { 13 }),
         "SubAfter" => (TraceType::SubAfter, 2, 7, 8, 3, 4),
         _ => return None,
@@ -64,7 +64,7 @@ fn parse_record(record: &str, id: &str, client_host: &str) -> Option<TraceRecord
     })
 }
 
-/// A message that was sent.
+/// The fields of a `Pub` record.
 pub(crate) struct PubTrace<'a> {
     pub timestamp: i64,
     pub group: &'a str,
@@ -79,7 +79,7 @@ pub(crate) struct PubTrace<'a> {
     pub client_host: &'a str,
 }
 
-/// The record that a producer writes about it.
+/// Encodes a `Pub` record.
 pub(crate) fn encode_record(sent: &PubTrace<'_>) -> String {
     let fields = [
         "Pub",

@@ -1,4 +1,5 @@
-//! The groups of a message's story as RocketMQ's `MessageTrack`. RocketMQ has no track for a message that failed, and calls it consumed.
+//! Formats each group's part of a message history as RocketMQ's `MessageTrack`. Adds track types for failed messages,
+//! which RocketMQ reports as consumed.
 
 use crate::error::AdminError;
 use crate::message_history::{self, ConsumerKind, ConsumptionState, GroupMessageHistory};
@@ -18,7 +19,7 @@ impl MessageTrack {
         format!("MessageTrack [consumerGroup={group}, trackType={kind}, exceptionDesc={description}]\n")
     }
 
-    /// The same for `--json`, and the state in words.
+    /// The track for `--json`, with a description of the state.
     pub fn to_json_object(&self) -> JsonObject {
         let (kind, description) = self.kind();
         let json = JsonObject::default().text("consumerGroup", &self.0.group).text("trackType", kind);

@@ -1,7 +1,8 @@
-//! The processes of `mqbench floor`: a replicated log with nothing but its system calls.
+//! The processes of `mqbench floor`: a replicated log reduced to its system calls.
 //!
-//! The leader passes the producer's bytes to three logs: its own, and those of two followers. Each writes them, syncs, and responds with
-//! the number of bytes that it has. What two logs have goes to the consumer, and its number to the producer. No process looks at a message.
+//! The leader passes the producer's bytes to three logs: its own, and those of two followers. Each writes them, syncs,
+//! and responds with its synced length. Bytes synced by two logs go to the consumer, and their count to the producer.
+//! No process parses a message.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use parking_lot::Mutex;
 
-/// A log is a ring of blocks that were written before, so that a sync changes no metadata.
+/// A log is a ring of prewritten blocks, so that a sync changes no metadata.
 const LOG_BYTES: u64 = 16 << 20;
 const READ_BYTES: usize = 256 << 10;
 
@@ -56,12 +57,12 @@ pub(crate) fn serve(options: &Options) -> anyhow::Result<()> {
     Ok(lead(accept(&listener)?, accept(&listener)?, logs)?)
 }
 
-/// The file has no name, so that it ends with the process.
+/// The file is unlinked at once, so that it disappears with the process.
 fn create_log(directory: &Path) -> io::Result<File> {
     let path = directory.join(format!("mqbench-floor-{}", std::process::id()));
     let mut log = File::create_new(&path)?;
     std::fs::remove_file(&path)?;
-    // Larger writes would get larger pages of the cache, and each sync would write a whole one.
+    // Larger writes would get large folios in the page cache, and each sync would write a whole one.
     for _ in 0..LOG_BYTES / 4096 {
         log.write_all(&[0; 4096])?;
     }
@@ -81,7 +82,8 @@ fn connect(address: &SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// All bytes that arrive during one sync share the next. Only the disk causes an error: the leader may end at any time.
+/// Appends and syncs, batching the bytes that arrive during a sync. Only disk errors are errors: the leader may exit at
+/// any time.
 fn follow(mut leader: TcpStream, log: &File) -> io::Result<()> {
     let (mut buffer, mut synced) = (vec![0; READ_BYTES], 0_u64);
     while let Ok(count @ 1..) = leader.read(&mut buffer) {
@@ -117,7 +119,7 @@ fn lead(mut producer: TcpStream, consumer: TcpStream, mut logs: Vec<TcpStream>) 
     Ok(())
 }
 
-/// What the logs have synced, and the bytes that wait for a majority.
+/// The synced length of each log, and the bytes that await a quorum.
 struct CommitTracker<W> {
     synced: Vec<u64>,
     committed: u64,

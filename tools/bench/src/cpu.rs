@@ -1,16 +1,16 @@
-//! CPU time and memory of other processes, from the kernel's own account.
+//! The CPU time and memory of other processes, as the kernel reports them.
 
 use std::time::{Duration, Instant};
 
 pub use crate::platform::{anonymous_bytes, name, resident_bytes, used};
 
-/// Begin and end of a measurement, if the load begins now.
+/// The start and end of a measurement, if the load starts now.
 pub fn measurement_window(warmup: u64, seconds: u64) -> (Instant, Instant) {
     let start = Instant::now() + Duration::from_secs(warmup);
     (start, start + Duration::from_secs(seconds))
 }
 
-/// User and system time that these processes use between two moments that are still to come.
+/// The user and system time that these processes use between two future instants.
 pub async fn used_between(pids: &[u32], start: Instant, end: Instant) -> anyhow::Result<Duration> {
     tokio::time::sleep_until(start.into()).await;
     let before = used(pids)?;

@@ -1,7 +1,7 @@
-//! What prepared request frames share, and the least reading that a reply needs.
+//! Helpers for pre-encoded requests, and minimal parsing of their responses.
 //!
-//! The generator must not be the bottleneck, so a request has a ten-digit opaque that is overwritten in place, and a reply is scanned
-//! for two fields only.
+//! The generator must not be the bottleneck, so a request has a ten-digit opaque that is overwritten in place, and a
+//! response is scanned for two fields only.
 
 use std::sync::LazyLock;
 
@@ -10,10 +10,10 @@ use memchr::memmem::Finder;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::{RemotingCommand, RequestCode, frame, sys_flag};
 
-/// The two fields that are read of a reply.
+/// The two fields read from every response.
 static OPAQUE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"opaque\":"));
 static CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"code\":"));
-/// The fields with the place of a half message.
+/// The fields with the offsets of a half message.
 static QUEUE_OFFSET: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"queueOffset\":\""));
 static MESSAGE_ID: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"msgId\":\""));
 
@@ -30,14 +30,14 @@ pub fn write_decimal(mut number: u32, digits: &mut [u8]) {
     }
 }
 
-/// The place of a half message. Its commit names both offsets.
+/// The queue offset and physical offset of a half message, which its commit must name.
 pub struct HalfMessage {
     queue_offset: i64,
     physical_offset: i64,
 }
 
 impl HalfMessage {
-    /// Reads them from the answer to a send. The end of the message id is the physical offset.
+    /// Reads the offsets from a send response. The message id ends with the physical offset.
     fn from_header(header: &[u8]) -> anyhow::Result<Self> {
         let queue_offset = number_after(header, &QUEUE_OFFSET)?;
         let id = MESSAGE_ID.find(header).map(|at| at + MESSAGE_ID.needle().len());
@@ -46,12 +46,12 @@ impl HalfMessage {
         Ok(Self { queue_offset, physical_offset: i64::from_str_radix(digits, 16)? })
     }
 
-    /// Appends the request that commits it.
+    /// Appends the commit request for this half message.
     pub fn commit(&self, number: u32, out: &mut BytesMut) {
         frame::encode(&self.commit_request(number), out);
     }
 
-    /// The request that commits it.
+    /// Builds the commit request for this half message.
     pub fn commit_request(&self, number: u32) -> RemotingCommand {
         let header = EndTransactionRequestHeader {
             topic: None,
@@ -75,14 +75,14 @@ pub struct Reply {
     pub number: u32,
     /// Whether its code is that of success.
     pub ok: bool,
-    /// The place of a half message that was stored.
+    /// The offsets of a stored half message.
     pub half: Option<HalfMessage>,
-    /// The whole answer, if it is a refusal.
+    /// The full response, if it is not a success.
     pub refusal: Option<RemotingCommand>,
 }
 
-/// Takes one whole reply off the front of `buffer`, or nothing yet. `is_half` returns for its number whether it answers a half
-/// message.
+/// Takes one complete response off `buffer`, if there is one. `is_half` tells whether the request with a given number
+/// was a half message.
 pub fn take_reply(buffer: &mut BytesMut, is_half: impl Fn(u32) -> bool) -> anyhow::Result<Option<Reply>> {
     if buffer.len() < 8 {
         return Ok(None);

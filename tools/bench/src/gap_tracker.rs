@@ -1,8 +1,8 @@
-//! The longest time between two acknowledgements, seen by many connections together.
+//! Tracks the longest gap between acknowledgements across many connections.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Times are microseconds since a moment that all who use one agree on.
+/// Times are microseconds on the run's clock.
 #[derive(Debug, Default)]
 pub(crate) struct AckGapTracker {
     last: AtomicU64,
@@ -10,12 +10,11 @@ pub(crate) struct AckGapTracker {
 }
 
 impl AckGapTracker {
-    /// A pulse that begins now, as if something had just been acknowledged.
+    /// Starts as if an acknowledgement had arrived at `now`.
     pub(crate) fn starting_at(now: u64) -> Self {
         Self { last: AtomicU64::new(now), longest: AtomicU64::new(0) }
     }
 
-    /// Something was acknowledged.
     pub(crate) fn record_ack(&self, now: u64) {
         let before = self.last.fetch_max(now, Relaxed);
         let gap = now.saturating_sub(before);
@@ -24,7 +23,7 @@ impl AckGapTracker {
         }
     }
 
-    /// The longest silence.
+    /// The longest gap so far.
     pub(crate) fn longest(&self) -> u64 {
         self.longest.load(Relaxed)
     }

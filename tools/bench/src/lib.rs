@@ -1,8 +1,7 @@
-//! `mqbench`: a load generator that costs little itself, and the least latency that a machine allows.
+//! `mqbench`: a low-overhead load generator, and a measurement of a machine's latency floor.
 //!
-//! On a machine that the generator shares with the server, the honest figure is messages per
-//! CPU-second of the server, read from the kernel's own account of its process; rates and
-//! latencies are printed beside it. Figures of two servers are compared in one run.
+//! When the generator shares a machine with the server, the meaningful metric is messages per CPU-second of the server,
+//! as the kernel reports it. Rates and latencies are printed beside it. Compare two servers within one run.
 //!
 //! `mqload` in `testing/loads` shares the public modules and types.
 #![allow(clippy::print_stdout)]

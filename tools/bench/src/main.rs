@@ -1,4 +1,4 @@
-//! `mqbench`: the load generator. Everything is in the library beside this file, because `mqlocal` contains it too.
+//! `mqbench`: the load generator. The code is in the library, because `mqlocal` embeds it too.
 
 fn main() -> anyhow::Result<()> {
     bench::run_program()

@@ -1,6 +1,6 @@
-//! What only Linux has: the figures of processes in `/proc`, and a timer that is finer than a millisecond.
+//! Process statistics from `/proc` and a sub-millisecond timer on Linux, with portable fallbacks.
 //!
-//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+//! `--cfg portable` selects the fallbacks on Linux too. Linux always compiles both, so that the linters see both.
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub use linux::*;
@@ -21,7 +21,7 @@ mod linux {
     use tokio::io::AsyncReadExt;
     use tokio::net::unix::pipe::Receiver;
 
-    /// Ticks a second in `/proc/<pid>/stat`; Linux shows user space 100 whatever it runs with.
+    /// `USER_HZ`, the unit of `/proc/<pid>/stat`. It is 100 whatever the kernel's tick rate.
     const TICKS_PER_SECOND: u64 = 100;
 
     /// User and system time that these processes have used so far.
@@ -49,7 +49,7 @@ mod linux {
         status_bytes(pid, "VmRSS:")
     }
 
-    /// The part of it that no file backs.
+    /// The resident anonymous memory of a process.
     pub fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
         status_bytes(pid, "RssAnon:")
     }
@@ -124,7 +124,7 @@ mod portable {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Tokio's timer. The results show how late it rings.
+    /// Tokio's millisecond timer. The results report how late it fires.
     pub(crate) struct Timer;
 
     impl Timer {

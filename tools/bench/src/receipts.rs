@@ -7,7 +7,7 @@ use protocol::RemotingCommand;
 use protocol::header::{AckMessageRequestHeader, PopMessageResponseHeader};
 use protocol::message::MessageView;
 
-/// Calls `each` with every message of an answer to a pop, and with the header that acknowledges it. Returns their number.
+/// Calls `each` with every message of a pop response and its ack header. Returns the number of messages.
 pub fn for_each_popped(
     response: &RemotingCommand,
     group: &str,
@@ -16,7 +16,7 @@ pub fn for_each_popped(
     mut each: impl FnMut(&MessageView<'_>, AckMessageRequestHeader),
 ) -> anyhow::Result<u64> {
     let popped: PopMessageResponseHeader = response.header().context("the answer to a pop")?;
-    // RocketMQ finds its check point by the first offset of a queue in the answer to a pop.
+    // RocketMQ finds its pop checkpoint by the queue's first offset in the response.
     let starts = popped.start_offset_info.as_deref().unwrap_or_default();
     let starts: HashMap<&str, &str> =
         starts.split(';').filter_map(|entry| entry.split_once(' ')?.1.split_once(' ')).collect();

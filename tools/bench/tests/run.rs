@@ -51,7 +51,7 @@ fn mqbench(words: &str) -> Command {
     command
 }
 
-/// What a run printed, which must have succeeded.
+/// Asserts that the run succeeded, and returns its standard output.
 fn printed(output: Output) -> String {
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{error}");
@@ -66,11 +66,11 @@ fn count(results: &Value, name: &str) -> u64 {
     results["counts"][name].as_u64().unwrap()
 }
 
-/// Waits until the progress shows the second that was measured first.
+/// Waits for the progress line of the first measured second.
 async fn first_second(run: &mut Child) {
     let mut lines = BufReader::new(run.stderr.take().unwrap()).lines();
     while !lines.next_line().await.unwrap().expect("the run goes on").contains(" 1 s ") {}
-    // The rest is read as well, or the run would wait for a reader.
+    // Keep draining standard error, or the run would block.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
 }
 
@@ -101,7 +101,7 @@ async fn a_run_accounts_for_every_message_and_its_file_gives_the_same_report() {
     let both = mqbench(&format!("report {0} {0}", file.display())).output().await.unwrap();
     assert!(printed(both).contains("x 1.00"));
 
-    // The run made these topics.
+    // The run has removed the topics that it created.
     let client = Client::start(ClientConfig::new(&address.to_string())).unwrap();
     for topic in ["BENCH_RUN_0", "BENCH_RUN_1"] {
         assert!(Admin::new(&client).topic_stats_at(&address.to_string(), topic).await.is_err());

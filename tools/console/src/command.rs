@@ -21,13 +21,13 @@ use crate::error::ConsoleError;
 use crate::http::HttpServer;
 use crate::{metrics, monitor, probe};
 
-/// Names the name servers when neither option nor file does.
+/// The fallback for the name server addresses, if neither `-n` nor the file sets them.
 const NAMESRV_VARIABLE: &str = "NAMESRV_ADDR";
-/// Threads for sockets and timers. Brokers do the work.
+/// Few threads suffice, because the console mostly waits for brokers.
 const THREADS: usize = 2;
-/// How long an answer to `--health` may take.
+/// The timeout of the `--health` request.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long open requests may take after the signal to stop.
+/// How long requests in flight may take after the shutdown signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A web console for RocketMQ-compatible clusters.
@@ -98,11 +98,11 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
     })
 }
 
-/// Whether a console on this machine answers at the port.
+/// Checks that a local console responds on the configured port.
 fn check_health(config: &Config) -> Result<(), ConsoleError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let unhealthy = |reason: String| ConsoleError::Unhealthy { reason };
-    // The check connects as a browser would have to.
+    // Use TLS only if browsers must.
     let enable = if config.is_https_only() { TlsEnable::Yes } else { TlsEnable::No };
     let keys =
         TlsKeys { mode: TlsServerMode::Disabled, enable, members_trust: String::new(), ..config.tls.clone() };
@@ -120,7 +120,7 @@ fn check_health(config: &Config) -> Result<(), ConsoleError> {
     }
 }
 
-/// The beginning of the answer, up to the status.
+/// The start of the HTTP response, up to the status code.
 async fn fetch_status(network: &Network, port: u16) -> io::Result<[u8; 12]> {
     let (mut reader, mut writer) = network.connect(&format!("127.0.0.1:{port}")).await?.into_split();
     writer.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
@@ -129,9 +129,10 @@ async fn fetch_status(network: &Network, port: u16) -> io::Result<[u8; 12]> {
     Ok(status)
 }
 
-/// The option overrides the file, and the file overrides the environment.
+/// Loads the configuration. For the name servers, `-n` overrides the file, which overrides the environment.
 fn load(arguments: &Arguments) -> Result<(Config, BindReport), ConsoleError> {
-    // A variable that all services share must not open a console, which may hold the password of a closed cluster.
+    // Ignore settings in the environment: a variable shared by all services must not expose a console that holds a
+    // secured cluster's password.
     let mut properties = arguments.options.explicit_properties(arguments.config_file.as_deref())?;
     let from_option = arguments.namesrv_addr.clone();
     let from_file = || properties.get("namesrvAddr").map(str::to_owned);
@@ -151,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a console with the first configuration is healthy for a check with the second.
+    /// Whether a console started with `configured` passes a health check that uses `checker`.
     async fn is_healthy(configured: &str, checker: &str) -> bool {
         let parse = |text: &str| Config::parse(&Properties::parse(text).unwrap()).unwrap().0;
         let (config, tasks) = (parse(&format!("listenPort=0\n{configured}")), Tasks::new());

@@ -1,4 +1,4 @@
-//! The console's configuration: a properties file and `--set`, like every other program here.
+//! The console's configuration, from a properties file and `--set`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -57,17 +57,15 @@ daemon::settings! {
     }
 }
 
-/// All keys.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Config {
-    /// The console's own.
     pub(crate) console: ConsoleKeys,
-    /// TLS, with browsers and with the cluster.
+    /// TLS settings, for both browsers and the cluster.
     pub(crate) tls: TlsKeys,
 }
 
 impl Config {
-    /// Reads a configuration.
+    /// Parses and validates a configuration.
     pub(crate) fn parse(properties: &Properties) -> Result<(Self, BindReport), DaemonError> {
         let Self { mut console, mut tls } = Self::default();
         let binding = Binding::new(properties).bind(&mut console).bind(&mut tls);
@@ -96,7 +94,7 @@ impl Config {
         Ok((Self { console, tls }, bound.finish()?))
     }
 
-    /// All values, or the important ones.
+    /// The effective settings, or only the important ones.
     pub(crate) fn effective(&self, important_only: bool) -> Properties {
         effective(&[&self.console, &self.tls], important_only)
     }
@@ -107,7 +105,7 @@ impl Config {
         (!keys.access_key.is_empty()).then(|| Credentials::new(&keys.access_key, keys.secret_key.text()))
     }
 
-    /// Where browsers connect to.
+    /// The listen address of the web interface.
     pub(crate) fn address(&self) -> SocketAddr {
         SocketAddr::new(
             host_ip(&self.console.bind_address).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
@@ -127,7 +125,7 @@ impl Config {
         self.tls.mode == TlsServerMode::Enforcing
     }
 
-    /// Creates the missing file of users if `makeUsersFile` is set, and returns the new password of `admin`.
+    /// Creates a missing users file if `makeUsersFile` is set, and returns the new password of `admin`.
     pub(crate) fn create_users_file(&self) -> Result<Option<String>, ConsoleError> {
         let file = self.console.users_file.trim();
         if self.console.make_users_file && !file.is_empty() {
@@ -137,7 +135,7 @@ impl Config {
         }
     }
 
-    /// The rules for requests. An address that other machines can reach needs a `usersFile`, or `openToAll=true`.
+    /// Builds the access policy. A non-loopback address requires `usersFile` or `openToAll=true`.
     pub(crate) fn access_policy(&self) -> Result<AccessPolicy, ConsoleError> {
         let keys = &self.console;
         let file = keys.users_file.trim();

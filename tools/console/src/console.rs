@@ -1,4 +1,4 @@
-//! What all pages share: the connections, the last state of the cluster, and the producer for test messages.
+//! The state that all pages share: connections, the polled cluster state, and the producer for test messages.
 
 use std::sync::Arc;
 
@@ -15,32 +15,31 @@ use crate::pages::{MetadataCache, ReadPermits, ResentDeadLetters};
 use crate::probe::ProbeResults;
 use crate::response_cache::ResponseCaches;
 
-/// The console's producer group.
 const PRODUCER_GROUP: &str = "CONSOLE_PRODUCER";
 
-/// One console.
+/// The shared state of a running console.
 #[derive(Debug)]
 pub(crate) struct Console {
     /// The connections to brokers and name servers.
     pub session: Session,
     /// The user that signs the console's requests; empty if there is none.
     pub user: String,
-    /// When the console started, in milliseconds since 1970.
+    /// When the console started, in Unix milliseconds.
     pub started_ms: i64,
-    /// The state of the cluster, as the background work polled it last.
+    /// The results of the background polls.
     pub monitor: ClusterMonitor,
-    /// The results of the probe; empty while it is off.
+    /// The results of the availability probe; empty while it is disabled.
     pub probe_results: Mutex<ProbeResults>,
     /// Topics and groups with their configuration.
     pub metadata: MetadataCache,
-    /// The last answers of each broker.
+    /// The cached responses of each broker.
     pub responses: ResponseCaches,
-    /// The limit on answers that hold messages.
+    /// Limits concurrent responses that contain messages.
     pub read_permits: ReadPermits,
     /// The dead letters that this console has resent.
     pub resent: ResentDeadLetters,
     hang_prober: Arc<HangProber>,
-    /// Made when the first message is sent: most consoles never send one.
+    /// Created lazily, because most consoles never send a message.
     sender: OnceCell<(Client, Producer)>,
 }
 
@@ -67,7 +66,7 @@ impl Console {
         })
     }
 
-    /// Sends a message, to this queue if one is named.
+    /// Sends a message, to `queue` if one is given.
     pub async fn send(
         &self,
         message: Message,
@@ -81,7 +80,7 @@ impl Console {
                 Ok::<_, ConsoleError>((client, producer))
             })
             .await?;
-        // The producer keeps a route for 30 s. If no name server responds, that one serves.
+        // The producer caches a route for 30 s, so refresh it. If that fails, the cached route is used.
         let _ = client.routes().refresh(&message.topic).await;
         Ok(match queue {
             Some(queue) => producer.send_to(message, queue).await?,

@@ -15,18 +15,16 @@ pub(crate) enum ConsoleError {
     /// A broker or name server failed or refused a request.
     #[error("{}", describe(.0))]
     Admin(#[from] AdminError),
-    /// A broker name did not respond to a request that the page cannot do without.
+    /// A broker name did not respond to a request that the page requires.
     #[error("{broker} did not respond: {}", describe(.source))]
     Unresponsive {
-        /// The broker name.
         broker: String,
-        /// The error of the request.
         source: Box<AdminError>,
     },
     /// A message could not be sent.
     #[error("{}", explain(.0))]
     Client(#[from] ClientError),
-    /// Configuration, signals, the port.
+    /// The configuration, the signal handlers or a port could not be set up.
     #[error(transparent)]
     Daemon(#[from] DaemonError),
     /// The name of a topic or group is not valid.
@@ -35,68 +33,57 @@ pub(crate) enum ConsoleError {
     /// The port cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Bind {
-        /// The address.
         address: std::net::SocketAddr,
-        /// Why.
         source: std::io::Error,
     },
     /// Threads cannot be started.
     #[error("cannot start threads: {0}")]
     Threads(std::io::Error),
-    /// Without users, anyone on the network could change everything.
+    /// The console would listen on a public address without a users file, so anyone could make changes.
     #[error("{address} can be reached by others: name a usersFile, or set openToAll=true")]
     Unprotected {
-        /// The address.
         address: std::net::SocketAddr,
     },
     /// The health check failed.
     #[error("the console is unhealthy: {reason}")]
     Unhealthy {
-        /// What is wrong.
         reason: String,
     },
-    /// The file of users cannot be used.
+    /// The users file cannot be read, created or parsed.
     #[error("{path}: {reason}")]
     UsersFile {
-        /// The file.
         path: String,
-        /// What is wrong with it.
         reason: String,
     },
-    /// No such page or request.
+    /// No such page or endpoint.
     #[error("{path} not found")]
     NoSuchPath {
-        /// The path of the request.
         path: String,
     },
-    /// A value of the request is missing or wrong.
+    /// A request parameter is missing or invalid.
     #[error("{name} is missing or invalid")]
     InvalidParameter {
-        /// The name of the value.
         name: &'static str,
     },
     /// The topic, group or message does not exist.
     #[error("{what} {name} does not exist")]
     NotFound {
-        /// Its kind.
+        /// The kind of resource.
         what: &'static str,
-        /// Its name.
         name: String,
     },
     /// No broker that responds has the topic or group.
     #[error("{} did not respond, and no other broker has the {what} {name}", .down.join(", "))]
     ResourceUnavailable {
-        /// Its kind.
+        /// The kind of resource.
         what: &'static str,
-        /// Its name.
         name: String,
-        /// The broker names that may have it.
+        /// The unresponsive broker names, which may have the resource.
         down: Vec<String>,
     },
     /// No broker that responds has the message.
     #[error("message {id} was not found, but it may be on a broker that is down: {}", .down.join(", "))]
     MessageUnavailable {
-        /// Its id.
         id: String,
         /// The broker names that are down.
         down: Vec<String>,
@@ -104,32 +91,30 @@ pub(crate) enum ConsoleError {
     /// A message that a page sends is invalid.
     #[error("cannot send the message: {reason}")]
     InvalidMessage {
-        /// What is wrong with it.
         reason: String,
     },
     /// The last poll of the brokers is too old to be shown.
     #[error("the state of the brokers is unknown, because the console's poll of them is overdue")]
     PollOverdue,
-    /// A reset did not reach every broker name.
+    /// An offset reset did not reach every broker name.
     #[error("the offsets were reset in {queues} queues, but not on {}: {reason}. Repeat the reset later", .missed.join(", "))]
     ResetIncomplete {
-        /// The number of queues that it reached.
+        /// The number of queues that were reset.
         queues: usize,
-        /// The other broker names.
+        /// The broker names that were not reset.
         missed: Vec<String>,
-        /// Why it missed one of them.
+        /// The error of one missed broker name.
         reason: String,
     },
     /// The messages with one key do not fit into one response.
     #[error("the messages with this key have more than {bytes_max} bytes: download them one by one")]
     DownloadTooLarge {
-        /// The limit.
         bytes_max: usize,
     },
-    /// The body is too long, no JSON, or lacks something.
+    /// The request body is too long, is not JSON, or is missing a field.
     #[error("malformed request: {0}")]
     MalformedBody(String),
-    /// Requests in progress use all the memory that is set aside for them.
+    /// The memory budget for requests is exhausted.
     #[error("the console is busy with other changes; try again")]
     Busy,
     /// The request comes from a page of another site, or its `Host` is not a name of this console.
@@ -144,16 +129,15 @@ pub(crate) enum ConsoleError {
     /// The user name has used up its attempts. The password was not checked.
     #[error("too many failed sign-ins for this user name; try again in {seconds} s")]
     TooManyAttempts {
-        /// The time until its next attempt.
+        /// The time until the next allowed attempt.
         seconds: u64,
     },
-    /// The change is invalid, or does not fit what the brokers have.
+    /// The change is invalid, or conflicts with the brokers' state.
     #[error(transparent)]
     Change(ChangeError),
     /// The change has warnings that the user has not confirmed. Nothing was changed.
     #[error("the change needs a confirmation: {}", Vec::from_iter(.warnings.iter().map(|one| one.text.as_str())).join(". "))]
     Unconfirmed {
-        /// All its warnings.
         warnings: Vec<PlanWarning>,
     },
     /// The change would lock the console out.
@@ -161,55 +145,50 @@ pub(crate) enum ConsoleError {
         "the console signs its requests as {name}, and would lose its access: make this change with mqadmin"
     )]
     OwnUser {
-        /// The name.
         name: String,
     },
-    /// The change concerns the brokers' own access.
+    /// The change affects the user with which the brokers sign their own requests.
     #[error(
         "{broker} signs its requests to other servers as {name} (innerClientAuthenticationCredentials): give the brokers another \
          user first, or make this change with mqadmin"
     )]
     InnerUser {
-        /// The user's name.
         name: String,
-        /// A broker that uses it.
+        /// A broker that signs as this user.
         broker: String,
     },
-    /// The permission that a form shows is gone.
+    /// The ACL rule that a form shows no longer exists.
     #[error("no broker that responds has a permission of user {user} for {resource}")]
     NoPermission {
-        /// The user's name.
         user: String,
-        /// The resource.
         resource: String,
     },
     /// A change did not reach every broker.
     #[error("{}: {reason}", describe_partial_change(.applied, .failed))]
     Incomplete {
-        /// The brokers that have it.
+        /// The brokers that applied the change.
         applied: Vec<String>,
-        /// The others.
+        /// The brokers that did not apply the change.
         failed: Vec<String>,
-        /// The error of the first of these.
+        /// The error of the first failed broker.
         reason: String,
     },
     /// This user, or this console, is read-only.
     #[error("the console is read-only, or this user may not make changes")]
     ReadOnly,
-    /// This user is an observer.
+    /// The user is an observer, and the endpoint needs a higher role.
     #[error("this user is an observer, who sees topics, lag and clients, but no messages, settings or users")]
     ObserverOnly,
-    /// The file of users lacks the user whom a sign-on proxy has named.
+    /// The user named by the sign-on proxy is not in the users file.
     #[error(
         "the sign-on proxy has named the user {name:?}, who has no role here: add a line to the console's usersFile"
     )]
     UnlistedUser {
-        /// The name.
         name: String,
     },
 }
 
-/// RocketMQ's text for a wrong character is a regular expression.
+/// Rewords the error for an invalid character, for which RocketMQ shows a regular expression.
 fn invalid_name(error: &NameError) -> String {
     match error {
         NameError::Characters { what } => {
@@ -231,7 +210,7 @@ fn describe_partial_change(applied: &[String], failed: &[String]) -> String {
 }
 
 impl ConsoleError {
-    /// The error of a request to this broker name. A network error has only an address, so the name is added to it.
+    /// Wraps the error of a request to `broker`. A network error has only an address, so the name is added.
     pub fn for_broker(broker: &str, error: AdminError) -> Self {
         if error.is_unavailable() {
             Self::Unresponsive { broker: broker.to_owned(), source: Box::new(error) }
@@ -240,7 +219,7 @@ impl ConsoleError {
         }
     }
 
-    /// The status of the answer.
+    /// The HTTP status code for this error.
     pub fn status(&self) -> StatusCode {
         match self {
             Self::Admin(AdminError::Redelivery { .. } | AdminError::DeadLettersLocked { .. }) => {

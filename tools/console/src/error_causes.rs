@@ -1,6 +1,7 @@
-//! Names the cause of a refusal that an operator can remove: credentials, permissions, a full disk. Pure.
+//! Recognizes broker errors that an operator can fix (credentials, permissions, a full disk), and names the remedy.
 //!
-//! RocketMQ has one response code for all refusals of its guard, and one for a full disk and a shutdown. Only the remark tells them apart.
+//! RocketMQ has one response code for all authentication and authorization failures, and one for both a full disk and a
+//! shutdown. Only the remark tells them apart.
 
 use std::fmt::Display;
 
@@ -13,7 +14,8 @@ const NO_CREDENTIALS: &str =
 const NO_PERMISSION: &str = "Permission denied: the console's user (accessKey) lacks the permission";
 const DISK_FULL: &str = "Disk full: free space on the broker";
 
-/// The parts of a remark, in lower case, and what they mean. Source: RocketMQ 5.3.3 and 4.9.7, whose texts `auth::AuthError` keeps.
+/// Lower-case substrings that a remark must all contain, and the cause that they indicate. Source: RocketMQ 5.3.3 and
+/// 4.9.7, whose texts `auth::AuthError` keeps.
 const CAUSES: [(&[&str], &str); 14] = [
     (&["username cannot be null"], NO_CREDENTIALS),
     (&["no accesskey is configured"], NO_CREDENTIALS),
@@ -40,7 +42,7 @@ pub(crate) fn known_cause(error: &impl Display) -> Option<&'static str> {
     CAUSES.iter().find(|(parts, _)| parts.iter().all(|part| text.contains(part))).map(|(_, cause)| *cause)
 }
 
-/// The text of an error, after its cause if that is known.
+/// The error's text, prefixed with its cause if that is known.
 pub(crate) fn explain(error: &impl Display) -> String {
     known_cause(error).map_or_else(|| error.to_string(), |cause| format!("{cause}. ({error})"))
 }

@@ -1,7 +1,8 @@
-//! Finds the servers that hang, so that no page and no poll waits for them.
+//! Detects hung servers, so that no page or poll waits for them.
 //!
-//! Always true: a request to a server that hangs fails within three seconds, and further ones fail at once until the server responds
-//! again. A server that is only slow to answer one request responds to the probe, and keeps the whole time of that request.
+//! Invariant: a request to a hung server fails within three seconds, and further ones fail at once until the server
+//! responds again. A server that is merely slow on one request responds to the probe, so that request keeps its full
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -15,19 +16,19 @@ use protocol::{RemotingCommand, RequestCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A server is probed when a request has waited so long.
+/// A server is probed once a request has waited this long.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
-/// It hangs if the probe gets no response in this time.
+/// A server counts as hung if the probe gets no response within this time.
 const HANG_TIMEOUT: Duration = Duration::from_secs(2);
-/// The probe of a server that hangs ends after this time, because the server may have left the cluster.
+/// Stop probing a hung server after this time, because it may have left the cluster.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The probes of one console.
+/// Runs at most one probe per server.
 #[derive(Debug)]
 pub(crate) struct HangProber {
-    /// It has connections of its own, so that no probe waits for a long response. A probe ends when it stops.
+    /// A separate session, so that no probe queues behind a large response. Stopping it ends the probes.
     session: Arc<Session>,
-    /// Whether each server that is being probed hangs, by address.
+    /// By address: whether the server that is being probed is hung.
     probes: Mutex<BTreeMap<String, watch::Receiver<bool>>>,
 }
 
@@ -41,7 +42,7 @@ impl HangProber {
         self.session.stop().await;
     }
 
-    /// The probe of a server. One is started if none is in flight and `is_due`.
+    /// The probe in flight for `address`. Starts one if there is none and `is_due`.
     fn probe(&self, address: &str, is_due: bool) -> Option<watch::Receiver<bool>> {
         let mut probes = self.probes.lock();
         probes.retain(|_, probe| probe.has_changed().is_ok());
@@ -80,8 +81,8 @@ async fn probe(session: Arc<Session>, address: String, is_hung: watch::Sender<bo
     }
 }
 
-/// Completes when a server responds, or when requests to it fail without a wait. Every server answers this request itself, if only
-/// with a refusal.
+/// Completes when a server responds, or when requests to it fail fast. Every server handles `RaftStatus` locally, if
+/// only with an error.
 async fn await_response(session: &Session, address: &str) {
     loop {
         let started = Instant::now();

@@ -1,10 +1,15 @@
-//! The web console, in which an operator watches and changes a cluster with a browser.
+//! The web console, in which an operator monitors and changes a cluster.
 //!
-//! `mqconsole` is a client like any other: it sends name servers and brokers the requests of RocketMQ's own tools, so that it also works
-//! with Java clusters. `http` receives the browsers' requests and decides which to serve, `watch` polls the cluster and keeps the results,
-//! `probe` measures availability, and `pages` answers each page's requests with JSON. The pages themselves are in `web/`, written by hand
-//! and built into the binary. Always true: apart from the probe's messages, only a POST changes anything, and it comes from a page of this
-//! console and a user with the permission to change things.
+//! `mqconsole` is an ordinary client: it sends the same requests as RocketMQ's own tools, so it also works with Java
+//! clusters.
+//! - `http` serves browsers and controls access.
+//! - `monitor` polls the cluster and caches the results.
+//! - `probe` measures availability.
+//! - `pages` implements the JSON endpoints. The pages themselves are hand-written in `web/`, and embedded in the
+//!   binary.
+//!
+//! Invariant: apart from the probe's messages, only a POST changes anything, and it must come from this console's pages
+//! and a user who may make changes.
 
 mod command;
 mod config;

@@ -1,4 +1,4 @@
-//! `mqconsole`: the web console. Everything is in the library beside this file, because `mqlocal` starts one too.
+//! The `mqconsole` binary. The code is in the library, because `mqlocal` embeds a console too.
 
 use std::process::ExitCode;
 

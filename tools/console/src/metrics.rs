@@ -1,4 +1,4 @@
-//! The page for Prometheus: the findings of the last checkup, and the results of the probe.
+//! The Prometheus endpoint: the findings of the last checkup, and the results of the availability probe.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,7 +39,7 @@ struct FindingMetrics(Arc<Console>);
 
 impl Collector for FindingMetrics {
     fn encode(&self, mut page: DescriptorEncoder<'_>) -> fmt::Result {
-        // Before the first checkup zero findings would claim health.
+        // Export nothing before the first checkup: zero findings would look healthy.
         let Some(checkup) = self.0.monitor.last_checkup.read().clone() else { return Ok(()) };
         let totals = [Severity::Error, Severity::Warning, Severity::Note].map(|severity| {
             let count = checkup.findings.iter().filter(|finding| finding.severity == severity).count();
@@ -109,7 +109,7 @@ impl Collector for ProbeMetrics {
     }
 }
 
-/// A client may subscribe to a name that no topic can have, and that would break the page.
+/// Sanitizes a label value. A client can subscribe to an invalid topic name that would break the exposition format.
 fn label(name: Option<&str>) -> String {
     name.unwrap_or_default().replace(|one: char| one.is_control() || one == '"' || one == '\\', "?")
 }

@@ -1,6 +1,6 @@
-//! The last answers of each broker, which pages show while the broker is late.
+//! Caches each broker's last responses, so that pages can show them while the broker is unresponsive.
 //!
-//! Always true: a missing answer changes no value. The broker's last answer stays, with its time, until it is too old.
+//! Invariant: a missing response changes no value. The last response is shown, with its time, until it is too old.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,23 +19,23 @@ use crate::error_causes::{explain, known_cause};
 use crate::monitor::now_ms;
 use crate::pages::BrokerSettings;
 
-/// How long a page waits for a broker whose last answer is known.
+/// How long a page waits for a broker whose last response is cached.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The age at which the last answer of a broker that does not respond is too old to be shown. An election takes less.
+/// The maximum age of a cached response that is still shown. It is longer than an election.
 pub(crate) const AGE_MAX_MS: i64 = 30_000;
-/// Queues, groups, members or keys in the answers of one kind that are remembered: about 20 MiB.
+/// The most queues, groups, members or keys in one cache: about 20 MiB.
 const WEIGHT_MAX: usize = 100_000;
 
-/// Whether the server did not answer or cannot answer now, so that its last answer may still hold. Every other refusal is an answer.
+/// Whether the server is unreachable or temporarily unable to serve, so that a cached response may still be valid.
 pub(crate) fn is_unavailable(error: &AdminError) -> bool {
     error.is_unavailable()
 }
 
-/// The brokers whose part of a page is old or missing.
+/// The brokers whose part of a page is stale or missing, each with the reason.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct LateBrokers(BTreeMap<String, DataGap>);
 
-/// What a page lacks of one broker. Of two gaps the page shows the lesser in this order.
+/// Why a broker's data is stale or missing. Of two gaps, the page shows the one that sorts first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(untagged)]
 enum DataGap {
@@ -43,7 +43,7 @@ enum DataGap {
     Refused(String),
     /// The topic cannot be read at this broker. It is `null` in JSON.
     Unreadable,
-    /// The broker did not answer. The time is that of the answer that is shown; 0 if there is none.
+    /// The broker did not respond. Holds the time of the cached response that is shown; 0 if there is none.
     Since(i64),
 }
 
@@ -53,12 +53,12 @@ impl LateBrokers {
         Self(brokers.into_iter().map(|broker| (broker.clone(), DataGap::Since(0))).collect())
     }
 
-    /// Notes that the statistics of a broker are from the time `since`.
+    /// Records that a broker's data dates from `since`; 0 means that there is none.
     pub fn record_stale(&mut self, broker: &str, since: i64) {
         self.add(broker, DataGap::Since(since));
     }
 
-    /// Notes that a broker refused a request.
+    /// Records that a broker refused a request.
     pub fn record_refusal(&mut self, broker: &str, error: &AdminError) {
         self.add(broker, DataGap::Refused(explain(error)));
     }
@@ -68,7 +68,7 @@ impl LateBrokers {
         self.add(broker, DataGap::Unreadable);
     }
 
-    /// Whether all data of a broker are missing.
+    /// Whether any broker's data is missing entirely.
     pub fn is_incomplete(&self) -> bool {
         self.0.values().any(|gap| *gap <= DataGap::Since(0))
     }
@@ -82,17 +82,17 @@ impl LateBrokers {
             .collect()
     }
 
-    /// Whether the page has an earlier response of a broker in place of a current one.
+    /// Whether the page shows a cached response for `broker`.
     pub fn has_stale_data(&self, broker: &str) -> bool {
         self.0.get(broker).is_some_and(|gap| *gap > DataGap::Since(0))
     }
 
-    /// Whether the part of a broker is old or missing.
+    /// Whether a broker's data is stale or missing.
     pub fn contains(&self, broker: &str) -> bool {
         self.0.contains_key(broker)
     }
 
-    /// Adds what another part of the page noted.
+    /// Merges the gaps of another part of the page.
     pub fn extend(&mut self, other: &Self) {
         other.0.iter().for_each(|(broker, gap)| self.add(broker, gap.clone()));
     }
@@ -104,7 +104,7 @@ impl LateBrokers {
     }
 }
 
-/// The last answers of every broker.
+/// One cache for each kind of response.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseCaches {
     pub topics: ResponseCache<TopicStatsTable>,
@@ -117,12 +117,12 @@ pub(crate) struct ResponseCaches {
     pub routes: ResponseCache<TopicRouteData>,
 }
 
-/// The limits on what is remembered of one kind of answer.
+/// The cache limits of one kind of response.
 pub(crate) trait Cacheable {
-    /// The age up to which it stands in for a missing answer.
+    /// The maximum age at which a cached response replaces a missing one.
     const AGE_MAX_MS: i64 = AGE_MAX_MS;
 
-    /// Queues, groups, members or keys in it.
+    /// The number of queues, groups, members or keys in the response.
     fn weight(&self) -> usize;
 }
 
@@ -157,7 +157,7 @@ impl Cacheable for ProducerTableInfo {
 }
 
 impl Cacheable for TopicRouteData {
-    /// A route only says whom to ask, and no page shows it.
+    /// A route never expires: it only selects the brokers to query, and no page shows it.
     const AGE_MAX_MS: i64 = i64::MAX;
 
     fn weight(&self) -> usize {
@@ -171,7 +171,7 @@ impl Cacheable for BrokerSettings {
     }
 }
 
-/// Answers of one kind, by broker and by the topic or group that they are about.
+/// Responses of one kind, by broker and by topic or group.
 #[derive(Debug)]
 pub(crate) struct ResponseCache<T>(Mutex<Inner<T>>);
 
@@ -179,7 +179,7 @@ pub(crate) struct ResponseCache<T>(Mutex<Inner<T>>);
 struct Inner<T> {
     responses: BTreeMap<(String, String), (i64, Arc<T>)>,
     weight: usize,
-    /// When a broker last did not answer: a page with many requests waits for it only once.
+    /// When each broker was found unresponsive, so that a page with many requests waits for it only once.
     unresponsive_since: BTreeMap<String, Instant>,
 }
 
@@ -209,8 +209,8 @@ impl<T: Cacheable> ResponseCache<T> {
         found
     }
 
-    /// The result of `asked`, or the broker's last answer if it does not answer. It fails when the broker refuses, or has not answered for long.
-    /// `asked` is `None` for a broker whose address no name server lists.
+    /// Awaits `request`, and falls back to the cached response if the broker is unresponsive. Fails if the broker
+    /// refuses, or nothing recent is cached. `request` is `None` if the broker has no listed address.
     pub async fn fetch(
         &self,
         broker: &str,
@@ -228,8 +228,10 @@ impl<T: Cacheable> ResponseCache<T> {
             .is_some_and(|since| since.elapsed() < RESPONSE_TIMEOUT);
         let response = match request {
             None => None,
+            // The broker has just failed to respond, so serve the cache without waiting again.
             Some(_) if cached.is_some() && was_unresponsive => None,
             Some(request) if cached.is_some() => tokio::time::timeout(RESPONSE_TIMEOUT, request).await.ok(),
+            // With nothing to fall back on, wait for the full request timeout.
             Some(request) => Some(request.await),
         };
         let has_responded = response
@@ -238,6 +240,7 @@ impl<T: Cacheable> ResponseCache<T> {
         if has_responded {
             self.0.lock().unresponsive_since.remove(broker);
         } else if !was_unresponsive {
+            // Do not renew a recent entry, or skipped requests would keep the broker from being retried.
             self.0.lock().unresponsive_since.insert(broker.to_owned(), Instant::now());
         }
         match (response, cached.filter(|(since, _)| now_ms() - since <= T::AGE_MAX_MS)) {
@@ -247,8 +250,9 @@ impl<T: Cacheable> ResponseCache<T> {
                 Ok(response)
             }
             (Some(Err(error)), _) if !is_unavailable(&error) => {
+                // A refusal is authoritative: the topic may be deleted, or the permission revoked.
                 self.0.lock().remove(&key);
-                // Other refusals say that the broker has no such topic, group or member.
+                // Other refusals only mean that the broker has no such topic, group or member.
                 if known_cause(&error).is_some() {
                     late.record_refusal(broker, &error);
                 }

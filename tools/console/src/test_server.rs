@@ -1,4 +1,4 @@
-//! A server for tests that answers requests with a function.
+//! A mock server for tests, which responds to requests with a function.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ where
     }
 }
 
-/// Listens on a free port; a request for which the function returns `None` is never answered.
+/// Listens on a free port. A request for which `respond` returns `None` gets no response.
 pub(crate) fn server<F>(respond: F) -> Server
 where
     F: Fn(&RemotingCommand) -> Option<RemotingCommand> + Send + Sync + 'static,

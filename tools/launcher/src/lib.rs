@@ -1,7 +1,7 @@
-//! What `mqlocal`, `interop` and `jepsen` make their clusters of: free [`PortAllocator`], the [`ServerSettings`] of each server, and its
-//! [`Process`].
+//! The building blocks of the clusters of `mqlocal`, `interop` and `jepsen`: a [`PortAllocator`], each server's
+//! [`ServerSettings`], and its [`Process`].
 //!
-//! This crate knows no server's code, so it also starts RocketMQ's servers and those of earlier releases.
+//! This crate depends on no server's code, so it also starts RocketMQ's servers and those of earlier releases.
 
 mod error;
 mod ports;

@@ -1,4 +1,4 @@
-//! Free ports for servers that listen on several beside each other. Always true: no port is handed out twice.
+//! Allocates free ports for servers that listen on several neighbouring ones. Invariant: no port is handed out twice.
 
 use std::collections::HashSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -9,12 +9,12 @@ use rustix::net::{AddressFamily, SocketType, bind, socket, sockopt};
 
 use crate::error::{Error, Result};
 
-/// Where ports are searched. It is below the range from which the system takes ports for outgoing connections, so that the system does
-/// not take one between the check and the server's start.
+/// The search range. It is below the ephemeral ports, so that the system does not take one between the check and the
+/// server's start.
 const RANGE: Range<u16> = 12_005..29_995;
 const STEP: usize = 10;
 
-/// The ports that have been handed out.
+/// Hands out free ports, each only once.
 #[derive(Debug)]
 pub struct PortAllocator {
     taken: HashSet<u16>,
@@ -30,13 +30,14 @@ impl Default for PortAllocator {
 }
 
 impl PortAllocator {
-    /// With a table in place of [`is_free`], for tests: free ports change while a test runs.
+    /// An allocator with a substitute for [`is_free`], for tests: real ports change while a test runs.
     pub fn with_probe(is_free: fn(u16) -> bool) -> Self {
-        // Several processes that search at the same time begin at different places.
+        // Concurrent processes start their searches at different ports.
         Self { taken: HashSet::new(), next: std::process::id() as usize * 31, is_free }
     }
 
-    /// The first of the `preferred` ports, else any other, that is free together with the ports at the distances of `neighbours`.
+    /// Takes the first `preferred` port, else any other, that is free together with the ports at the offsets in
+    /// `neighbours`.
     pub fn take(&mut self, preferred: impl IntoIterator<Item = u16>, neighbours: &[i16]) -> Result<u16> {
         if let Some(port) = preferred.into_iter().find(|port| self.claim(*port, neighbours)) {
             return Ok(port);
@@ -66,8 +67,8 @@ impl PortAllocator {
 
 /// Whether a server can listen on `port` now.
 ///
-/// The probe does not listen. A child process that another thread is starting has a copy of every socket until its `exec`, and the
-/// copy of a listener would keep the server out.
+/// The probe binds but does not listen. A child that another thread is spawning inherits every socket until its `exec`,
+/// and an inherited listener would block the server.
 pub fn is_free(port: u16) -> bool {
     let probe = || {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;

@@ -1,6 +1,7 @@
-//! A child process with a log file, which can be stopped, killed, frozen and started again.
+//! A child process with a log file, which can be stopped, killed, paused and restarted.
 //!
-//! Always true: a signal reaches no other process, because the system reuses an id only after the process has been waited for.
+//! Invariant: a signal never reaches another process, because the system reuses a pid only after the child has been
+//! reaped.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -13,32 +14,30 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::error::{Error, Result};
 
-/// Time between two checks for the end of a process.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Time between two checks whether a server is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How much of a log is read to find its last lines.
 const TAIL_BYTES: u64 = 64 * 1024;
 
-/// The state of a process, as far as it has been noticed.
+/// The last observed state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessState {
-    /// It was started, and its end has not been noticed.
+    /// Started, and not yet seen to exit.
     Running,
-    /// It is frozen.
+    /// Stopped by SIGSTOP.
     Paused,
-    /// It does not run.
+    /// Not running.
     Down,
 }
 
-/// Dropping it kills the process. Signals for a process that does not run are ignored.
+/// A server's child process, killed on drop. Signals are ignored while it is not running.
 #[derive(Debug)]
 pub struct Process {
-    /// Its name in messages.
+    /// The name in error messages.
     pub name: String,
     /// What the next start runs.
     pub command: Command,
-    /// The file for its output, to which each start appends.
+    /// The output file, to which each start appends.
     pub log: PathBuf,
     child: Option<Child>,
     is_paused: bool,
@@ -50,7 +49,7 @@ impl Process {
         Self { name: name.to_owned(), command, log, child: None, is_paused: false }
     }
 
-    /// Starts it, unless it runs. Returns its id.
+    /// Starts the process, unless it is running. Returns its pid.
     pub fn start(&mut self) -> Result<u32> {
         match self.pid() {
             Some(pid) => Ok(pid),
@@ -58,7 +57,7 @@ impl Process {
         }
     }
 
-    /// Starts it with pipes for its input and output. Only its error output goes to the log.
+    /// Starts the process with piped stdin and stdout. Only stderr goes to the log.
     pub fn start_piped(&mut self) -> Result<(ChildStdin, ChildStdout)> {
         let child = self.spawn(Stdio::piped(), Stdio::piped())?;
         Ok(child.stdin.take().zip(child.stdout.take()).expect("both are piped"))
@@ -83,12 +82,12 @@ impl Process {
         }
     }
 
-    /// Its id while it runs.
+    /// The pid, while the process runs.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Its state.
+    /// The last observed state.
     pub fn state(&self) -> ProcessState {
         match (&self.child, self.is_paused) {
             (None, _) => ProcessState::Down,
@@ -97,14 +96,15 @@ impl Process {
         }
     }
 
-    /// How it ended, if it has. Each end is returned once.
+    /// The exit status, if the process has exited. Each exit is returned once.
     pub fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok().flatten()?;
         self.child = None;
         Some(status)
     }
 
-    /// Waits for its end, and kills it after `timeout`. Returns how it ended, unless it was killed or did not run.
+    /// Waits for the exit, and kills the process after `timeout`. Returns the status, unless it was killed or not
+    /// running.
     pub fn wait(&mut self, timeout: Duration) -> Result<Option<ExitStatus>> {
         let started = Instant::now();
         while self.child.is_some() && started.elapsed() < timeout {
@@ -116,7 +116,7 @@ impl Process {
         self.kill().map(|()| None)
     }
 
-    /// SIGTERM: it begins to stop in order.
+    /// Sends SIGTERM, which starts a graceful shutdown.
     pub fn send_sigterm(&mut self) -> Result<()> {
         self.resume()?;
         self.signal(Signal::TERM)
@@ -128,7 +128,7 @@ impl Process {
         Ok(self.child.is_none() || self.wait(timeout)?.is_some())
     }
 
-    /// SIGKILL, and waits until it is gone. No handler runs, and nothing is flushed.
+    /// Sends SIGKILL, and waits for the exit. No handler runs, and nothing is flushed.
     pub fn kill(&mut self) -> Result<()> {
         self.signal(Signal::KILL)?;
         // This fails only for a process that is gone.
@@ -136,13 +136,13 @@ impl Process {
         Ok(())
     }
 
-    /// SIGSTOP: it hangs, and its connections stay.
+    /// Sends SIGSTOP: the process hangs, and its connections stay open.
     pub fn pause(&mut self) -> Result<()> {
         self.is_paused = true;
         self.signal(Signal::STOP)
     }
 
-    /// SIGSTOP, and waits until all of its threads stand still. On a busy machine they serve requests for a while after the signal.
+    /// Sends SIGSTOP, and waits until all threads have stopped. On a busy machine they keep serving for a while.
     pub fn pause_and_wait(&mut self) -> Result<()> {
         self.pause()?;
         let Some(child) = &self.child else { return Ok(()) };
@@ -151,12 +151,12 @@ impl Process {
         waited.map(drop).map_err(|cause| Error::Signal { name: self.name.clone(), cause: cause.into() })
     }
 
-    /// SIGCONT, if it is frozen.
+    /// Sends SIGCONT, if the process is paused.
     pub fn resume(&mut self) -> Result<()> {
         if std::mem::take(&mut self.is_paused) { self.signal(Signal::CONT) } else { Ok(()) }
     }
 
-    /// The last lines of its log; none if it cannot be read.
+    /// The last lines of the log; empty if it cannot be read.
     pub fn last_lines(&self, count: usize) -> String {
         let read = || {
             let mut file = File::open(&self.log)?;

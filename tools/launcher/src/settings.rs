@@ -1,4 +1,4 @@
-//! The configuration file of a server, in RocketMQ's keys. Always true: a key has one value, the last that was set.
+//! A server's configuration file, with RocketMQ's keys. Invariant: a key has one value, the last that was set.
 
 use std::fmt::{self, Display};
 use std::net::Ipv4Addr;

@@ -1,4 +1,5 @@
-//! How `mqlocal` gets into its own brokers, which the user may have closed with `--set` or in their files.
+//! The credentials with which `mqlocal` accesses its own brokers, if the user has enabled authentication with `--set`
+//! or in their files.
 
 use std::fs::File;
 use std::io::Write;
@@ -11,23 +12,23 @@ use trireme_client::Credentials;
 
 use crate::layout::Node;
 
-/// What the brokers ask of a client.
+/// The authentication that the brokers require.
 #[derive(Debug)]
 pub(crate) enum BrokerAccess {
-    /// They have no users.
+    /// No authentication.
     Open,
-    /// They have users, and their settings name this super user.
+    /// Authentication is on, and the settings name this super user.
     Signed { user: String, password: Secret },
-    /// They have users, and their settings name none.
+    /// Authentication is on, but the settings name no user.
     Unknown,
 }
 
 impl BrokerAccess {
-    /// The access to a broker with these settings. The broker itself reports wrong ones.
+    /// The access to a broker with these settings. The broker itself reports invalid ones.
     pub(crate) fn from_settings(settings: &Properties) -> Self {
         let keys = broker::Config::parse(settings).ok().map(|(config, _)| config.auth);
         let Some(keys) = keys.filter(|keys| keys.requires_authentication()) else { return Self::Open };
-        // The brokers' own user comes first, because the first user's password may have been changed since.
+        // Prefer the brokers' internal user: the initial user's password may have been changed since.
         let users = keys.inner_user().into_iter().chain(keys.init_user());
         let mut signed =
             users.filter_map(|user| Some(Self::Signed { password: user.password?, user: user.username }));
@@ -40,8 +41,8 @@ impl BrokerAccess {
         Some(Credentials::new(user, password.reveal()))
     }
 
-    /// The console with these credentials, unless its file names a user. They go into a copy of that file, because other accounts
-    /// can read a command line.
+    /// The console's node with these credentials, unless its file names a user. They go into a copy of that file,
+    /// because other accounts can read a command line.
     pub(crate) fn console_with_credentials(&self, console: &Node) -> anyhow::Result<Node> {
         let mut settings = daemon::config::read_file(&console.config)?;
         let has_user = settings.get("accessKey").is_some_and(|name| !name.trim().is_empty());

@@ -1,7 +1,7 @@
-//! The owner of a group's address (docs/adr/0061): passes each connection on to a replica, as a load balancer does in production.
+//! A TCP load balancer that serves a group address (docs/adr/0061), as a real one does in production.
 //!
-//! Always true: a new connection goes to the leader, if there is one within a moment. A client gets a reset when its replica dies,
-//! or is not ready while another one is. It gets every byte that the replica sent before an orderly close.
+//! Invariant: a new connection goes to the leader, if there is one within a moment. A client gets a reset when its
+//! replica dies, or is not ready while another one is. It gets every byte that the replica sent before a clean close.
 
 use std::net::TcpListener as StdListener;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a replica with connections is checked, and how long it may take to respond.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(600);
-/// For how long the checks of a replica must fail. An election takes less, and clients give up a send after 3 s.
+/// How long a replica's checks must fail before its connections are reset. An election takes less, and sends time out
+/// after 3 s.
 const UNREADY_TIMEOUT: Duration = Duration::from_millis(800);
 /// The buffer of each direction of a connection.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -40,7 +41,7 @@ struct Balancer {
 #[derive(Debug)]
 struct Backend {
     address: String,
-    /// Resets its connections, each of which has a receiver.
+    /// Resets the replica's connections, each of which holds a receiver.
     reset: watch::Sender<()>,
 }
 
@@ -89,7 +90,7 @@ impl Balancer {
             None => false,
         };
         if !is_clean_close {
-            // It fails when the client has gone.
+            // Closes with a reset. Fails only if the client has gone.
             let _ = client.set_zero_linger();
         }
     }
@@ -108,7 +109,7 @@ impl Balancer {
         None
     }
 
-    /// The first replica that is ready in a wanted role.
+    /// The first replica that is ready in a role that `predicate` accepts.
     async fn first_ready(&self, predicate: fn(&str) -> bool, wait_max: Duration) -> Option<&Backend> {
         let waits = self.replicas.iter().map(|replica| {
             Box::pin(async move {
@@ -129,7 +130,7 @@ impl Balancer {
         response.ext_fields.get(trireme_fields::ROLE).map(str::to_owned)
     }
 
-    /// Moves the clients away from a replica that is frozen or cut off. While no replica is ready, they are as well off where they are.
+    /// Resets the connections of a frozen or partitioned replica, but only if another replica is ready.
     async fn health_check_loop(self: Arc<Self>, number: usize) {
         let (replica, mut failing_since) = (&self.replicas[number], None);
         loop {
@@ -146,9 +147,9 @@ impl Balancer {
     }
 }
 
-/// Copies both ways until the replica's side ends. Returns whether that was an orderly close.
+/// Copies both ways until the replica's side ends. Returns whether it closed cleanly.
 async fn relay(client: &mut TcpStream, server: &mut TcpStream) -> bool {
-    // They fail when the peer has gone, which the first read shows too.
+    // These fail if the peer has gone, which the first read detects too.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let ((from_client, to_client), (from_server, mut to_server)) = (client.split(), server.split());
     let requests = async {
@@ -161,7 +162,7 @@ async fn relay(client: &mut TcpStream, server: &mut TcpStream) -> bool {
     tokio::select! {
         biased;
         is_copied = &mut responses => is_copied,
-        // Only one operation learns of a reset. If that is a write, the next read sees an orderly end.
+        // Only one operation sees a reset. If that is a write, the next read sees a clean EOF.
         is_copied = requests => responses.await && is_copied,
     }
 }

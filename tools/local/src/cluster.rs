@@ -17,9 +17,9 @@ use crate::process::{self, LOG_TAIL_LINES, ServerRole};
 use crate::screen::Screen;
 use crate::stats::{self, BrokerStats};
 
-/// How long a start may take; a store that was not closed is recovered meanwhile.
+/// The startup timeout, which includes recovery after an unclean shutdown.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a stop may take before it is enforced.
+/// How long a stop may take before SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,7 +32,7 @@ pub(crate) enum ServerId {
     Console,
 }
 
-/// A server that ended by itself.
+/// A server that exited unexpectedly.
 #[derive(Debug)]
 pub(crate) struct ServerExit {
     pub(crate) server: ServerId,
@@ -52,7 +52,7 @@ impl std::fmt::Display for ServerExit {
 #[derive(Debug)]
 pub(crate) struct LocalCluster {
     pub(crate) layout: ClusterLayout,
-    /// Those of the first broker: its file, and `--set` over it.
+    /// The first broker's settings: its file, overridden by `--set`.
     pub(crate) settings: Properties,
     pub(crate) access: BrokerAccess,
     /// For every client of this process.
@@ -61,9 +61,9 @@ pub(crate) struct LocalCluster {
     admin: Admin,
     namesrv: Process,
     brokers: Vec<Process>,
-    /// No other server depends on it: when it ends, the rest continues.
+    /// No other server depends on the console, so the cluster outlives it.
     console: Process,
-    /// They serve the groups' addresses, in this process.
+    /// The in-process load balancers of the group addresses.
     balancers: Tasks,
 }
 
@@ -73,7 +73,7 @@ impl LocalCluster {
         let mut settings = daemon::config::read_file(&layout.brokers[0].config)?;
         broker_settings.iter().for_each(|(key, value)| settings.insert(key, value));
         let access = BrokerAccess::from_settings(&settings);
-        // The servers that are started here find the same keys for TLS in the environment.
+        // The child servers read the same TLS settings from the environment.
         let tls = daemon::tls::client_from_environment()?;
         let client_config = ClientConfig {
             tls,
@@ -142,7 +142,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Whether all brokers answer, and the name server has the route to the leader of each broker name.
+    /// Whether all brokers respond, and the name server routes to the leader of each broker name.
     async fn is_ready(&self) -> bool {
         let Ok(info) = self.admin.cluster_info().await else { return false };
         let stats = self.stats_by_broker_name().await;
@@ -158,7 +158,7 @@ impl LocalCluster {
         })
     }
 
-    /// The figures of the first broker name's processes; `None` for those that do not respond.
+    /// The stats of the first broker name's processes; `None` for those that do not respond.
     pub(crate) async fn stats(&self) -> Vec<Option<BrokerStats>> {
         let (_, replicas) = self.layout.replicas()[0];
         self.stats_at(replicas).await
@@ -174,7 +174,6 @@ impl LocalCluster {
             .await
     }
 
-    /// The administration of this cluster.
     pub(crate) fn admin(&self) -> &Admin {
         &self.admin
     }
@@ -185,7 +184,6 @@ impl LocalCluster {
         servers.chain(std::iter::once(&self.console)).map(Process::pid).collect()
     }
 
-    /// The process of a server.
     pub(crate) fn process(&mut self, server: ServerId) -> &mut Process {
         match server {
             ServerId::NameServer => &mut self.namesrv,
@@ -194,7 +192,8 @@ impl LocalCluster {
         }
     }
 
-    /// The name server and the brokers that have ended by themselves since the last call. Clients do not need the console.
+    /// The name server and brokers that have exited since the last call. Excludes the console, which clients do not
+    /// need.
     pub(crate) fn take_exits(&mut self) -> Vec<ServerExit> {
         let brokers = (0..self.brokers.len()).map(ServerId::Broker);
         std::iter::once(ServerId::NameServer)
@@ -203,7 +202,7 @@ impl LocalCluster {
             .collect()
     }
 
-    /// How this server has ended, if it has since the last call.
+    /// This server's exit, if it has exited since the last call.
     pub(crate) fn take_exit(&mut self, server: ServerId) -> Option<ServerExit> {
         let process = self.process(server);
         let status = process.try_wait()?;
@@ -215,7 +214,7 @@ impl LocalCluster {
         })
     }
 
-    /// Whether the cluster can wait for this one's restart: it is the console, or a replica while another one runs.
+    /// Whether the cluster can wait for this server's restart: it is the console, or a replica while another one runs.
     pub(crate) fn survives(&self, exited: &ServerExit) -> bool {
         match exited.server {
             ServerId::NameServer => false,
@@ -224,9 +223,10 @@ impl LocalCluster {
         }
     }
 
-    /// Stops the brokers, all together, then the name server and the console. An error if one did not stop in order.
+    /// Stops the brokers, then the name server and the console. Fails if one did not shut down cleanly.
     ///
-    /// Together, because a leader that stops hands over to another replica, and the last of three would find none.
+    /// The brokers stop together, because a stopping leader transfers its leadership, and the last of three would find
+    /// no successor.
     pub(crate) async fn stop(mut self, screen: &Screen) -> anyhow::Result<()> {
         self.client.stop().await;
         let (mut stopped, mut failed) = (Vec::new(), Vec::new());

@@ -1,7 +1,7 @@
 //! A configuration file that `mqlocal` generates at each start, and that the user or `mqadmin` may have edited since.
 //!
-//! A copy of the generated settings beside the file tells edits apart. Always true: an edit is kept unless the layout depends on
-//! its key, and the user reads of it either way.
+//! A copy of the generated settings beside the file identifies the edits. Invariant: an edit is kept unless the layout
+//! depends on its key, and the user is notified either way.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ impl ConfigFile {
         !self.generated.is_empty() && self.current.get(key) != self.generated.get(key)
     }
 
-    /// Brings the file up to date with `settings`. Returns what the user must know about the edits.
+    /// Updates the file with `settings`. Returns notices about the user's edits.
     pub(crate) fn update(self, settings: &ServerSettings) -> anyhow::Result<Vec<String>> {
         let desired = Properties::parse(&settings.to_string())?;
         let (mut changes, mut generated) = (desired.clone(), desired.clone());
@@ -109,7 +109,7 @@ fn generated_path(path: &Path) -> PathBuf {
     path.with_extension("generated")
 }
 
-/// Writes a file whole, so that a full disk costs no edit.
+/// Replaces a file atomically, so that a full disk loses no edit.
 fn replace(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let write = || {
         let new = path.with_extension("new");

@@ -1,4 +1,4 @@
-//! Numbers and tables as people read them. Pure.
+//! Formats numbers and tables for people.
 
 /// `1,234,567`.
 pub(crate) fn count(number: u64) -> String {
@@ -23,7 +23,7 @@ pub(crate) fn time(micros: u64) -> String {
     }
 }
 
-/// So many in so long, a second.
+/// The rate of `number` events in `micros`, per second.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -34,7 +34,7 @@ pub(crate) fn per_second(number: u64, micros: u64) -> u64 {
     if micros == 0 { 0 } else { (number as f64 * 1e6 / micros as f64).round() as u64 }
 }
 
-/// Columns as wide as their widest cell, the first one to the left, the others to the right.
+/// A table whose first column is left-aligned and the others right-aligned.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {

@@ -1,8 +1,9 @@
-//! What a local cluster consists of: nodes, ports, directories, and the files that configure them.
+//! The layout of a local cluster: nodes, ports, directories and configuration files.
 //!
-//! The usual ports are taken when they are free, so that examples from anywhere work unchanged; otherwise free ones, so that two clusters
-//! can run side by side. Replicas keep their first ports, because they know each other by them. Always true: one `mqlocal` at a time
-//! works in a directory, whose lock it holds.
+//! The well-known ports are used if free, so that any example works unchanged; otherwise other ports, so that two
+//! clusters can run side by side. Replicas keep their first ports, which are their Raft addresses.
+//!
+//! Invariant: a lock allows only one `mqlocal` at a time per directory.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -17,20 +18,20 @@ use crate::config_file::ConfigFile;
 const NAMESRV_PORT: u16 = 9876;
 /// The web console's port.
 const CONSOLE_PORT: u16 = 8088;
-/// Broker ports of the sample configurations, one every ten; those of the second group are a hundred above.
+/// The broker ports of the sample configurations. Each further group's are 100 higher.
 const BROKER_PORTS: [u16; 3] = [10911, 10921, 10931];
 const GROUP_PORT_STRIDE: u16 = 100;
 /// The port of the first group's own address.
 const GROUP_PORT: u16 = 10901;
 /// The gRPC port of each broker process, beginning with that of RocketMQ's proxy.
 const GRPC_PORTS: [u16; 3] = [8081, 8082, 8083];
-/// From a broker's port to its fast port, its HA port and its Raft port.
+/// The offsets from a broker's port to its fast, HA and Raft ports.
 const BROKER_PORT_OFFSETS: [i16; 3] = [FAST_PORT_OFFSET, 1, RAFT_PORT_OFFSET];
 const FAST_PORT_OFFSET: i16 = -2;
 const RAFT_PORT_OFFSET: i16 = 5;
 /// The file of a node, and of its replica of the first group.
 const CONFIG_FILE: &str = "node.conf";
-/// One commit-log file. Small, because it is allocated at once, and there may be six of them on one disk.
+/// The segment size. Small, because segments are preallocated, and there may be six on one disk.
 const SEGMENT_BYTES: u64 = 128 << 20;
 /// A developer's disk is often nearly full of other things. That should not make the broker refuse or delete messages
 /// early. Dedicated servers keep RocketMQ's 75, 85 and 90.
@@ -56,7 +57,7 @@ pub(crate) enum Topology {
 }
 
 impl Topology {
-    /// Its directory below the one that the user names. The two shapes need separate directories, because their stores are not compatible.
+    /// The subdirectory for this topology. The two topologies' stores are incompatible.
     fn directory_name(self) -> &'static str {
         match self {
             Self::Single => "single",
@@ -72,7 +73,7 @@ impl Topology {
     }
 }
 
-/// Which ports to begin with.
+/// Which ports to try first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PortChoice {
     /// The well-known ones, if they are free.
@@ -86,17 +87,15 @@ pub(crate) enum PortChoice {
 pub(crate) struct Node {
     /// `namesrv`, `broker-a`, `n0`, `n1`, `n2`.
     pub(crate) name: String,
-    /// The file that configures it.
     pub(crate) config: PathBuf,
-    /// Those of the further groups that it has replicas of.
+    /// The configuration files of the node's replicas of further groups.
     pub(crate) extra_configs: Vec<PathBuf>,
-    /// Where it listens for clients.
+    /// The client address.
     pub(crate) address: String,
-    /// Where its output goes.
     pub(crate) log: PathBuf,
 }
 
-/// The address that leads to any replica of a group.
+/// A Raft group's group address, which leads to any of its replicas.
 #[derive(Debug)]
 pub(crate) struct GroupAddress {
     /// The group's broker name.
@@ -107,20 +106,19 @@ pub(crate) struct GroupAddress {
     pub(crate) replicas: Vec<String>,
 }
 
-/// Everything that will run.
+/// The servers and addresses of a local cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterLayout {
     pub(crate) topology: Topology,
-    /// Where everything is kept.
     pub(crate) directory: PathBuf,
     pub(crate) namesrv: Node,
     pub(crate) brokers: Vec<Node>,
-    /// None for a single master.
+    /// Empty for a single master.
     pub(crate) groups: Vec<GroupAddress>,
     /// The gRPC endpoint of each broker process.
     pub(crate) endpoints: Vec<String>,
     pub(crate) console: Node,
-    /// What the user must know about substitute ports and edited files.
+    /// Notices for the user about substitute ports and edited files.
     pub(crate) notices: Vec<String>,
     /// Held as long as the cluster runs.
     _lock: File,
@@ -137,7 +135,7 @@ impl ClusterLayout {
         Self::write_with_probe(directory, topology, groups, port_choice, launcher::is_free)
     }
 
-    /// The same, with `is_free` as the check for a free port.
+    /// Like [`Self::write`], with `is_free` as the check for a free port.
     fn write_with_probe(
         directory: &Path,
         topology: Topology,
@@ -344,7 +342,7 @@ fn store_path(directory: &Path, name: &str, file: &str) -> PathBuf {
     if file == CONFIG_FILE { own.join("store") } else { own.join(file).with_extension("store") }
 }
 
-/// The ports and the notes of a layout that is being written.
+/// Chooses the ports of a layout, and collects its notices.
 #[derive(Debug)]
 struct PortPlanner {
     port_choice: PortChoice,
@@ -353,8 +351,8 @@ struct PortPlanner {
 }
 
 impl PortPlanner {
-    /// The port that the user wrote into the file, else the usual one, else that of an earlier run, else another, whichever is
-    /// free with its neighbours.
+    /// The first port that is free with its neighbours: the one that the user wrote into the file, the default, an
+    /// earlier run's, or any other.
     fn port(
         &mut self,
         server: &str,

@@ -1,9 +1,9 @@
-//! `mqlocal`: a whole cluster on one machine with one command, for trying and demonstrating.
+//! `mqlocal`: a whole cluster on one machine with one command, for trials and demos.
 //!
-//! It starts itself again as each server (`mqlocal namesrv -c file`, `mqlocal broker -c file`): only child processes can
-//! be killed by a demo, and `cargo run --bin mqlocal` builds no other program. For the same reason `mqlocal mqadmin …` is
-//! mqadmin. This file parses the command line and
-//! wires: layout (ports and files) → cluster (processes) → demo or live figures → stop.
+//! It re-executes itself as each server (`mqlocal namesrv -c file`, `mqlocal broker -c file`), because a demo can kill
+//! only child processes, and `cargo run --bin mqlocal` builds no other program. For the same reason,
+//! `mqlocal mqadmin …` runs mqadmin. This file parses the command line and runs the stages: layout (ports and files) →
+//! cluster (processes) → demo or live stats → stop.
 
 mod access;
 mod balancer;
@@ -106,7 +106,7 @@ fn broker_setting(text: &str) -> Result<(String, String), String> {
     if config_file::LAYOUT_KEYS.contains(&key.as_str()) {
         return Err(format!("mqlocal manages {key}; use --dir or --free-ports, or start mqbroker yourself"));
     }
-    // The brokers judge the value, together with their other settings.
+    // Check only the key: the brokers validate the value together with their other settings.
     if let Ok((_, bound)) = broker::Config::parse(&daemon::Properties::from_iter([(&key, &value)]))
         && !bound.unknown.is_empty()
     {
@@ -145,7 +145,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     })
 }
 
-/// Runs the demo or shows figures, from the start of the servers until there is a reason to stop them.
+/// Runs the demo or shows live stats, from the servers' start until they are to be stopped.
 async fn supervise(
     cluster: &mut LocalCluster,
     screen: &Screen,

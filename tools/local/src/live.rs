@@ -1,6 +1,6 @@
-//! The figures that are shown once a second while the cluster runs, and the messages when a server ends.
+//! Shows the brokers' stats once a second, and reports servers that exit.
 //!
-//! A replica that the user killed is started again after a moment, so that a failover can be tried by hand. So is the console.
+//! A killed replica or console is restarted after a moment, so that the user can try a failover by hand.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,10 @@ use crate::screen::Screen;
 use crate::stats::{self, BrokerStats, TrafficTotals};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a server that ended stays down: long enough to see the others continue.
+/// How long an exited server stays down: long enough to see the others continue.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-/// Shows the brokers' numbers until a stop is requested, or until the name server or the last broker ends.
+/// Shows the brokers' stats until a stop is requested, or the name server or the last broker exits.
 pub(crate) async fn watch(
     cluster: &mut LocalCluster,
     screen: &Screen,
@@ -57,7 +57,7 @@ pub(crate) async fn watch(
     Ok(())
 }
 
-/// Reports servers that ended, and restarts those whose time has come.
+/// Reports servers that exited, and restarts those whose delay has passed.
 fn restart_exited(
     cluster: &mut LocalCluster,
     screen: &Screen,

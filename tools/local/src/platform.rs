@@ -1,6 +1,7 @@
-//! Ends a process with its parent, which only Linux does by itself.
+//! Kills a process when its parent exits, which only Linux supports natively.
 //!
-//! `--cfg portable` selects the portable twin on Linux too. Linux always compiles both, so that the linters see both.
+//! `--cfg portable` selects the portable implementation on Linux too. Linux always compiles both, so that the linters
+//! see both.
 
 #[cfg(all(target_os = "linux", not(portable)))]
 pub(crate) use linux::*;
@@ -25,7 +26,7 @@ mod portable {
 
     const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-    /// An orphan gets another parent.
+    /// Polls the parent's pid, which changes when this process is orphaned.
     pub(crate) fn end_with_parent() -> std::io::Result<()> {
         let parent = getppid();
         let watch = move || {

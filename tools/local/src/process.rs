@@ -1,7 +1,7 @@
-//! A server as a child process: started from this very binary, in a process group of its own, ended by its id.
+//! Runs a server as a child process of this same binary, in its own process group.
 //!
-//! Always true: no server outlives the `mqlocal` that started it, because the server is killed when `mqlocal` ends, for whatever
-//! reason. Linux ties a child to the thread that started it, so servers are started from the main thread only.
+//! Invariant: no server outlives the `mqlocal` that started it, however that exits. Linux ties a child to the thread
+//! that spawned it, so servers are started only from the main thread.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,7 +15,7 @@ use rustix::process::{Pid, getppid};
 use crate::layout::Node;
 use crate::platform;
 
-/// Holds the id of the process that a server belongs to. Without it, `mqlocal broker` is just a broker.
+/// Holds the parent `mqlocal`'s pid. Without it, `mqlocal broker` is a standalone broker.
 const PARENT_VARIABLE: &str = "MQLOCAL_PARENT";
 /// How many lines of a log are shown when a server has ended.
 pub(crate) const LOG_TAIL_LINES: usize = 8;
@@ -29,7 +29,7 @@ pub(crate) enum ServerRole {
 }
 
 impl ServerRole {
-    /// The word by which `mqlocal` starts itself again, and by which `mqshutdown` knows the process.
+    /// The subcommand with which `mqlocal` re-executes itself, and by which `mqshutdown` recognises the process.
     pub(crate) fn subcommand(self) -> &'static str {
         match self {
             Self::Namesrv => "namesrv",
@@ -38,29 +38,28 @@ impl ServerRole {
         }
     }
 
-    /// The role of that word.
     pub(crate) fn from_subcommand(word: &str) -> Option<Self> {
         [Self::Namesrv, Self::Broker, Self::Console].into_iter().find(|role| role.subcommand() == word)
     }
 }
 
-/// Ties this server to the process that started it; fails when that process has ended already.
+/// Makes this server die with its parent; fails if the parent has already exited.
 pub(crate) fn tie_to_parent() -> Result<(), ExitCode> {
     let Some(parent) = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok()) else {
         return Ok(());
     };
     let tied = platform::end_with_parent().is_ok();
-    // This check comes after the tie: it finds a parent that ended before, and the tie handles one that ends later.
+    // Check after tying: this catches a parent that exited earlier, and the tie one that exits later.
     if tied && getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(ExitCode::FAILURE) }
 }
 
-/// Starts a server with `settings` over those of its files; its output goes to its log file, from the beginning.
+/// Starts a server with `settings` overriding its files. Its log file is truncated first.
 pub(crate) fn start(node: &Node, role: ServerRole, settings: &[(String, String)]) -> anyhow::Result<Process> {
     File::create(&node.log).with_context(|| format!("creating {}", node.log.display()))?;
     let files = std::iter::once(&node.config).chain(&node.extra_configs);
     let mut command = Command::new(std::env::current_exe()?);
     command
-        // How processes are listed, and found by `mqshutdown`.
+        // The name under which `ps` and `mqshutdown` find the process.
         .arg0("mqlocal")
         .arg(role.subcommand())
         .args(files.flat_map(|file| [OsStr::new("-c"), file.as_os_str()]))

@@ -1,6 +1,6 @@
-//! The output for the user: lines that stay, and below them, on a terminal, lines that change in place.
+//! Terminal output: permanent lines, and below them lines that update in place.
 //!
-//! Without a terminal nothing changes in place, and callers print their figures as lines.
+//! Without a terminal nothing updates in place, and callers print their stats as lines.
 
 use std::io::IsTerminal;
 
@@ -19,12 +19,12 @@ impl Screen {
         Self { bars, is_terminal: std::io::stdout().is_terminal() }
     }
 
-    /// Whether figures may change in place.
+    /// Whether lines can update in place.
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal
     }
 
-    /// Prints a line that stays. A closed or stalled output is no reason to stop.
+    /// Prints a permanent line. A closed or stalled output is ignored.
     pub(crate) fn print(&self, text: &str) {
         self.bars.suspend(|| daemon::output::print_line(text));
     }

@@ -1,6 +1,6 @@
-//! The brokers' figures, and the totals that follow from them.
+//! Fetches the brokers' stats, and accumulates traffic totals from them.
 //!
-//! Only the requests do I/O; the totals are pure. Always true: totals never fall, whichever broker leads and however often it restarts.
+//! Invariant: totals never decrease, whichever broker leads and however often it restarts.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use trireme_client::Admin;
 
 use crate::layout::Topology;
 
-/// A broker that does not answer for so long is shown as silent.
+/// A broker that takes longer is shown as unreachable.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// One broker at one time.
+/// One sample of a broker's stats.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct BrokerStats {
-    /// Messages put since it started.
+    /// Messages stored since the broker started.
     pub(crate) put: u64,
-    /// Messages read since it started.
+    /// Messages read since the broker started.
     pub(crate) got: u64,
-    /// How it sees its group.
+    /// `None` for a single master.
     pub(crate) raft: Option<RaftStatusBody>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn leader(replica_stats: &[Option<BrokerStats>]) -> Option<usize> {
     leading.max().map(|(_, number)| number)
 }
 
-/// Asks one broker; `None` if it does not answer.
+/// Fetches one broker's stats; `None` if it does not respond.
 pub(crate) async fn fetch(admin: &Admin, address: &str, shape: Topology) -> Option<BrokerStats> {
     let request_all = async {
         let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
@@ -88,7 +88,7 @@ impl TrafficTotals {
     }
 }
 
-/// A counter that is smaller than before began again at zero.
+/// A counter's growth. A smaller value means that it restarted at zero.
 fn counter_delta(last: u64, now: u64) -> u64 {
     if now < last { now } else { now - last }
 }

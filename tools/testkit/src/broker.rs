@@ -1,6 +1,6 @@
 //! The handle of a running `mqlocal testkit`.
 //!
-//! Always true: this process holds the only writing end of the program's standard input. The program cleans up when that closes.
+//! Invariant: this process holds the only write end of the program's stdin. The program cleans up when it closes.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

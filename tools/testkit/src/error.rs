@@ -1,4 +1,4 @@
-//! Why a broker did not start, or did not follow a command.
+//! Why a broker did not start, or did not execute a command.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub enum Error {
         /// The system's error.
         source: io::Error,
     },
-    /// The program has ended, or is of a release without this mode.
+    /// The program has exited, or its release has no `testkit` mode.
     #[error("mqlocal does not respond: {0}")]
     Unresponsive(#[from] io::Error),
     /// The broker has refused the command, or failed to carry it out.

@@ -1,4 +1,4 @@
-//! What a test asks for. These types are also the JSON of the requests in `wire`.
+//! The options of a test's cluster. These types are also the JSON of the requests in `wire`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,12 +83,12 @@ pub enum MessageType {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Topic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Its type; `Normal` by default.
+    /// The message type; `Normal` by default.
     #[serde(rename = "type")]
     pub message_type: MessageType,
-    /// The number of its queues; 4 by default.
+    /// The number of queues; 4 by default.
     pub queues: u16,
 }
 
@@ -108,11 +108,11 @@ impl From<&str> for Topic {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Group {
-    /// Its name.
+    /// The group name.
     pub name: String,
-    /// Whether consumers that speak gRPC get the messages of a message group in order.
+    /// Whether gRPC consumers get each message group's messages in order.
     pub fifo: bool,
-    /// How often those consumers get a message again before it becomes a dead letter; 16 by default.
+    /// How often a message is redelivered to gRPC consumers before it is dead-lettered; 16 by default.
     pub retries: u16,
 }
 

@@ -1,4 +1,4 @@
-//! The broker of the tests: messages in memory, and faults on request.
+//! A mock broker: messages in memory, and injectable faults.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -60,11 +60,11 @@ pub struct MockBroker {
     pub consumers: Mutex<BTreeMap<String, ConsumerData>>,
     locks: Mutex<HashMap<(String, MessageQueue), String>>,
     held: Mutex<HeldRequests>,
-    /// The codes of the next answers to sends.
+    /// The response codes for the next sends.
     pub send_refusals: Mutex<VecDeque<ResponseCode>>,
-    /// This many sends are stored, but their connection is closed instead of an answer.
+    /// This many sends are stored, but their connection is closed instead of acknowledging them.
     pub acks_to_drop: AtomicUsize,
-    /// Whether sends are left unanswered.
+    /// Whether sends get no response.
     pub ignores_sends: AtomicBool,
     /// Whether the broker refuses messages that consumers send back.
     pub refuses_send_back: AtomicBool,
@@ -73,7 +73,7 @@ pub struct MockBroker {
     /// Queue → the last offset that got lost.
     pub lost_offsets: Mutex<BTreeMap<i32, i64>>,
     pub sends: AtomicUsize,
-    /// The sends that said that an equal id means a retry.
+    /// The sends flagged with `ID_PER_SEND`.
     pub flagged_retries: AtomicUsize,
     pub heartbeats: AtomicUsize,
     /// Producer group and client id → connection.
@@ -82,15 +82,15 @@ pub struct MockBroker {
     pub held_notifications: Mutex<HeldRequests>,
     /// Every request.
     pub received: Mutex<Vec<RemotingCommand>>,
-    /// Request code → the answer to all such requests.
+    /// Request code → the response code for all such requests.
     pub refusals: Mutex<BTreeMap<i32, ResponseCode>>,
     /// A heartbeat with this consumer group is refused as a whole.
     pub forbidden_group: Mutex<Option<&'static str>>,
-    /// A field that answers get.
+    /// An extension field added to every response.
     pub response_flag: Mutex<Option<&'static str>>,
-    /// Whether new requests are left unanswered.
+    /// Whether new requests get no response.
     pub frozen: AtomicBool,
-    /// Requests with this code are left unanswered.
+    /// Requests with this code get no response.
     pub ignored_code: Mutex<Option<RequestCode>>,
     /// Whether queries by key, which find the first message of T, are partial.
     pub is_bucket_down: AtomicBool,
@@ -325,7 +325,7 @@ impl MockBroker {
         let deadline =
             tokio::time::Instant::now() + std::time::Duration::from_millis(u64::try_from(millis).unwrap());
         self.held.lock().push((connection.clone(), request.clone()));
-        // The tests' broker may leave tasks to the test's runtime.
+        // A mock may detach tasks: they end with the test's runtime.
         tokio::spawn(async move {
             tokio::time::sleep_until(deadline).await;
             let header: PullMessageRequestHeader = request.header().unwrap();
@@ -340,7 +340,7 @@ impl MockBroker {
         });
     }
 
-    /// Lets held pulls read again. Those that were answered already get a second answer, which clients ignore.
+    /// Retries the held pulls. Those that have timed out get a second response, which clients ignore.
     fn wake_held(&self) {
         let held = std::mem::take(&mut *self.held.lock());
         for (connection, request) in held {

@@ -1,5 +1,5 @@
-//! Transactions, POP and replies in the broker of the tests. It records the client's requests, and delivers nothing twice: the
-//! `rust` tests of `testing/interop` have real brokers.
+//! Transactions, POP and replies in the mock broker. It records the client's requests, and never redelivers: the `rust`
+//! tests of `testing/interop` use real brokers.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub const POPPED_AT: i64 = 1_000;
 pub const CHANGED_AT: i64 = 2_000;
 
 impl MockBroker {
-    /// Checks back about a half message with a producer of `group`.
+    /// Sends a producer of `group` a transaction check for a half message.
     pub fn check_back(&self, group: &str, half: usize) {
         let record = self.store.lock().record(topic::TRANSACTION_HALF, 0, half);
         let view = MessageView::parse(&record).unwrap();

@@ -1,5 +1,4 @@
-//! A cluster for the tests of this crate: name server and brokers in this process, with only the parts that clients
-//! need.
+//! A mock cluster for this crate's tests: a name server and brokers in this process, with only what clients need.
 
 mod broker;
 mod features;
@@ -88,14 +87,14 @@ impl MockCluster {
         broker
     }
 
-    /// Ends a broker; its store stays.
+    /// Stops a broker, but keeps its store.
     pub async fn kill(&mut self, index: usize) {
         if let Some(server) = self.servers[index].take() {
             server.stop().await;
         }
     }
 
-    /// Ends the latest broker, and returns its successor on the same store.
+    /// Stops the latest broker, and returns its successor on the same store.
     pub async fn fail_over(&mut self) -> Arc<MockBroker> {
         let last = self.brokers.len() - 1;
         self.kill(last).await;
@@ -107,7 +106,7 @@ impl MockCluster {
         self.namesrv_listener.local_addr().to_string()
     }
 
-    /// A client that never refreshes its routes without a cause.
+    /// A client without periodic route refreshes.
     pub fn client(&self) -> Client {
         Client::start(ClientConfig { route_poll: NEVER, ..ClientConfig::new(&self.name_server()) }).unwrap()
     }

@@ -1,4 +1,4 @@
-//! The name server of the tests.
+//! A mock name server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub struct MockNameServer {
     pub route_requests: AtomicUsize,
     /// Whether the brokers have `enableSlaveActingMaster`.
     pub has_acting_masters: AtomicBool,
-    /// A field that the response with a route has if the request has it.
+    /// An extension field added to the response if the request has the same field.
     pub extra_field: Mutex<Option<(&'static str, &'static str)>>,
 }
 

@@ -1,4 +1,5 @@
-//! A consumer in a process of its own, which a test can kill or start elsewhere. The process runs the same test again.
+//! Runs a consumer in a child process, which a test can kill or start in another directory. The child reruns the same
+//! test.
 
 use tokio::process::Command;
 
@@ -12,7 +13,7 @@ pub fn child_command(test: &str, name_server: &str) -> Command {
     command
 }
 
-/// A client of the parent's cluster, if this is such a process.
+/// A client of the parent's cluster, if this is a child process.
 pub fn child_client() -> Option<trireme_client::Client> {
     let name_server = std::env::var(NAME_SERVER).ok()?;
     Some(trireme_client::Client::start(trireme_client::ClientConfig::new(&name_server)).unwrap())

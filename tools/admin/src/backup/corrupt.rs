@@ -1,6 +1,6 @@
-//! Copies whose log is damaged. Each may be the only copy of all other messages, so none replaces another.
+//! Retains copies whose log is corrupt. Each may be the only copy of its intact messages, so none overwrites another.
 //!
-//! The newest is `<name>.damaged`. An earlier one moves into a directory that is named by its time, like that of a run.
+//! The newest is `<name>.damaged`. An earlier one moves into a directory named by its start time, like a run's.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ pub(super) fn corrupt_copy_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!("{name}.damaged"))
 }
 
-/// Keeps a copy that is damaged at these positions. Returns the error of its backup.
+/// Retains a copy whose log is corrupt at `corrupt_positions`. Returns the error to report.
 pub(super) fn retain_copy(
     partial: &PartialBackup,
     directory: &Path,

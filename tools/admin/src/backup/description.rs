@@ -10,7 +10,7 @@ pub(super) fn start_time(backup: &Path) -> Option<String> {
     read(backup)?["began"].as_str().map(str::to_owned)
 }
 
-/// The position at which its log ends.
+/// The position at which the backup's log ends.
 pub(super) fn log_end(backup: &Path) -> Option<u64> {
     read(backup)?["commitLogMaxOffset"].as_u64()
 }

@@ -12,7 +12,7 @@ use ring::digest::{self, SHA256};
 /// The list of a backup's files, with their checksums.
 pub(super) const CHECKSUMS_FILE: &str = "SHA256SUMS";
 const BUFFER_BYTES: usize = 1 << 20;
-/// The copy is synced in parts of this size: while a disk takes a gigabyte at once, the broker's syncs wait.
+/// The sync interval: flushing a gigabyte at once would stall the broker's own syncs.
 const SYNC_BYTES: u64 = 16 << 20;
 
 pub(super) struct FileCopy {
@@ -42,7 +42,7 @@ impl FileCopy {
         copy.finish(0, None)
     }
 
-    /// Appends everything that `from` has.
+    /// Appends `reader` to its end.
     pub fn append(&mut self, mut reader: impl Read) -> anyhow::Result<()> {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
@@ -83,7 +83,7 @@ pub(super) fn checksum_line(digest: digest::Context, name: &str) -> String {
     format!("{}  {name}\n", HEXLOWER.encode(digest.finish().as_ref()))
 }
 
-/// Makes the names in a directory and below it durable.
+/// Syncs a directory and all its subdirectories.
 pub(super) fn sync_directories(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

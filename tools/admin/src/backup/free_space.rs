@@ -1,5 +1,5 @@
-//! Whether a backup fits on its disk. On the disk of its store it must stay below the usage at which the broker deletes messages that have
-//! not expired, or refuses sends.
+//! Checks that a backup fits on its disk. If the store shares that disk, usage must stay below the level at which the
+//! broker deletes unexpired messages or refuses sends.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,13 +41,13 @@ pub(super) fn check(source: &BackupSource<'_>, directory: &Path, bytes: u64) -> 
     Err(io::Error::new(ErrorKind::StorageFull, shortage).into())
 }
 
-/// Whether an error is about space.
+/// Whether the cause is a full disk or an exceeded quota.
 pub(super) fn is_out_of_space(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.any(|cause| matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// How many bytes such an error is known to lack. A write that has failed does not tell.
+/// How many more bytes an out-of-space error needs; 0 if unknown, as after a failed write.
 pub(super) fn missing_bytes(error: &anyhow::Error) -> u64 {
     let shortage =
         error.chain().find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
@@ -70,7 +70,8 @@ pub(super) fn reclaimable_bytes(directories: impl Iterator<Item = PathBuf>) -> u
     freed
 }
 
-/// Adds the older backups to such an error: all runs in `directory`, and those of `earlier` that are on its disk.
+/// Extends an out-of-space error with the older backups: all runs in `directory`, and those of `earlier` on the same
+/// disk.
 pub(super) fn list_older_backups(
     error: anyhow::Error,
     directory: &Path,

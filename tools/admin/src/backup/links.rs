@@ -1,7 +1,7 @@
-//! Takes unchanged segments from earlier backups, by hard link (docs/design/membership.md#backup-and-restore).
+//! Hard-links unchanged segments from earlier backups (docs/design/membership.md#backup-and-restore).
 //!
-//! Always true: a link stays only if the store still has the version of the file that was copied, and the linked file has just been
-//! read and matches the checksum of that copy.
+//! Invariant: a link is retained only if the store's file is unchanged since it was copied, and the linked file has
+//! just been verified against its checksum.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ use super::source::BackupSource;
 pub(super) struct LinkedSegments {
     /// The linked segments, by their first offset.
     pub(super) segments: BTreeMap<u64, BackupSegment>,
-    /// What is wrong with each file of an earlier backup that was not linked because it is corrupt.
+    /// A description of each earlier backup's file that was not linked because it is corrupt.
     pub(super) corrupt_files: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ fn unchanged_segments(
     segments
 }
 
-/// Reads a whole file, within the budget for bulk reads of the broker that uses the same disk.
+/// Hashes a file. Reads count against the bulk read budget of `broker`, which uses the same disk.
 async fn digest_file(path: &Path, mut broker: Option<&BackupSource<'_>>) -> io::Result<Context> {
     let mut file = File::open(path)?;
     let mut digest = Context::new(&SHA256);

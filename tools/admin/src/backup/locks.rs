@@ -1,7 +1,7 @@
-//! The locks that keep two commands from backing up one broker name into one directory.
+//! Locks that stop two commands from backing up the same broker name into the same directory.
 //!
-//! They are locks of files, because the clients of NFS and SMB keep the lock of a directory to themselves. The files are never
-//! deleted: a command that had opened one just before would lock a file that no other command finds.
+//! Files are locked because NFS and SMB clients keep directory locks local. The lock files are never deleted: a command
+//! that had just opened one would lock a file that no other command can find.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep};
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tries to lock each of these names. `WouldBlock` means that another command has the name.
+/// Tries to lock each broker name. `WouldBlock` means that another command holds the lock.
 ///
-/// Commands take turns at this. Otherwise two that begin together could each get some of the names, and both would fail.
+/// A directory-wide lock serializes this. Otherwise two concurrent commands could each get some names, and both fail.
 pub(super) async fn lock_names(directory: &Path, names: &[&str]) -> Vec<io::Result<DiskLock>> {
     if !names.is_empty() {
         // The backup of each name reports the error.

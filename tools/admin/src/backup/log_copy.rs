@@ -1,7 +1,7 @@
-//! The copy of a commit log that grows at its end and expires at its start.
+//! Copies a live commit log, which grows at its end and expires at its start.
 //!
-//! Always true: the copied segments are contiguous. No segment of the source is kept from being deleted, because a broker whose disk
-//! stays full deletes messages that have not expired.
+//! Invariant: the copied segments are contiguous. Source segments are never pinned, because a broker whose disk stays
+//! full deletes unexpired messages.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,12 +23,12 @@ pub(super) struct LogCopy {
     backup: PathBuf,
     /// The size of a segment; 0 until the source has one.
     segment_bytes: u64,
-    /// The position of the first copied byte, and that after the last.
+    /// The copied range is `start..end`.
     start: u64,
     end: u64,
     /// The segments before `end`, whether copied or linked.
     complete: BTreeMap<u64, BackupSegment>,
-    /// The segments that earlier backups share, also those after `end`.
+    /// The segments linked from earlier backups, including any after `end`.
     linked: BTreeMap<u64, BackupSegment>,
     /// The segment that holds `end`.
     last: Option<PartialSegment>,
@@ -36,9 +36,9 @@ pub(super) struct LogCopy {
 
 struct PartialSegment {
     copy: FileCopy,
-    /// The time of the segment's last write, by which it expires.
+    /// The time of the segment's last write, which determines its expiry.
     modified: SystemTime,
-    /// The store's file when the copy began.
+    /// The source file's version when the copy started.
     source: Option<FileVersion>,
 }
 
@@ -76,7 +76,8 @@ impl LogCopy {
         })
     }
 
-    /// Takes the segments that were linked into the backup. The copy skips them if they are still unchanged when it reaches them.
+    /// Registers the segments already linked into the backup. The copy skips those that are still unchanged when it
+    /// reaches them.
     pub fn use_links(&mut self, linked: BTreeMap<u64, BackupSegment>) {
         self.linked = linked;
     }
@@ -97,8 +98,8 @@ impl LogCopy {
         position - position % self.segment_bytes
     }
 
-    /// Makes the copy reach from the segment at `start` to `end`, or to the end of a linked segment there. Returns false if retention
-    /// has deleted a segment before it was copied; the copy then begins later.
+    /// Extends the copy to cover `start..end`, or to the end of a linked segment that holds `end`. Returns false if
+    /// retention deleted a segment before it was copied; the copy then starts later.
     pub fn extend(&mut self, start: u64, end: u64) -> anyhow::Result<bool> {
         self.discard_before(start)?;
         while self.end < end {
@@ -114,8 +115,8 @@ impl LogCopy {
         Ok(self.start == start)
     }
 
-    /// Copies what the segment has before `end`; false if it is gone. A broker shortens or overwrites a file
-    /// only after the file has lost its name.
+    /// Copies the segment up to `end`; false if it was deleted. A broker truncates or overwrites a file only after
+    /// unlinking or renaming it, so the path is checked after the read.
     fn copy_segment(&mut self, segment: u64, end: u64) -> anyhow::Result<bool> {
         let path = self.source.join(segment_name(segment));
         let mut file = match File::open(&path) {
@@ -124,7 +125,7 @@ impl LogCopy {
         };
         let metadata = file.metadata()?;
         if self.segment_bytes == 0 {
-            // Only a file that still has its name has its full size.
+            // A file that has left this path may already be truncated.
             if !path.exists() {
                 return Ok(false);
             }
@@ -171,7 +172,7 @@ impl LogCopy {
         Ok(())
     }
 
-    /// Gives the last segment its full size.
+    /// Pads the last segment to its full size.
     pub fn finish(&mut self) -> anyhow::Result<()> {
         ensure!(
             self.linked.range(self.end..).next().is_none(),
@@ -190,7 +191,7 @@ impl LogCopy {
         &self.complete
     }
 
-    /// The bytes of the finished copy that earlier backups share.
+    /// The bytes shared with earlier backups.
     pub fn linked_bytes(&self) -> u64 {
         self.linked.len() as u64 * self.segment_bytes
     }
@@ -200,7 +201,7 @@ impl LogCopy {
         self.complete.keys().copied().filter(|start| !self.linked.contains_key(start)).collect()
     }
 
-    /// Where entries and records begin that are damaged in one segment of the finished copy.
+    /// The positions of corrupt entries and records in one segment of the finished copy.
     pub fn find_corruption(&self, segment: u64) -> anyhow::Result<Vec<u64>> {
         let copy = Segments::open_only_copy(
             Arc::new(RealDisk),

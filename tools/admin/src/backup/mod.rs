@@ -1,10 +1,12 @@
-//! `backup`: copies the stores of brokers that run on this machine (docs/design/membership.md#backup-and-restore). Trireme's own.
+//! `backup`: copies the stores of brokers on this machine (docs/design/membership.md#backup-and-restore). Not in
+//! RocketMQ.
 //!
-//! The command reads the files itself, and asks the broker only how far its log is final. No request names a path.
+//! The command reads the files directly, and only asks the broker up to where its log is immutable. No request carries
+//! a path.
 //!
-//! Always true: a backup has its name only when it is complete, on the disk, and its log matches its checksums. It has every message that was acknowledged before the
-//! command began and has not expired since, and no file in it refers to a later position than the end of its log. A command that
-//! fails deletes no backup of a command that has succeeded.
+//! Invariant: a backup gets its final name only once it is complete, synced, and its log matches its checksums. It
+//! holds every unexpired message that was acknowledged before the command started, and none of its files refers to a
+//! position after its log's end. A failed command deletes no backup of a successful one.
 
 mod corrupt;
 mod description;
@@ -75,11 +77,11 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-/// How often the copy continues after retention has overtaken it, or after a leader change.
+/// Limits the attempts of a copy that retention overtakes or a leader change interrupts.
 const COPY_ATTEMPTS_MAX: u32 = 20;
-/// How often a damaged segment is copied again.
+/// How often a corrupt segment is copied again.
 const REPAIR_ATTEMPTS_MAX: u32 = 3;
-/// An error names so many damaged positions, or directories.
+/// The most corrupt positions or directories that an error lists.
 const LISTED_MAX: usize = 10;
 
 /// Where the backups of one command go.
@@ -101,20 +103,18 @@ impl BackupDestination<'_> {
     }
 }
 
-/// A directory that has all files of a backup.
+/// The result of writing all files of a backup.
 struct BackupContents {
     log_bytes: u64,
-    /// The part of them that earlier backups share.
+    /// The part of `log_bytes` shared with earlier backups.
     linked_bytes: u64,
     /// The content of `backup.json`.
     description: JsonObject,
-    /// The positions at which the log is damaged.
     corrupt_positions: Vec<u64>,
-    /// The corrupt files of earlier backups.
     corrupt_earlier_files: Vec<String>,
 }
 
-/// A complete backup, and what to show of it.
+/// A complete backup, with its text and JSON output.
 struct CompletedBackup<'a> {
     source: &'a BackupSource<'a>,
     lock: &'a io::Result<DiskLock>,
@@ -142,6 +142,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         BackupDestination { directory, series, link_dest: given.value("linkDest").map(Path::new) };
     let mut failures = Vec::new();
     let brokers = selected_brokers(&call).await?;
+    // With `--keep`, every run has its own directory, so there is nothing to resume.
     let is_resumed = destination.series.is_none()
         && prepare_directories(
             directory,
@@ -155,7 +156,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
             ));
             continue;
         }
-        // One failure keeps no other store from being copied.
+        // One broker's failure must not stop the other backups.
         match async { BackupSource::connect(call.session, address?, store, timeout).await }.await {
             Ok(source) => sources.push((name, source)),
             Err(error) => failures.push(failure_message(&name, &error)),
@@ -169,7 +170,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         match back_up_reclaiming_space(source, lock, &locked, &destination).await {
             Ok(backup) => {
                 source.record_backup().await;
-                // The output for a series waits for its deletions.
+                // With `--keep`, the output follows the pruning, which it reports.
                 if destination.series.is_none() {
                     call.out.show(&backup.text, backup.shown.clone()).and_then(|()| call.out.flush())?;
                 }
@@ -183,7 +184,8 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         failures.extend(errors.map(|error| crate::error_line(&error)));
     }
     for (name, CompletedBackup { corrupt_earlier_files, .. }) in &completed {
-        // A scheduled job reports only failures, and the next run no longer sees these files. An older backup may be the intact one.
+        // Fail, because a scheduled job reports only failures and the next run will not read these files. Failing also
+        // skips the pruning: an older backup may be the intact one.
         if let Some(defect) = corrupt_earlier_files.first() {
             failures.push(format!(
                 "{name} is backed up, but the earlier backups that share a corrupt file cannot be restored: check their disk. None \
@@ -228,7 +230,7 @@ fn finish_in_series(
     out.show(&text, shown).and_then(|()| out.flush())
 }
 
-/// What the options name, each with its address on this machine.
+/// The brokers that the options select, each with its address on this machine.
 async fn selected_brokers(
     call: &CommandContext<'_>,
 ) -> anyhow::Result<Vec<(String, anyhow::Result<String>)>> {
@@ -261,10 +263,10 @@ async fn selected_brokers(
     Ok(brokers.chain(lost.into_iter().map(|name| (name, Err(not_local_error())))).collect())
 }
 
-/// Returns whether an earlier command has left some of these names unfinished.
+/// Returns whether an interrupted command left some of these broker names unfinished.
 ///
-/// A new backup of several names first creates the unfinished directory of each, so it can be repeated wherever it ends. It does not
-/// do so beside an older backup, which the next command would then keep.
+/// A backup of several names first creates each `<name>.partial`, so that it can be resumed from any point. It does not
+/// if an older backup exists, which the resumed command would take for completed.
 fn prepare_directories(directory: &Path, names: &[&str]) -> bool {
     let missing = Vec::from_iter(names.iter().filter(|name| !directory.join(name).exists()));
     let is_resumed = missing.iter().any(|name| partial_path(directory, name).exists());
@@ -277,13 +279,13 @@ fn prepare_directories(directory: &Path, names: &[&str]) -> bool {
     is_resumed
 }
 
-/// When a complete backup began.
+/// The start time of a backup, if it is complete.
 fn completed_backup_time(backup: &Path) -> Option<String> {
     description::start_time(backup).filter(|_| backup.join(CHECKSUMS_FILE).exists())
 }
 
-/// Makes the backup. The copies of failed commands pile up, and must not take the space of the newest messages. Those of `all`
-/// brokers of the command give way, because a broker that was down has left none.
+/// Makes the backup, deleting superseded copies of failed runs while the disk is full. The copies of all
+/// `locked_sources` qualify, because a broker that was down has left none of its own.
 async fn back_up_reclaiming_space<'a>(
     source: &'a BackupSource<'a>,
     lock: &'a io::Result<DiskLock>,
@@ -310,7 +312,7 @@ async fn back_up_reclaiming_space<'a>(
     }
 }
 
-/// Deletes one dispensable copy and returns it, unless all of them together would not free the missing bytes.
+/// Deletes one reclaimable copy and returns its path, unless all of them together would free less than `missing_bytes`.
 fn reclaim_space(
     destination: &BackupDestination<'_>,
     locked_sources: &[(&BackupSource<'_>, &io::Result<DiskLock>)],
@@ -361,7 +363,7 @@ async fn back_up<'a>(
     Ok(CompletedBackup { source, lock, text, shown, corrupt_earlier_files })
 }
 
-/// Checks the copied log, and has a replica repair what is damaged. Returns the positions that stay damaged.
+/// Verifies the copied log, and has a replica repair any corruption. Returns the positions that stay corrupt.
 async fn verify_and_repair(source: &BackupSource<'_>, log: &mut LogCopy) -> anyhow::Result<Vec<u64>> {
     let mut unrepaired = Vec::new();
     for segment in log.copied_starts() {
@@ -371,7 +373,7 @@ async fn verify_and_repair(source: &BackupSource<'_>, log: &mut LogCopy) -> anyh
                 break;
             }
             for position in corrupt_positions.iter().take(LISTED_MAX).filter(|_| source.node.is_some()) {
-                // The next check shows whether it has helped.
+                // The check below shows whether the repair worked.
                 drop(source.read_at(*position).await);
             }
             log.recopy_segment(segment)?;
@@ -390,6 +392,7 @@ async fn write_contents(
     in_series: bool,
 ) -> anyhow::Result<BackupContents> {
     let start = log_copy::segment_starts(&source.log_directory)?.first().copied().unwrap_or(0);
+    // This first range only decides what to link and how much space to require. The copy determines its own.
     let end = source.stable_log_end(source.catch_up().await?).await?.unwrap_or(start);
     let mut log = LogCopy::new(&source.log_directory, target)?;
     let LinkedSegments { segments, corrupt_files: corrupt_earlier_files } =
@@ -404,7 +407,7 @@ async fn write_contents(
     let mut files = copy_consistently(source, target, &mut log).await?;
     log.finish()?;
     let corrupt_positions = verify_and_repair(source, &mut log).await?;
-    // Nothing can replace the manifest of a replica's log.
+    // The manifest of a replica's log cannot be rebuilt, so verify it.
     raft_log::LogInfo::read(&disk::RealDisk, &target.join(store_dir::marker::RAFT))
         .context("its Raft files are corrupt: check its disk, and back up another replica")?;
     let (start, end) = log.range();
@@ -418,16 +421,16 @@ async fn write_contents(
         .value("commitLogMaxOffset", &i64::try_from(end)?);
     let json = [&description.clone().into_value().to_json()[..], b"\n"].concat();
     files.push(FileCopy::write(target, description::FILE, json.as_slice())?);
-    // By these files a broker knows that running consumers may have read more than this store has.
+    // This marker tells a restored broker that running consumers may have read past the end of its store.
     let marker = if source.node.is_some() { store_dir::marker::BACKUP } else { store_dir::marker::ORIGIN };
     files.push(FileCopy::write(target, marker, "restored\n".as_bytes())?);
-    // A restored broker goes on reporting the age of its backup.
+    // Lets a restored broker keep reporting its backup's age.
     files.push(FileCopy::write(
         target,
         store_dir::marker::LAST_BACKUP,
         format!("{}\n", started_at.as_millisecond()).as_bytes(),
     )?);
-    // A later backup copies a damaged segment again, because the store may have been repaired.
+    // Omit corrupt segments so that a later backup copies them again: the store may be repaired by then.
     let mut segments = log.complete_segments().clone();
     segments
         .retain(|start, _| !corrupt_positions.iter().any(|position| log.segment_start(*position) == *start));
@@ -449,8 +452,8 @@ async fn write_contents(
     })
 }
 
-/// Copies the small files of one moment, and then the log from that moment's start to a later end. Returns the checksum lines of the
-/// small files.
+/// Copies a snapshot of the small files, and then the log from its start at that snapshot to a later end. Returns the
+/// checksum lines of the small files.
 async fn copy_consistently(
     source: &BackupSource<'_>,
     target: &Path,
@@ -459,14 +462,16 @@ async fn copy_consistently(
     for _ in 0..COPY_ATTEMPTS_MAX {
         let term = source.catch_up().await?;
         let (files, start) = small_files::copy(&source.root, &source.log_directory, target)?;
+        // Read the end after the snapshot, so that no small file refers to a position beyond it.
         let Some(end) = source.stable_log_end(term).await? else { continue };
-        // The replica is complete now, but it may have fetched evicted segments back since that moment.
+        // The replica is complete now, but may have refetched evicted segments since the snapshot.
         if log_copy::segment_starts(&source.log_directory)?.first().is_some_and(|first| *first < start) {
             continue;
         }
         // The log may have grown since the first check.
         free_space::check(source, target, log.bytes_to_copy(start, end))?;
         let mut copied = start.max(log.range().1);
+        // Copy in chunks while the broker grants bulk reads. Without a budget, the `extend` below copies the rest.
         while copied < end && source.reserve_bulk_read().await {
             log.extend(start, end.min(copied + BULK_READ_BYTES as u64))?;
             copied = log.range().1;

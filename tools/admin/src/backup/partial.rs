@@ -1,7 +1,8 @@
-//! The directory of an unfinished backup.
+//! The staging directory of an unfinished backup.
 //!
-//! Each command writes to a directory of its own in `<name>.partial`, and renames what another command has left there before it
-//! deletes that. So even on a share without locks, a backup has the files of one command, and loses none after it has its name.
+//! Each command writes to its own directory in `<name>.partial`, and renames another command's leftovers before
+//! deleting them. So even on a network share without locks, a backup has the files of one command only, and loses none
+//! once published.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -17,11 +18,11 @@ use super::file_copy::CHECKSUMS_FILE;
 pub(super) struct PartialBackup {
     /// Where the files go.
     pub path: PathBuf,
-    /// `<name>.partial`. It tells a repeated command that this name is unfinished.
+    /// `<name>.partial`, which tells a rerun that this broker name is unfinished.
     marker: PathBuf,
-    /// Whether the mark stays, because an earlier command has left it and the name is still unfinished.
+    /// Whether `marker` outlives this value: an earlier command left it, and the name is still unfinished.
     pub keeps_marker: bool,
-    /// The lock of the mark, which also holds where the name cannot be locked.
+    /// A lock on `marker`, which works even if the name's lock file cannot be locked.
     _lock: File,
 }
 
@@ -31,7 +32,7 @@ pub(super) fn partial_path(directory: &Path, name: &str) -> PathBuf {
 
 pub(super) fn create_partial(partial: &Path) -> io::Result<()> {
     partial.parent().map_or(Ok(()), fs::create_dir_all)?;
-    // The tables hold passwords.
+    // The metadata files contain passwords.
     DirBuilder::new().recursive(true).mode(0o700).create(partial)
 }
 
@@ -73,9 +74,9 @@ impl PartialBackup {
         Ok(Self { path, marker: marker.to_owned(), keeps_marker, _lock: lock })
     }
 
-    /// Gives the backup its name, durably, if it has every file that it lists.
+    /// Durably renames the backup to `target`, if every file in its `SHA256SUMS` exists.
     pub fn publish(&self, target: &Path) -> anyhow::Result<()> {
-        // Unlike a query of its attributes, opening a file asks the server of a share.
+        // On a network share, `open` reaches the server, while `stat` may be cached.
         let open = |name: &str| {
             File::open(self.path.join(name)).with_context(|| {
                 format!(
@@ -101,7 +102,7 @@ impl Drop for PartialBackup {
     }
 }
 
-/// Moves a backup. The directory that gets it is created if it is missing.
+/// Moves a backup, creating the parent of `to` if necessary.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> anyhow::Result<()> {
     let rename = || {
         let to = std::path::absolute(to)?;

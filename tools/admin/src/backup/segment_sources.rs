@@ -15,12 +15,12 @@ pub(super) const FORMAT: u32 = 1;
 #[serde(rename_all = "camelCase")]
 pub(super) struct SegmentSources {
     pub format: u32,
-    /// Tells this broker from others with the same name.
+    /// Distinguishes this broker from others with the same name.
     pub owner: String,
-    /// Whether `--keep` has made the backup, and may delete it.
+    /// Whether `--keep` made the backup, and so may delete it.
     #[serde(rename = "isOfSeries")]
     pub in_series: bool,
-    /// By their positions in the log.
+    /// Keyed by start position.
     pub segments: BTreeMap<u64, BackupSegment>,
 }
 
@@ -28,14 +28,14 @@ pub(super) struct SegmentSources {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct BackupSegment {
-    /// Its line of `SHA256SUMS`.
+    /// The segment's line in `SHA256SUMS`.
     pub checksum_line: String,
-    /// The store's file before its first byte was read; `None` if only a part of that file was copied.
+    /// The source file's version before the copy; `None` if only part of the file was copied.
     pub source: Option<FileVersion>,
 }
 
-/// Identifies the content of a file without reading it. The kernel sets the change time at every write, and no program can set it
-/// back. The device is left out, because its number can change when a volume is attached again.
+/// Identifies a file's content without reading it. The kernel sets ctime at every write, and no program can set it
+/// back. The device number is omitted, because it can change when a volume is reattached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct FileVersion {
@@ -47,7 +47,7 @@ pub(super) struct FileVersion {
 }
 
 impl FileVersion {
-    /// `None` on a file system that counts whole seconds, where two versions of a file can have the same time.
+    /// `None` on a file system with whole-second timestamps, where two versions can have the same ctime.
     pub fn from_metadata(file: &Metadata) -> Option<Self> {
         (file.ctime_nsec() != 0).then(|| Self {
             inode: file.ino(),
@@ -59,7 +59,8 @@ impl FileVersion {
 }
 
 impl SegmentSources {
-    /// Reads the file of a backup of this owner. A directory on which a broker has started is a store, and no longer a backup.
+    /// Reads the backup's `sources.json`. `None` if it has another owner, or if a broker has started on the directory,
+    /// which makes it a store.
     pub fn read(backup: &Path, owner: &str) -> Option<Self> {
         let sources: Self = serde_json::from_slice(&fs::read(backup.join(FILE)).ok()?).ok()?;
         let is_store = backup.join(store_dir::marker::LOCK).try_exists().ok()?;

@@ -1,7 +1,8 @@
-//! The backups of `--keep`: each run writes a directory that is named by its time, with a backup for each broker name.
+//! Rotating backups (`--keep`): each run writes a timestamped directory with one backup per broker name.
 //!
-//! Always true: only a backup that `--keep` has made of the same broker is deleted, and it loses its name before its first file. A
-//! damaged copy, or the backup of a run that has failed for another name, displaces no backup of a run that has succeeded.
+//! Invariant: only backups that `--keep` made of the same broker are deleted, and each is renamed before its first file
+//! goes. A corrupt copy, or a backup whose run failed for another broker name, never displaces a backup of a successful
+//! run.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,7 +22,7 @@ use super::source::BackupSource;
 
 /// These names sort by time, and have no colon, which `scp` and `rsync` would take for the end of a host.
 const RUN_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// A backup has this empty file until its run has backed up every name. `SHA256SUMS` does not list it.
+/// An empty file that stays in a backup until its run has backed up every broker name. Not in `SHA256SUMS`.
 pub(super) const RUN_INCOMPLETE_MARKER: &str = "run-incomplete";
 
 pub(super) struct BackupSeries<'a> {
@@ -31,7 +32,7 @@ pub(super) struct BackupSeries<'a> {
     pub run: PathBuf,
 }
 
-/// The directory of a run that began at this time.
+/// The directory of a run that started at `time`.
 pub(super) fn run_path(directory: &Path, time: Timestamp) -> PathBuf {
     directory.join(time.strftime(RUN_FORMAT).to_string())
 }
@@ -60,7 +61,7 @@ impl<'a> BackupSeries<'a> {
         Self { directory, keep, run: run() }
     }
 
-    /// The backups and damaged copies of this broker from earlier runs, the newest last.
+    /// This broker's backups and corrupt copies from earlier runs, the newest last.
     pub fn earlier_backups(&self, source: &BackupSource<'_>) -> io::Result<Vec<PathBuf>> {
         let runs = list_runs(self.directory)?.into_iter().filter(|run| *run < self.run);
         let backups = runs.flat_map(|run| [corrupt_copy_path(&run, &source.name), run.join(&source.name)]);
@@ -71,7 +72,7 @@ impl<'a> BackupSeries<'a> {
         Ok(backups.filter(is_own).collect())
     }
 
-    /// Lets this run's backup of a broker count as one of those to keep.
+    /// Makes this run's backup of a broker count toward `--keep`.
     pub fn mark_run_complete(&self, source: &BackupSource<'_>) -> anyhow::Result<()> {
         let backup = self.run.join(&source.name);
         let path = backup.join(RUN_INCOMPLETE_MARKER);
@@ -79,7 +80,8 @@ impl<'a> BackupSeries<'a> {
         removed.with_context(|| format!("cannot delete {}", path.display()))
     }
 
-    /// Deletes what is older than the backups to keep of a broker that this run has backed up, and returns it.
+    /// Deletes the copies older than the newest `keep` backups of a broker that this run has backed up. Returns their
+    /// paths.
     pub fn prune(
         &self,
         source: &BackupSource<'_>,
@@ -103,7 +105,7 @@ impl<'a> BackupSeries<'a> {
         Ok(surplus)
     }
 
-    /// The copies that failed commands have left, and that newer ones replace. The oldest comes first.
+    /// The superseded copies of failed runs, oldest first.
     pub fn reclaimable_copies(&self, source: &BackupSource<'_>) -> io::Result<Vec<PathBuf>> {
         let earlier_backups = self.earlier_backups(source)?;
         let copies = earlier_backups.iter().map(|copy| {
@@ -114,7 +116,7 @@ impl<'a> BackupSeries<'a> {
         Ok(reclaimable_indexes(&Vec::from_iter(copies)).map(|at| earlier_backups[at].clone()).collect())
     }
 
-    /// Moves the backup into the unfinished directory first, which the next run empties if this one is killed.
+    /// Deletes a backup. It moves into `<name>.partial` first, which the next run empties if this one is killed.
     pub fn delete(&self, backup: &Path, name: &str, lock: &io::Result<DiskLock>) -> anyhow::Result<()> {
         let partial = PartialBackup::acquire(self.directory, name, lock)?;
         fs::rename(backup, partial.path.join(name))?;
@@ -126,20 +128,20 @@ impl<'a> BackupSeries<'a> {
     }
 }
 
-/// Whether this copy is one of the backups to keep.
+/// Whether this copy is intact and from a successful run.
 fn counts_toward_retention(backup: &Path, source: &BackupSource<'_>) -> bool {
     backup.ends_with(&source.name) && backup.join(RUN_INCOMPLETE_MARKER).try_exists().is_ok_and(|has| !has)
 }
 
-/// An earlier backup, or a damaged copy.
+/// An earlier backup, or a corrupt copy.
 struct EarlierBackup {
     is_corrupt: bool,
     is_from_failed_run: bool,
     log_end: Option<u64>,
 }
 
-/// Each copy of a failed run whose log ends no later than that of a newer copy. The copies are oldest first. Only a sound backup
-/// stands in for a sound one.
+/// The copies of failed runs whose log ends no later than a newer copy's. `copies` is oldest first. A corrupt copy
+/// never supersedes an intact one.
 fn reclaimable_indexes(copies: &[EarlierBackup]) -> impl Iterator<Item = usize> {
     (0..copies.len()).filter(|&at| {
         let copy = &copies[at];

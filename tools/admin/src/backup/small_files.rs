@@ -1,8 +1,8 @@
-//! The files of a store beside its commit log, as they were at one moment.
+//! Copies a point-in-time snapshot of a store's files other than the commit log.
 //!
-//! A broker replaces these files whole, appends to them, or overwrites one of two checked slots. So files that were open while no
-//! name changed are what a kill at that moment would have left. A file that is only ever replaced is also that of the moment if it
-//! still has its inode later.
+//! A broker replaces these files whole, appends to them, or overwrites one of two checksummed slots. So files opened
+//! while no directory entry changed are what a crash at that moment would have left. A file that is only ever replaced
+//! can be opened later, if its inode is unchanged.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -15,8 +15,8 @@ use anyhow::{Context, bail};
 use super::file_copy::FileCopy;
 use super::log_copy::segment_starts;
 
-/// What is copied. Consume queues and the index are left out: the first start rebuilds them from the log. So are the
-/// runs of the light queues, but not their ends.
+/// What is copied. Consume queues, the index and the light queues' `.run` files are omitted: the first start rebuilds
+/// them from the log. The light queues' end offsets are included.
 const INCLUDED_PATHS: [&str; 10] = [
     "broker-name",
     "checkpoint",
@@ -31,7 +31,8 @@ const INCLUDED_PATHS: [&str; 10] = [
 ];
 /// A restore checks every entry of the log, and writes these anew.
 const EXCLUDED_PATH: &str = "raft/recovery_checkpoints";
-/// A replica has one of these for each segment, which can be more than a process may hold open. They are only ever replaced.
+/// Files that are opened late, one at a time. A replica has one per segment, which can exceed the open file limit. They
+/// are only ever replaced.
 const DEFERRED_PREFIX: &str = "raft/snapshots/boundary-";
 const ATTEMPTS_MAX: u32 = 1_000;
 const RETRY_DELAY: Duration = Duration::from_millis(3);
@@ -39,7 +40,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(3);
 /// Names with their inodes, and the start of the log.
 type Listing = (Vec<(String, u64)>, u64);
 
-/// Replaces the small files of the backup. Returns their checksum lines, and where the log began at their moment.
+/// Replaces the backup's small files. Returns their checksum lines, and the log's start at the snapshot.
 pub(super) fn copy(root: &Path, log_directory: &Path, backup: &Path) -> anyhow::Result<(Vec<String>, u64)> {
     for _ in 0..ATTEMPTS_MAX {
         let ignore_if_changed = |error: io::Error| match error.kind() {
@@ -53,7 +54,7 @@ pub(super) fn copy(root: &Path, log_directory: &Path, backup: &Path) -> anyhow::
             continue;
         };
         list(backup)?.iter().try_for_each(|(name, _)| fs::remove_file(backup.join(name)))?;
-        // These come first, oldest first, because retention deletes them in that order.
+        // Copy the deferred files first, oldest first, because retention deletes them in that order.
         let mut lines = Vec::new();
         for (name, inode) in &deferred {
             let file = open(root, name, *inode).or_else(|error| ignore_if_changed(error).map(|()| None))?;
@@ -84,15 +85,14 @@ pub(super) fn total_bytes(root: &Path) -> io::Result<u64> {
     Err(ErrorKind::NotFound.into())
 }
 
-/// The files of one moment.
 struct FileSnapshot {
     opened: Vec<(String, io::Take<File>)>,
-    /// The names and inodes of the others.
+    /// The names and inodes of the files not yet opened.
     deferred: Vec<(String, u64)>,
     log_start: u64,
 }
 
-/// `None` if a name changed meanwhile.
+/// Opens all but the deferred files; `None` if a directory entry changed meanwhile.
 fn open_all(root: &Path, log_directory: &Path) -> io::Result<Option<FileSnapshot>> {
     let listing = || {
         io::Result::<Listing>::Ok((list(root)?, segment_starts(log_directory)?.first().copied().unwrap_or(0)))
@@ -110,7 +110,7 @@ fn open_all(root: &Path, log_directory: &Path) -> io::Result<Option<FileSnapshot
     Ok((listing()? == before).then_some(snapshot))
 }
 
-/// A file up to its present end; `None` if it was replaced.
+/// Opens a file, limited to its current length; `None` if it was replaced.
 fn open(root: &Path, name: &str, inode: u64) -> io::Result<Option<io::Take<File>>> {
     let file = File::open(root.join(name))?;
     let metadata = file.metadata()?;

@@ -1,4 +1,4 @@
-//! The running broker whose store is copied: where its files are, and how far its log is final.
+//! The running broker whose store is copied: where its files are, and up to where its log is immutable.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -25,8 +25,8 @@ pub(super) struct BackupSource<'a> {
     /// The broker name.
     pub name: String,
     pub cluster: String,
-    /// The cluster, with the id of the Raft group or the path of a master's store. A group that is founded anew has another id, so its
-    /// backups do not displace those of the lost one.
+    /// The cluster name, plus the Raft group id or a master's store path. A group that is bootstrapped again gets a new
+    /// id, so its backups do not displace the lost group's.
     pub owner: String,
     /// The replica's id; `None` for a classic master.
     pub node: Option<String>,
@@ -104,8 +104,8 @@ impl<'a> BackupSource<'a> {
         Ok(Self { session, address, timeout, name, cluster, owner, node, root, log_directory, disk_limit })
     }
 
-    /// Reports a complete backup for the metric of its age. The other replicas record it too, because the loss of this machine ends
-    /// the backups. A failure is only a warning.
+    /// Records a complete backup for `rocketmq_backup_age_seconds`. The other replicas record it too, because backups
+    /// stop if this machine is lost. A failure is only a warning.
     pub async fn record_backup(&self) {
         let request = || RemotingCommand::request(RequestCode::RecordBackup);
         if self.node.is_some()
@@ -131,7 +131,7 @@ impl<'a> BackupSource<'a> {
         ));
     }
 
-    /// Has the broker read its log at a position: a replica then repairs damage there, and responds afterwards.
+    /// Makes the broker read its log at `position`. A replica repairs any corruption there before it responds.
     pub async fn read_at(&self, position: u64) -> anyhow::Result<()> {
         let header = ViewMessageRequestHeader { topic: None, offset: i64::try_from(position)? };
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
@@ -144,8 +144,8 @@ impl<'a> BackupSource<'a> {
         self.node.is_some() && self.session.call(&self.address, request).await.is_ok()
     }
 
-    /// Waits until a replica has applied everything that its group has acknowledged, and returns the term. Until the term ends, the
-    /// replica's log is a part of its leader's and is not truncated. Fails if the replica lacks the start of that log.
+    /// Waits until a replica has applied everything that its group has acknowledged, and returns the term. During that
+    /// term, its log is a prefix of the leader's and is not truncated. Fails if it is missing the oldest segments.
     pub async fn catch_up(&self) -> anyhow::Result<Option<i64>> {
         if self.node.is_none() {
             return Ok(None);
@@ -171,7 +171,7 @@ impl<'a> BackupSource<'a> {
         }
     }
 
-    /// Refuses a replica that may lack the oldest segments of its group, and names those that have them.
+    /// Refuses a replica that may be missing its group's oldest segments, and names the complete replicas.
     async fn check_complete(&self, replica: &RaftStatusBody) -> anyhow::Result<()> {
         let Some(reason) = incomplete_reason(&replica.state) else { return Ok(()) };
         let mut complete = Vec::new();
@@ -196,7 +196,7 @@ impl<'a> BackupSource<'a> {
         let peer =
             replica.peers.iter().find(|peer| peer.node == replica.leader).context("it has no leader")?;
         let address = if replica.leader == replica.node { &self.address } else { &peer.broker_address };
-        // A leader is ready only under its lease, so no other one has acknowledged anything.
+        // A leader is ready only while it holds its lease, so no newer leader has acknowledged anything.
         self.session.call(address, ready()).await?;
         let leader = self.status(address).await?;
         ensure!(leader.ready, "its leader has changed");
@@ -204,7 +204,8 @@ impl<'a> BackupSource<'a> {
         applied.map(|_| leader.term).context("its leader has changed")
     }
 
-    /// A position that the log had not passed when this was called, and before which it never changes; `None` if the term has ended.
+    /// A position at or after the log's end at the time of the call, before which the log is immutable; `None` if the
+    /// term has ended.
     pub async fn stable_log_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
         let Some(term) = term else {
             let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
@@ -212,7 +213,7 @@ impl<'a> BackupSource<'a> {
             let end = info.table.get("commitLogMaxOffset").and_then(|end| end.parse().ok());
             return end.map(Some).context("it reports no commitLogMaxOffset");
         };
-        // The status is published after the files are written, and may be a moment old. The leader has every entry of the term.
+        // A replica's status lags its files, so catch up with the leader again, which has every entry of the term.
         if self.catch_up().await? != Some(term) {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
-//! Decides which absent broker names a change can do without (docs/adr/0115).
+//! Decides which absent broker names a change may skip (docs/adr/0115).
 //!
-//! A name in an outage is expected back, and would then be missing the change. So every change concerns it. A name that has been
-//! absent for longer, or was replaced, matters only for what it had.
+//! A name in an outage is expected to return and would then miss the change, so every change affects it. A long-absent
+//! or replaced name is affected only by changes to resources that it had.
 
 use diagnostics::LostBroker;
 use protocol::topic::retry_topic;
@@ -15,7 +15,7 @@ use crate::absent_brokers::describe_absent;
 use crate::error::AdminError;
 use crate::session::Session;
 
-/// Removes the absent names that none of the changes concerns from `missed`, and returns them.
+/// Removes from `missed`, and returns, the absent names that no change affects.
 pub(super) async fn take_unaffected(
     session: &Session,
     states: &[BrokerResourceState],
@@ -61,7 +61,7 @@ async fn is_affected(
         let topic = match change {
             ResourceChange::Topic(spec) if spec.fields.brokers.contains_key(name) => return Ok(true),
             ResourceChange::Group(spec) if spec.fields.brokers.contains_key(name) => return Ok(true),
-            // The new broker name needs what the former one had, so a setup script must succeed on it.
+            // The replacement needs the same resources, so a setup script must succeed there.
             ResourceChange::Topic(_) | ResourceChange::Group(_) | ResourceChange::User(_)
                 if lost.is_replaced =>
             {
@@ -72,8 +72,8 @@ async fn is_affected(
             ResourceChange::DeleteTopic { name: topic } | ResourceChange::DeleteOffsets { topic, .. } => {
                 topic.clone()
             }
-            // A name server knows a consumer group only by its retry topic. Groups that pop have none, so a deletion assumes that
-            // a name which may return had the group.
+            // A name server knows a consumer group only by its retry topic. POP groups have none, so a deletion assumes
+            // that a name which may return had the group.
             ResourceChange::Group(spec) => retry_topic(&spec.name),
             ResourceChange::DeleteGroup { name: group, .. } if lost.is_replaced => retry_topic(group),
             _ => return Ok(true),
@@ -85,7 +85,8 @@ async fn is_affected(
     Ok(false)
 }
 
-/// Whether a change creates a user. A rule for an existing user is created too, and may be a `Deny` that every name needs.
+/// Whether a change creates a user. `WriteMode::Create` alone does not tell: it also adds rules to existing users, and
+/// every broker name needs a new `Deny`.
 fn is_new_user(states: &[BrokerResourceState], spec: &ResourceSpec<UserFields>) -> bool {
     let is_unknown = !states.iter().any(|state| state.users.contains_key(&spec.name));
     spec.mode != WriteMode::Update && spec.fields.has_password() && is_unknown

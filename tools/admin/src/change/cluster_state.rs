@@ -1,6 +1,6 @@
-//! What each broker name has before a change.
+//! Reads each broker name's metadata before a change.
 //!
-//! Always true: a table is read once from each broker name, however many resources change.
+//! Invariant: each table is read once per broker name, however many resources change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +20,18 @@ use crate::error::AdminError;
 use crate::session::{Session, read_body};
 use crate::{export, topics};
 
-/// The tables to read.
+/// Selects the metadata tables to read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TableSelection {
     pub topics: bool,
-    /// The one topic that is read if the table is not.
+    /// A single topic to read if `topics` is false.
     pub topic: Option<String>,
     pub groups: bool,
     pub users: bool,
     pub rules: bool,
     pub send_limits: bool,
-    /// Whether a table that the user may not read counts as empty. A white list or a rule may allow only the change.
+    /// Treats a table that the user may not read as empty. A white list or ACL rule may allow the write but not the
+    /// read.
     pub tolerates_denial: bool,
 }
 
@@ -41,32 +42,33 @@ impl TableSelection {
     }
 }
 
-/// What the broker names have, as far as they respond.
+/// The metadata of the broker names that responded, and the names that did not.
 #[derive(Debug)]
 pub(crate) struct ClusterState {
     pub brokers: Vec<BrokerResourceState>,
     pub missed: Vec<MissedBroker>,
 }
 
-/// The tables of one broker name. Those that were not needed are empty.
+/// The metadata of one broker name. Unselected tables are empty.
 #[derive(Debug)]
 pub(crate) struct BrokerResourceState {
     pub master: TargetMaster,
     pub topics: BTreeMap<String, TopicConfig>,
     /// The names of the topics that belong to the system.
     pub system_topics: BTreeSet<String>,
-    /// By topic with an order configuration: the queues that each name server lists for this broker name, if it has one.
+    /// By topic with an order configuration: this broker name's queue count at each name server, or `None` where the
+    /// configuration is missing.
     pub order_queues: BTreeMap<String, Vec<Option<i32>>>,
     pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub users: BTreeMap<String, UserAccount>,
-    /// By address: the master's, and then those of its slaves, which have their own. Empty for a broker of RocketMQ.
+    /// By address: the master's limits, then each slave's. Empty for a RocketMQ broker.
     pub send_limits: Vec<(String, SendLimits)>,
-    /// The refusal of a table that therefore counts as empty.
+    /// The permission error, if a table was treated as empty.
     pub denial: Option<AdminError>,
 }
 
 impl ClusterState {
-    /// Reads all broker names at once. Fails if none can be read.
+    /// Reads all broker names concurrently. Fails if none can be read.
     pub async fn read(
         session: &Session,
         targets: &ChangeTargets,
@@ -94,8 +96,8 @@ impl ClusterState {
         Ok(Self { brokers: states, missed })
     }
 
-    /// The topics of applications. A retry or dead letter topic belongs to its consumer group, and only RocketMQ's tool creates a
-    /// static topic.
+    /// Application topics. Excludes retry and dead letter topics, which belong to their consumer group, and static
+    /// topics, which only RocketMQ's tool creates.
     pub fn topic_names(&self) -> BTreeSet<&str> {
         let is_system = |name: &str| self.brokers.iter().any(|state| state.system_topics.contains(name));
         let all = self
@@ -181,15 +183,16 @@ impl BrokerResourceState {
         Ok(())
     }
 
-    /// The queues that a topic's order configuration lists in place of the write queues. `None` if a name server has the write
-    /// queues, because the others have then missed a change.
+    /// The queue count in a topic's order configuration, if it overrides the write queues. `None` if any name server
+    /// lists the write queues: the others have then just missed a change.
     pub(crate) fn custom_order_queues(&self, config: &TopicConfig) -> Option<i32> {
         let listed = self.order_queues.get(&config.topic_name).filter(|_| config.order)?;
         listed[0].filter(|_| !listed.contains(&Some(config.write_queue_nums)))
     }
 }
 
-/// A list of users or rules. Its response has no body if it is empty, and RocketMQ refuses it while its authentication is off.
+/// Fetches users or ACLs. An empty list has no response body, and RocketMQ rejects the request while authentication is
+/// off.
 async fn fetch_list<T>(session: &Session, address: &str, code: RequestCode) -> Result<Vec<T>, AdminError>
 where
     Vec<T>: Body,
@@ -208,8 +211,8 @@ where
     if response.body.is_empty() { Ok(Vec::new()) } else { read_body(address, &response) }
 }
 
-/// Of a Raft group only the leader is asked: a follower's list may be old, and would replace that of the group. Slaves have their
-/// own, and may become the master.
+/// Reads the send limits of a master and its slaves, which have their own and may become the master. In a Raft group
+/// only the leader is read: a follower's list may be stale, and would overwrite the group's.
 async fn read_send_limits(
     session: &Session,
     master: &TargetMaster,
@@ -223,7 +226,7 @@ async fn read_send_limits(
     }
     for address in &master.replicas {
         match session.fetch_settings(address).await {
-            // A slave that has just stopped must not keep a change from its master.
+            // A slave that has just stopped must not block the change at its master.
             Err(error) if error.is_unavailable() => {}
             settings => all.extend(limits_in(&settings?).map(|limits| (address.clone(), limits))),
         }

@@ -1,9 +1,9 @@
-//! Why a change was not made, or not everywhere.
+//! The errors of a resource change.
 
 use super::targets::MissedBroker;
 use crate::error::AdminError;
 
-/// Why a change failed. Only after `Incomplete` has anything changed. `what` names a resource, as in `topic orders`.
+/// Why a change failed. Only `Incomplete` may leave anything changed. `resource` is a label such as `topic orders`.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// A resource that was to be created exists.
@@ -18,7 +18,7 @@ pub enum ChangeError {
         /// The resource.
         resource: String,
     },
-    /// The brokers keep the resource for themselves.
+    /// The resource is reserved for the system.
     #[error("{resource} belongs to the system, and cannot be changed here")]
     SystemResource {
         /// The resource.
@@ -32,18 +32,18 @@ pub enum ChangeError {
         /// The value, and what is allowed.
         reason: String,
     },
-    /// The change would do harm, and was not confirmed.
+    /// The change has a blocking warning, and was not confirmed.
     #[error("{}. Nothing was changed", warnings.join(". "))]
     Unconfirmed {
-        /// The harm.
+        /// The blocking warnings.
         warnings: Vec<String>,
     },
-    /// Some broker names lack the change.
+    /// The change did not reach every broker name.
     #[error("{}", incomplete_message(applied, missed))]
     Incomplete {
-        /// The broker names that have it.
+        /// The broker names that applied it.
         applied: Vec<String>,
-        /// The others.
+        /// The broker names that missed it.
         missed: Vec<MissedBroker>,
     },
     /// The name server lists no broker.

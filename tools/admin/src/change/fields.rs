@@ -1,6 +1,7 @@
-//! The fields of topics, consumer groups and users, under RocketMQ's names. A field that is `None` does not change. Pure.
+//! The fields of topics, consumer groups and users, under RocketMQ's names. A `None` field stays unchanged. No I/O.
 //!
-//! Always true: `brokers` has the values of single broker names. If it is not empty, the resource is created only at these.
+//! Invariant: if the per-broker overrides in `brokers` are not empty, the resource is created only on those broker
+//! names.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +14,14 @@ use serde_json::Value;
 
 use super::retry_policy::{RetryPolicy, deserialize_policy};
 
-/// Attributes by name, without a sign. `None` removes one.
+/// Attributes by name, without the `+` or `-` prefix. `None` removes one.
 pub(crate) type Attributes = BTreeMap<String, Option<String>>;
 
 /// The fields of a topic.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct TopicFields {
-    /// The write queues. The read queues grow to this number, and do not shrink to it.
+    /// The number of write queues. Raises the read queues to match, but never lowers them.
     pub queues: Option<i32>,
     /// The queues that consumers read.
     pub read_queue_nums: Option<i32>,
@@ -36,11 +37,11 @@ pub struct TopicFields {
     pub writable: Option<bool>,
     /// Whether it is an ordered topic.
     pub order: Option<bool>,
-    /// The queues that the name servers' order configuration lists, in place of the write queues.
+    /// The queue count in the name servers' order configuration, overriding the write queues.
     pub order_queue_nums: Option<i32>,
     /// `SINGLE_TAG` or `MULTI_TAG`.
     pub topic_filter_type: Option<String>,
-    /// RocketMQ's flags for units.
+    /// RocketMQ's unit-mode flags.
     pub topic_sys_flag: Option<i32>,
     /// The bit of `topic_sys_flag` for a unit topic.
     #[serde(skip)]
@@ -48,18 +49,18 @@ pub struct TopicFields {
     /// The bit of `topic_sys_flag` for a topic to which units subscribe.
     #[serde(skip)]
     pub has_unit_sub: Option<bool>,
-    /// Attributes by name, without a sign. `None` removes one.
+    /// Attributes by name, without the `+` or `-` prefix. `None` removes one.
     #[serde(deserialize_with = "attributes")]
     pub attributes: BTreeMap<String, Option<String>>,
-    /// The limit of sends at each broker name.
+    /// The send limit per broker name.
     pub send_limit: Option<SendRates>,
-    /// The values of single broker names.
+    /// Overrides by broker name.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
 }
 
 impl TopicFields {
-    /// The `order_queue_nums` that hold at one broker name.
+    /// The effective `order_queue_nums` at one broker name.
     pub(super) fn order_queues_at(&self, broker: &str) -> Option<i32> {
         self.brokers.get(broker).and_then(|overrides| overrides.order_queue_nums).or(self.order_queue_nums)
     }
@@ -71,7 +72,7 @@ impl TopicFields {
 pub struct GroupFields {
     /// Whether it may consume.
     pub consume_enable: Option<bool>,
-    /// Whether it begins at the smallest offset.
+    /// Whether it starts at the minimum offset.
     pub consume_from_min_enable: Option<bool>,
     /// Whether it may broadcast.
     pub consume_broadcast_enable: Option<bool>,
@@ -81,7 +82,7 @@ pub struct GroupFields {
     pub consume_timeout_minute: Option<i32>,
     /// The queues of its retry topic.
     pub retry_queue_nums: Option<i32>,
-    /// The most retries of a message.
+    /// The maximum retries per message.
     pub retry_max_times: Option<i32>,
     /// How retries are delayed.
     #[serde(deserialize_with = "deserialize_policy")]
@@ -94,12 +95,12 @@ pub struct GroupFields {
     pub notify_consumer_ids_changed_enable: Option<bool>,
     /// RocketMQ's flags.
     pub group_sys_flag: Option<i32>,
-    /// The subscriptions that RocketMQ's tools have stored with it.
+    /// The subscriptions stored by RocketMQ's tools.
     pub subscription_data_set: Option<Value>,
-    /// Attributes by name, without a sign. `None` removes one.
+    /// Attributes by name, without the `+` or `-` prefix. `None` removes one.
     #[serde(deserialize_with = "attributes")]
     pub attributes: BTreeMap<String, Option<String>>,
-    /// The values of single broker names.
+    /// Overrides by broker name.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
 }
@@ -108,32 +109,32 @@ pub struct GroupFields {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct UserFields {
-    /// The password, which no file has. The password that it replaces stays valid as the former one, until that expires.
+    /// The password; never serialized. The replaced password stays valid as the former password until it expires.
     #[serde(skip)]
     pub password: Option<Secret>,
-    /// Whether `password` ends all other passwords instead.
+    /// Whether `password` revokes all other passwords at once.
     #[serde(skip)]
     pub is_only_password: bool,
-    /// The environment variable from which the reader of a file takes `password`.
+    /// The environment variable to read `password` from.
     pub password_env: Option<String>,
-    /// The file from which it does.
+    /// The file to read `password` from.
     pub password_file: Option<String>,
     /// `Super` or `Normal`.
     pub user_type: Option<String>,
     /// `enable` or `disable`.
     pub user_status: Option<String>,
-    /// Rules to add, or to replace those for the same resources. The key without a value is an empty list.
+    /// Rules to add; each replaces the rule for the same resource. A YAML key without a value means an empty list.
     #[serde(deserialize_with = "present")]
     pub rules: Option<Vec<AclRule>>,
-    /// The limit of sends at each broker name.
+    /// The send limit per broker name.
     pub send_limit: Option<SendRates>,
-    /// The values of single broker names.
+    /// Overrides by broker name.
     #[serde(deserialize_with = "by_name")]
     pub brokers: BTreeMap<String, Self>,
 }
 
 impl UserFields {
-    /// Whether they have a password, for all broker names or for one.
+    /// Whether a password is set, globally or in an override.
     pub(super) fn has_password(&self) -> bool {
         self.password.is_some() || self.brokers.values().any(Self::has_password)
     }
@@ -152,7 +153,7 @@ pub struct AclRule {
     /// The addresses or networks of the clients; empty for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub source_ips: Vec<String>,
-    /// `Default` for a rule that decides only where no other does.
+    /// `Default` for a fallback rule, which applies only if no other matches.
     pub policy_type: Option<String>,
 }
 
@@ -160,41 +161,41 @@ pub struct AclRule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SendRates {
-    /// Messages a second.
+    /// Messages per second.
     pub messages: Option<u64>,
-    /// Bytes a second.
+    /// Bytes per second.
     pub bytes: Option<u64>,
 }
 
-/// What the fields of all kinds of resources can do.
+/// Operations common to topic, group and user fields.
 pub(crate) trait ResourceFields: Clone + Default + Serialize {
-    /// The resource as one broker has it.
+    /// The resource as a broker stores it.
     type Config: Clone + PartialEq;
 
-    /// The values of single broker names.
+    /// Overrides by broker name.
     fn brokers(&self) -> &BTreeMap<String, Self>;
 
     /// All fields of a resource.
     fn from_config(config: &Self::Config) -> Self;
 
-    /// A new resource, before these fields are set.
+    /// The initial configuration of a new resource.
     fn default_config(&self, name: &str) -> Self::Config;
 
-    /// Sets the fields that are named. The error says which value is not allowed.
+    /// Applies the fields that are set. The error names the invalid value.
     fn apply_to(&self, config: &mut Self::Config) -> Result<(), String>;
 
-    /// These fields as one broker name takes them, before its own values are set.
+    /// The base fields for one broker name, before its overrides are applied.
     fn for_broker(&self, _broker: &str) -> Self {
         self.clone()
     }
 
-    /// These fields, and then those of one broker name.
+    /// These fields, followed by the broker name's overrides.
     fn layers_for(&self, broker: &str) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.brokers().get(broker))
     }
 }
 
-/// Reads a map in which a name without a value has the default.
+/// Deserializes a map in which a key without a value gets the default.
 fn by_name<'de, D, V>(deserializer: D) -> Result<BTreeMap<String, V>, D::Error>
 where
     D: Deserializer<'de>,
@@ -204,7 +205,8 @@ where
     Ok(entries.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect())
 }
 
-/// Reads attributes. YAML reads `{dedup.window:60}` as one name without a value, whose removal would silently change nothing.
+/// Deserializes attributes. Rejects `{dedup.window:60}`: YAML reads it as a key without a value, which would be a
+/// silent no-op removal.
 fn attributes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
     let attributes: Attributes = by_name(deserializer)?;
     match attributes.iter().find(|(name, value)| name.contains(':') && value.is_none()) {
@@ -219,7 +221,7 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<AclR
     Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
-/// Sets the fields of a configuration that have the same names and types in both structures.
+/// Copies each listed field that is set from `$fields` to `$config`.
 macro_rules! set_named {
     ($fields:expr, $config:expr, $($name:ident),*) => {
         $($config.$name = $fields.$name.unwrap_or($config.$name);)*
@@ -264,7 +266,7 @@ pub(super) fn set_attributes(changes: &Attributes, attributes: &mut BTreeMap<Str
     }
 }
 
-/// The attributes of a request, which has only the changes, each with its sign.
+/// The attribute diff for a request: `+name` to set, `-name` to remove.
 pub(super) fn signed_changes(
     before: Option<&BTreeMap<String, String>>,
     after: &BTreeMap<String, String>,
@@ -312,7 +314,7 @@ impl AclRule {
         PolicyType::from_name(self.policy_type.as_deref())
     }
 
-    /// What tells the rules of one user apart, however the resource is spelt.
+    /// Identifies the rule within a user: its normalized resource and its policy type.
     pub(crate) fn key(&self) -> String {
         let resource = Resource::parse(&self.resource)
             .map_or_else(|| self.resource.clone(), |parsed| parsed.to_string());

@@ -1,4 +1,4 @@
-//! How long a password stays valid after a resource file or the console has replaced it. The brokers enforce the expiry.
+//! The expiry of a password that a resource file or the console has replaced. The brokers enforce it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::doctor::formatting::format_duration;
 /// The time that an application has to move to a new password. The manual and the console state it too.
 const TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// When a former password ends.
+/// When a former password expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PasswordExpiry {
     /// Only when it is dropped.
@@ -26,12 +26,12 @@ pub(super) fn with_ttl(request: RemotingCommand) -> RemotingCommand {
     request.with_ext(FORMER_PASSWORD_TTL, &TTL.as_millis().to_string())
 }
 
-/// How a plan shows that the present password becomes the former one.
+/// The plan line that shows the current password becoming the former one.
 pub(super) fn plan_line() -> String {
     format!("formerPassword: (the present password), expires in {}", format_duration(TTL.as_millis() as i64))
 }
 
-/// The time of an expiry, as in `2027-01-16T19:30:00Z`.
+/// Formats an expiry, as in `2027-01-16T19:30:00Z`.
 pub(crate) fn expiry_text(expiry_ms: i64) -> String {
     jiff::Timestamp::from_second(expiry_ms / 1_000)
         .map_or_else(|_| expiry_ms.to_string(), |time| time.to_string())

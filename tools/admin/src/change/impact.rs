@@ -1,6 +1,6 @@
-//! Asks the brokers whether a change would harm a client or a message (docs/adr/0115-the-broker-judges-harm.md).
+//! Queries the brokers for a change's impact on clients and messages (docs/adr/0115-the-broker-judges-harm.md).
 //!
-//! Always true: if a broker does not tell, the change needs a confirmation too.
+//! Invariant: an unknown impact also requires a confirmation.
 
 use std::ops::Range;
 
@@ -18,12 +18,11 @@ use crate::error::AdminError;
 use crate::session::Session;
 use crate::{signatures, topics};
 
-/// A topic is in use for so long after a send.
+/// How long after a send a topic counts as in use.
 const IN_USE_WINDOW_MS: i64 = 60_000;
-/// So many risks are examined at a time.
 const RISK_CHECK_CONCURRENCY: usize = 6;
 
-/// A part of a plan that does harm if its resource is in use.
+/// A part of a plan that has an impact only if its resource is in use.
 #[derive(Debug)]
 pub(super) enum ChangeRisk {
     /// Consumers can no longer read these queues.
@@ -32,7 +31,8 @@ pub(super) enum ChangeRisk {
         master: TargetMaster,
         queues: Range<i32>,
     },
-    /// The sum of an ordered topic's writable queues changes at these masters. A pause closes or reopens all of them.
+    /// An ordered topic's total of writable queues changes, which remaps keys. `is_pause` means that all of them close
+    /// or reopen.
     MovedKeys {
         topic: String,
         addresses: Vec<String>,
@@ -53,7 +53,7 @@ pub(super) enum ChangeRisk {
         topic: String,
         master: TargetMaster,
     },
-    /// A user or some of its passwords end at these masters.
+    /// A user or some of its passwords are revoked at these masters.
     RevokedCredentials {
         user: String,
         revoked: signatures::Revocation,
@@ -63,9 +63,9 @@ pub(super) enum ChangeRisk {
     },
 }
 
-/// A warning for each risk that would do harm.
+/// Returns a warning for each risk that has an impact.
 pub(super) async fn assess_risks(session: &Session, risks: &[ChangeRisk]) -> Vec<PlanWarning> {
-    // Each broker scans its waiting messages once for all risks.
+    // A shared id lets each broker scan its pending messages once for all risks.
     let scan_id = Runtime::system().random();
     let checks = Vec::from_iter(risks.iter().map(|risk| risk.assess(session, scan_id)));
     let warnings: Vec<Option<PlanWarning>> =
@@ -73,8 +73,8 @@ pub(super) async fn assess_risks(session: &Session, risks: &[ChangeRisk]) -> Vec
     warnings.into_iter().flatten().collect()
 }
 
-/// What a change of a topic or consumer group would cost at one broker. Calls with the same `scan_id` share one count of the
-/// waiting messages.
+/// Fetches the usage of a topic or consumer group from one broker. Calls with the same `scan_id` share one scan of the
+/// pending messages.
 pub(crate) async fn fetch_usage(
     session: &Session,
     address: &str,
@@ -158,7 +158,7 @@ impl ChangeRisk {
             ),
             Self::RevokedCredentials { user, revoked, addresses, down } => {
                 let text = signatures::in_use_reason(session, addresses, down, user, *revoked).await?;
-                // The age of a signature and the port of its client change all the time.
+                // Strip digits to keep the subject stable: signature ages and client ports vary.
                 let subject = text.replace(|ch: char| ch.is_ascii_digit(), "");
                 return Some(PlanWarning { subject, ..PlanWarning::blocking(text) });
             }
@@ -181,11 +181,11 @@ impl ChangeRisk {
     }
 }
 
-/// What one change costs at one broker name.
+/// The impact of one change at one broker name.
 #[derive(Debug, Default)]
 struct Impact {
     texts: Vec<String>,
-    /// The sum of the messages that the texts count.
+    /// The total of the message counts in `texts`.
     messages: u64,
     has_consumers: bool,
 }
@@ -225,7 +225,7 @@ impl Impact {
         Self { has_consumers: !usage.consumers.is_empty(), ..impact }
     }
 
-    /// `usage` is that of the whole topic.
+    /// `usage` covers the whole topic.
     fn for_deleted_offsets(usage: &ResourceUsage, group: &str) -> Self {
         let mut impact = Self { has_consumers: usage.consumers.contains_key(group), ..Self::default() };
         impact.add_count(usage.unread.get(group).copied().unwrap_or(0), "unread message");
@@ -250,7 +250,7 @@ impl Impact {
         self.texts.extend((messages > 0).then(|| format!("it has {}", pluralize(messages, noun))));
     }
 
-    /// Adds a topic's unread messages to the sum, and returns them in words.
+    /// Adds a topic's unread messages to the total, and describes them.
     fn add_unread(&mut self, ResourceUsage { unread, unclaimed, .. }: &ResourceUsage) -> Option<String> {
         self.messages += unread.values().sum::<u64>() + unclaimed;
         let lagging = unread.iter().filter(|(_, lag)| **lag > 0);
@@ -262,7 +262,7 @@ impl Impact {
     }
 }
 
-/// A topic that has never had a message has no keys.
+/// The impact of remapping an ordered topic's keys: none if it has never had a message.
 async fn moved_keys_impact(
     session: &Session,
     topic: &str,

@@ -1,9 +1,11 @@
-//! The one way to change a topic, consumer group, user or rule, for `mqadmin` and the console.
+//! The single path by which `mqadmin` and the console change topics, consumer groups, users and ACL rules.
 //!
-//! A [`ResourceChange`] names the fields that it changes. [`ChangePlan::make`] reads what the [`ChangeTargets`] have, and finds the differences and
-//! whom they would harm. [`ChangePlan::apply`] sends the requests, and its [`ApplyOutcome`] names each broker name that it has missed.
+//! A [`ResourceChange`] lists the fields to change. [`ChangePlan::build`] reads the state of the [`ChangeTargets`], and
+//! computes the differences and their impact. [`ChangePlan::apply`] sends the requests, and its [`ApplyOutcome`] lists
+//! the broker names that were missed.
 //!
-//! Always true: a field that is not named keeps its value, a plan with an error changes nothing, and a repeat completes the rest.
+//! Invariants: an omitted field keeps its value, an invalid plan changes nothing, and repeating a partial change
+//! completes it.
 
 mod absent_brokers;
 pub(crate) mod cluster_state;
@@ -49,14 +51,14 @@ pub enum ResourceChange {
         /// The new rates.
         rates: SendRates,
     },
-    /// Gives a user a new password, and keeps the present one valid until it is dropped.
+    /// Adds a password, and keeps the current one valid until it is dropped.
     AddPassword {
         /// The user.
         user: String,
         /// The new password.
         password: Secret,
     },
-    /// Ends a user's former password.
+    /// Revokes a user's former password.
     DropFormerPassword {
         /// The user.
         user: String,
@@ -73,7 +75,7 @@ pub enum ResourceChange {
         /// Whether a new group of this name resumes at the offsets of this one.
         keeps_offsets: bool,
     },
-    /// Deletes the offsets and the open deliveries of a consumer group in one topic.
+    /// Deletes a consumer group's offsets and unacked deliveries in one topic.
     DeleteOffsets {
         /// The consumer group.
         group: String,
@@ -91,17 +93,17 @@ pub enum ResourceChange {
         user: String,
         /// The resource of the rule; `None` for all rules.
         resource: Option<String>,
-        /// The type of the rule; `None` for the one that decides.
+        /// The policy type; `None` for the rule in effect.
         policy_type: Option<PolicyType>,
     },
 }
 
-/// What a topic, consumer group or user is to be.
+/// The desired state of a topic, consumer group or user.
 #[derive(Debug, Clone)]
 pub struct ResourceSpec<F> {
-    /// Its name.
+    /// The resource's name.
     pub name: String,
-    /// Whether it may or must exist.
+    /// Whether the resource may or must exist.
     pub mode: WriteMode,
     /// The fields that change.
     pub fields: F,
@@ -117,7 +119,7 @@ impl<F> ResourceSpec<F> {
         Self { name: name.into(), mode, fields, defaults: None, order_conf: OrderConfMode::Follow }
     }
 
-    /// The same with other defaults for a new resource.
+    /// Sets the defaults for a new resource.
     pub(crate) fn with_defaults(self, defaults: F) -> Self {
         Self { defaults: Some(Box::new(defaults)), ..self }
     }
@@ -126,11 +128,11 @@ impl<F> ResourceSpec<F> {
 /// Whether a resource may or must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteMode {
-    /// It must not exist, except at the broker names that an earlier attempt has reached.
+    /// The resource must not exist, except where an earlier attempt created it.
     Create,
-    /// It must exist, and is changed only where it does.
+    /// The resource must exist, and is changed only where it does.
     Update,
-    /// It is created where it is missing, and changed elsewhere.
+    /// The resource is created where missing, and updated elsewhere.
     Put,
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// The end of every error about a retry policy.
 const RETRY_POLICY_EXAMPLES: &str = r#"write delays in milliseconds, as {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [20000, 60000]}} or {"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 5000, "max": 60000, "multiplier": 2}}"#;
 
-/// How the retries of a consumer group are delayed. It changes as a whole.
+/// How a consumer group's retries are delayed. Always replaced as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RetryPolicy {
@@ -31,13 +31,13 @@ impl RetryPolicy {
         }
     }
 
-    /// The policy in RocketMQ's JSON.
+    /// Parses RocketMQ's JSON format.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let value = json::parse(text.as_bytes()).map_err(invalid_policy)?;
         serde_json::from_slice(&value.to_json()).map_err(invalid_policy)
     }
 
-    /// The type, unless a broker would ignore some of the delays. It stores any JSON.
+    /// Returns the policy type, or an error if a broker would ignore some delays. Brokers store any JSON unchecked.
     pub(super) fn checked_kind(&self) -> Result<GroupRetryPolicyType, String> {
         let Self { kind, customized_retry_policy: customized, exponential_retry_policy: exponential } = self;
         let is_number = |value: &Value| value.as_i64().is_some_and(|number| number >= 0);
@@ -61,7 +61,6 @@ impl RetryPolicy {
     }
 }
 
-/// Reads the policy in a file.
 pub(super) fn deserialize_policy<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<RetryPolicy>, D::Error> {

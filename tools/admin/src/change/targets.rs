@@ -1,6 +1,7 @@
-//! The broker names that a change is for.
+//! The broker names that a change targets.
 //!
-//! Always true: a broker name that is down or has no master is among them, so that a change that concerns it cannot succeed in silence.
+//! Invariant: they include names that are down or have no master, so that a change which misses one cannot silently
+//! succeed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,7 @@ use crate::absent_brokers;
 use crate::error::AdminError;
 use crate::session::{MASTER_ID, Session};
 
-/// Stands for the name servers among the broker names that have missed a change.
+/// The placeholder for the name servers in a list of missed broker names.
 pub(super) const NAME_SERVER: &str = "the name server";
 
 /// The broker names of a change.
@@ -17,7 +18,7 @@ pub(super) const NAME_SERVER: &str = "the name server";
 pub struct ChangeTargets {
     /// The cluster; `None` for all clusters, and for a single broker.
     pub(super) cluster: Option<String>,
-    /// Whether it is one process, which is known only by its address.
+    /// Whether the target is one process, known only by its address.
     pub(super) is_single_broker: bool,
     pub(super) masters: Vec<TargetMaster>,
     /// The broker names without a leader or master.
@@ -33,7 +34,7 @@ pub(crate) struct TargetMaster {
     pub replicas: Vec<String>,
 }
 
-/// A broker name that lacks a change, or a part of it.
+/// A broker name that missed all or part of a change.
 #[derive(Debug)]
 pub struct MissedBroker {
     /// The broker name, or `the name server`.
@@ -60,7 +61,7 @@ impl ChangeTargets {
         Ok(Self::from_addresses(cluster, by_broker))
     }
 
-    /// The same for a caller that has asked the name servers: the addresses of all processes, by broker name and id.
+    /// Like [`Self::for_cluster`], from addresses already fetched, by broker name and id.
     pub fn from_addresses(cluster: Option<&str>, by_broker: BTreeMap<String, BTreeMap<i64, String>>) -> Self {
         let (mut masters, mut down) = (Vec::new(), Vec::new());
         for (broker, mut addresses) in by_broker {
@@ -76,14 +77,13 @@ impl ChangeTargets {
         Self { cluster: cluster.map(str::to_owned), is_single_broker: false, masters, down }
     }
 
-    /// The process at this address. No name server is asked.
+    /// Targets the process at this address, without a name server request.
     pub(crate) fn single(address: &str) -> Self {
         let master =
             TargetMaster { broker: address.to_owned(), address: address.to_owned(), replicas: Vec::new() };
         Self { cluster: None, is_single_broker: true, masters: vec![master], down: Vec::new() }
     }
 
-    /// Whether this broker name is among them.
     pub(super) fn contains(&self, broker: &str) -> bool {
         self.masters.iter().map(|master| &master.broker).chain(&self.down).any(|name| name == broker)
     }

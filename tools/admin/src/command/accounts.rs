@@ -177,7 +177,7 @@ async fn versions(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each file with its version. Brokers before 4.9.3 have one file, and their answer does not name it.
+/// The version of each ACL file. Brokers before 4.9.3 have one file, which their response does not name.
 fn acl_file_versions(
     response: &GetBrokerAclConfigResponseHeader,
 ) -> anyhow::Result<BTreeMap<String, DataVersion>> {

@@ -76,7 +76,7 @@ pub(crate) const COPY: Command = Command {
     run: |ctx| Box::pin(copy(ctx)),
 };
 
-/// A creation adds to the user's rules, as an update does.
+/// Adds rules to a user; `createAcl` and `updateAcl` both do that.
 async fn put_rules(mut ctx: CommandContext<'_>, mode: WriteMode, verb: &str) -> anyhow::Result<()> {
     let words = |key| ctx.args.value(key).map(split).unwrap_or_default();
     let rule = |resource| AclRule {

@@ -1,4 +1,4 @@
-//! `brokerConsumeStats`: how far every group is behind at one broker.
+//! `brokerConsumeStats`: the lag of every consumer group at one broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,8 @@ fn rows(list: &ConsumeStatsList) -> Vec<(&String, &MessageQueue, &OffsetWrapper)
     rows.collect()
 }
 
-/// The last consumed message has then expired, or is in an object store that is down.
+/// Whether a queue lags but has no last-consumed timestamp. That message has then expired, or is in an unavailable
+/// object store.
 fn lags_without_time(queue: &MessageQueue, offsets: &OffsetWrapper) -> bool {
     queue.queue_id >= 0 && offsets.lag() > 0 && offsets.consumer_offset > 0 && offsets.last_timestamp <= 0
 }
@@ -83,7 +84,7 @@ fn table(
             _ if diff < level => continue,
             time @ 1.. => time_seconds(time, zone),
             _ if min_offsets.get(queue).is_some_and(|min| *min < offsets.consumer_offset) => "N/A".to_owned(),
-            // As in RocketMQ, a queue that keeps no consumed message has no line.
+            // As in RocketMQ, omit a queue that retains no consumed message.
             _ => continue,
         };
         text += &format!(

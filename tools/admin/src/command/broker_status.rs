@@ -1,4 +1,4 @@
-//! `brokerStatus`: the figures of one broker, or of all of a cluster.
+//! `brokerStatus`: the runtime statistics of one broker, or of a cluster's brokers.
 
 use std::collections::BTreeMap;
 

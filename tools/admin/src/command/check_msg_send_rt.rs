@@ -63,7 +63,7 @@ async fn measure(ctx: &mut CommandContext<'_>, producer: &ToolProducer) -> anyho
     Ok(())
 }
 
-/// Of all messages but the first.
+/// The average over all messages but the first.
 #[expect(clippy::cast_precision_loss, reason = "an average is shown with two decimals")]
 pub(super) fn average(total_ms: i64, count: usize) -> f64 {
     if count < 2 { 0.0 } else { total_ms as f64 / (count - 1) as f64 }

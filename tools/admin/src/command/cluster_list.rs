@@ -37,7 +37,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let rows =
             call_all(replicas(&info, ctx.args.value("c")), |(cluster, broker, id, address)| async move {
                 let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
-                // A broker that does not answer, or denies the request, stays in the list with empty metrics: scripts wait for its row.
+                // Keep an unresponsive or denying broker in the list with empty metrics: scripts wait for its row.
                 let metrics =
                     session.fetch_body::<KVTable>(&address, request).await.unwrap_or_default().table;
                 (cluster, broker, id, address, metrics)
@@ -112,7 +112,7 @@ fn load_line(
 ) -> String {
     let text = |key: &str| stats.get(key).map_or("", String::as_str);
     let number = |key: &str| text(key).parse::<f64>().unwrap_or_default();
-    // Three spans separated by blanks: the first is the last ten seconds.
+    // Three space-separated rates; the first covers the last ten seconds.
     let rate = |key: &str| text(key).split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
     let or_n = |key: &str| stats.get(key).map_or("N", String::as_str);
     let incoming = format!(

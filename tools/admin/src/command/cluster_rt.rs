@@ -1,4 +1,4 @@
-//! `clusterRT`: sends messages to every broker of the clusters again and again, and shows how long they took.
+//! `clusterRT`: repeatedly measures the send latency of every broker.
 
 use std::time::Duration;
 
@@ -33,10 +33,9 @@ const DEFAULT_COUNT: usize = 50;
 const DEFAULT_BODY_BYTES: usize = 128;
 const INTERVAL_SECONDS: u64 = 10;
 const GROUP: &str = "TOOLS_PRODUCER";
-/// Lines for a log carry China's time, wherever they are written. Source: the same.
+/// Log lines always use China Standard Time. Source: RocketMQ `CLusterSendMsgRTCommand`.
 const LOG_UTC_OFFSET_HOURS: i8 = 8;
 
-/// What was measured of one broker.
 struct BrokerLatency<'a> {
     cluster: &'a str,
     broker: &'a str,
@@ -87,7 +86,7 @@ async fn measure(ctx: &mut CommandContext<'_>, producer: &ToolProducer) -> anyho
     }
 }
 
-/// Every broker has a topic that is named like it.
+/// Sends to the topic that is named after the broker.
 async fn measure_broker<'a>(
     session: &Session,
     producer: &ToolProducer,

@@ -1,4 +1,4 @@
-//! `completion`: a script that lets a shell complete commands and their options. Trireme's own.
+//! `completion`: prints a shell completion script. Trireme only.
 
 use std::fmt::Write;
 
@@ -32,7 +32,7 @@ fn options(command: &Command) -> impl Iterator<Item = &Opt> {
     command.options.iter().chain([&NAME_SERVERS, &HELP, &JSON])
 }
 
-/// Long names that a shell can complete: a few of RocketMQ's have blanks.
+/// The long name, unless it contains spaces, as a few of RocketMQ's do.
 fn long(option: &Opt) -> Option<&'static str> {
     (!option.long.contains(' ')).then_some(option.long)
 }

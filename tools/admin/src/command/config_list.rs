@@ -1,6 +1,6 @@
-//! Reads a JSON file of RocketMQ's topics or consumer groups: a list, or what `exportMetadata` wrote.
+//! Reads a JSON file of RocketMQ's topics or consumer groups: a list, or the output of `exportMetadata`.
 //!
-//! Always true: an entry changes only the keys that it has, and an unknown key is an error with its line.
+//! Invariant: an entry changes only the keys that it has. An unknown key is an error with a line number.
 
 use config::json_file;
 use daemon::suggestion;
@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 
 use crate::change::fields::{ResourceFields, non_null_fields};
 
-/// Each entry as RocketMQ reads it, and the fields that it names. `table` is the member of an export that has the entries, and
-/// `Export` the type of such a file.
+/// Returns each entry's full configuration and the fields that it sets. In an export, of type `Export`, the entries are
+/// in the member `table`.
 pub(super) fn read<F, Export: Json>(file: &[u8], table: &str) -> Result<Vec<(F::Config, F)>, String>
 where
     F: ResourceFields<Config: Json + Default> + DeserializeOwned,
@@ -19,7 +19,7 @@ where
     if let Some(error) = json_file::null_numbers::<F::Config>(file).into_iter().next() {
         return Err(error);
     }
-    // Only these errors know the line of a wrong value.
+    // Parse into the typed form first: only its errors have line numbers.
     match json_file::is_list(file) {
         true => drop(json_file::read::<Vec<F::Config>>(file)?),
         false => drop(json_file::read::<Export>(file)?),

@@ -9,7 +9,7 @@ use crate::groups;
 use crate::messages::LocatedMessage;
 use crate::session::Session;
 
-/// Sends the request through the broker to which the client is connected, and shows the client's answer.
+/// Sends the request through the client's broker, and formats the client's response.
 pub(super) async fn consume(
     session: &Session,
     group: &str,

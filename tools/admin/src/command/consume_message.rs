@@ -1,4 +1,4 @@
-//! `consumeMessage`: prints the messages of a topic, without moving any group.
+//! `consumeMessage`: prints a topic's messages without committing offsets.
 
 use anyhow::bail;
 use protocol::body::MessageQueue;
@@ -33,7 +33,7 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// Messages of each queue. Source: RocketMQ `ConsumeMessageCommand`.
+/// The default limit per queue. Source: RocketMQ `ConsumeMessageCommand`.
 const MESSAGES_MAX: i64 = 128;
 
 /// What to print of each queue.

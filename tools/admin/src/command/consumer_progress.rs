@@ -1,4 +1,4 @@
-//! `consumerProgress`: how far groups are behind.
+//! `consumerProgress`: the lag of consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ async fn one_group(ctx: CommandContext<'_>, group: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The address of the client that has each queue; queues of clients that do not answer are missing.
+/// The IP address of the client assigned to each queue. Unresponsive clients are omitted.
 async fn client_ips_by_queue(
     ctx: &CommandContext<'_>,
     brokers: &BTreeMap<String, String>,

@@ -38,7 +38,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     );
     let end = args.number::<i64>("through")?.map_or(i64::MAX, |last| last.saturating_add(1));
     let group = args.required("g");
-    // A broker that fails does not keep the dead letters of the others from their group.
+    // A failing broker must not block the dead letters of the others.
     let mut failures = Vec::new();
     let mut queues = Vec::new();
     let masters = if args.has("b") { ctx.masters().await? } else { session.masters(None).await? };
@@ -89,7 +89,7 @@ async fn close_all(
     ctx: &mut CommandContext<'_>,
     queues: Vec<DeadLetterQueue>,
 ) -> anyhow::Result<Vec<String>> {
-    // A signal that ended the process would leave the lock behind, and an operator could not run the command again at once.
+    // Catch signals to release the lock, which would otherwise block an immediate rerun.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut failures = Vec::new();
     for mut letters in queues {

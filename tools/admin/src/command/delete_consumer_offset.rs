@@ -1,4 +1,4 @@
-//! `deleteConsumerOffset`: has a consumer group forget a topic that it no longer reads. Trireme's own.
+//! `deleteConsumerOffset`: deletes a consumer group's offsets in a topic that it no longer reads. Trireme only.
 
 use anyhow::ensure;
 use protocol::body::TopicList;
@@ -28,7 +28,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let outcome = ctx.apply(ctx.plan(&[change]).await?).await?;
     ctx.print_impacts(&outcome)?;
     let mut still_present_at = Vec::new();
-    // RocketMQ's brokers acknowledge the request too, and keep the offsets.
+    // Verify the deletion: RocketMQ's brokers acknowledge the request but keep the offsets.
     for address in outcome.applied.iter().map(|applied| applied.address.as_str()) {
         let request = RemotingCommand::request(RequestCode::QueryTopicsByConsumer).with_ext("group", group);
         let consumed: TopicList = ctx.session.fetch_body(address, request).await?;

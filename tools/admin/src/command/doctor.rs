@@ -1,4 +1,4 @@
-//! `doctor`: what is wrong with a cluster, a topic, a group or a message, and what to do about it. Trireme's own.
+//! `doctor`: diagnoses a cluster, topic, group or message, and suggests fixes. Trireme only.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,10 +28,10 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// The most findings of one rule and severity that are printed as text. Old errors must not hide a new warning.
+/// Limits the text output per rule and severity, so that old errors do not hide a new warning.
 const FINDINGS_PER_RULE_MAX: usize = 20;
 
-/// Ends the program with this exit code and no message: the findings have said everything.
+/// Exits with this code and no error message, since the findings are already printed.
 #[derive(Debug, thiserror::Error)]
 #[error("exit code {0}")]
 pub(crate) struct ExitWithCode(pub u8);

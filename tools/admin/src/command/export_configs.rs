@@ -1,4 +1,4 @@
-//! `exportConfigs`: writes the size of a cluster and what distinguishes its brokers into a file.
+//! `exportConfigs`: writes a cluster's size and its brokers' main settings to a file.
 
 use std::collections::BTreeMap;
 

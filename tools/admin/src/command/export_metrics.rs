@@ -1,4 +1,4 @@
-//! `exportMetrics`: writes what a cluster's brokers do, for a report on its size, into a file.
+//! `exportMetrics`: writes a sizing report on a cluster's brokers to a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,17 +26,17 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// Version of RocketMQ that the report names: the one whose protocol we speak.
+/// The RocketMQ version in the report: the one whose protocol we implement.
 const VERSION: i32 = 479;
 
-/// Messages a second and a day, of one broker or of all.
+/// Messages per second and per day, for one broker or in total.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct BrokerLoad {
     tps: [f64; 4],
     day: [i64; 4],
 }
 
-/// What the four numbers count: messages that came, that went, of transactions, and delayed ones.
+/// The JSON keys of the four counts: incoming, outgoing, transactional and delayed messages.
 const TPS: [&str; 4] = ["normalInTps", "normalOutTps", "transInTps", "scheduleInTps"];
 const TOTAL_TPS: [&str; 4] =
     ["totalNormalInTps", "totalNormalOutTps", "totalTransInTps", "totalScheduleInTps"];
@@ -96,7 +96,7 @@ async fn broker_report(session: &Session, address: &str) -> anyhow::Result<(Brok
     Ok((load, json))
 }
 
-/// The messages that producers sent to a topic; zeros when the broker does not count them.
+/// A topic's send statistics; zeros if the broker has none.
 async fn put_stats(session: &Session, address: &str, topic: &str) -> BrokerStatsData {
     let header =
         ViewBrokerStatsDataRequestHeader { stats_name: "TOPIC_PUT_NUMS".into(), stats_key: topic.into() };
@@ -109,7 +109,7 @@ fn compute_load(
     transactions: &BrokerStatsData,
     delayed: &BrokerStatsData,
 ) -> BrokerLoad {
-    // Three spans separated by blanks: the first is the last ten seconds.
+    // Three space-separated rates; the first covers the last ten seconds.
     let rate =
         |key: &str| stats.get(key).and_then(|text| text.split(' ').next()?.parse().ok()).unwrap_or(0.0);
     let total = |key: &str| stats.get(key).and_then(|text| text.parse::<i64>().ok()).unwrap_or_default();

@@ -20,7 +20,7 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// What stands for the master of slaves that have none. Source: RocketMQ `CommandUtil.NO_MASTER_PLACEHOLDER`.
+/// Shown as the master of slaves that have none. Source: RocketMQ `CommandUtil.NO_MASTER_PLACEHOLDER`.
 const NO_MASTER: &str = "NO_MASTER";
 
 async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {

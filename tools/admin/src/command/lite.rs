@@ -1,6 +1,7 @@
-//! The six commands about lite topics. Source of their options and columns: RocketMQ 5.5.0.
+//! The lite topic commands. Source of their options and columns: RocketMQ 5.5.0.
 //!
-//! Always true: a broker that fails hides no other. It gets RocketMQ's line, and the command fails after it has printed the rest.
+//! Invariant: a failing broker hides no other. It gets RocketMQ's error line, and the command fails after printing the
+//! rest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -91,12 +92,12 @@ const LITE_TOPICS_MAX: i32 = 1_000;
 /// Source: RocketMQ 5.5.0 `GetLiteGroupInfoSubCommand`.
 const DEFAULT_TOP_K: i32 = 20;
 
-/// The first error of a broker.
+/// The first error from any broker.
 #[derive(Default)]
 struct FirstError(Option<anyhow::Error>);
 
 impl FirstError {
-    /// The response of a broker, if it has given one.
+    /// Unwraps a response, or records its error and prints the error line.
     fn check<T>(
         &mut self,
         ctx: &mut CommandContext<'_>,
@@ -273,7 +274,7 @@ async fn group_info(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
         ctx.out.show(&line.unwrap_or_default(), JsonObject::from_body(&info).text("brokerName", &broker))?;
         all.push(info);
     }
-    // A total of no broker would read as "no lag".
+    // Without any response, a total of 0 would read as "no lag".
     if !all.is_empty() {
         ctx.out.heading(&totals(&all, now_millis()))?;
         if lite_topic.is_none() {

@@ -1,4 +1,4 @@
-//! What a lookup says about a message that is stored, but not yet in its topic.
+//! Explains lookups of pending (delayed or half) messages, which are stored but not yet in their topic.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::message_history;
 use crate::messages::UNIQUE_KEY_RESULTS_MAX;
 use crate::session::Session;
 
-/// A sentence for each delayed or half message that a query would find later, unless its id is known.
+/// Describes each pending message that matches the query, except those in `known_ids`.
 pub(super) async fn describe_pending(
     session: &Session,
     header: &QueryMessageRequestHeader,
@@ -33,7 +33,7 @@ pub(super) async fn describe_pending(
     Ok(descriptions)
 }
 
-/// The error of a lookup by id that has found nothing in the topic: that the message waits, or else `unknown`.
+/// The error for an id that is not in the topic: that the message is pending, or else `not_found`.
 pub(super) async fn explain_not_found(
     session: &Session,
     topic: &str,

@@ -49,7 +49,7 @@ pub(super) struct QueuePrintRange {
     pub to: i64,
     /// Whether messages are printed.
     pub show_messages: bool,
-    /// Whether their bodies are.
+    /// Whether bodies are printed.
     pub show_body: bool,
     /// Messages by tag, when they are to be counted.
     pub counts: Option<RefCell<BTreeMap<String, i64>>>,
@@ -76,7 +76,6 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a range of a queue to its end.
 pub(super) async fn print_range(
     ctx: &mut CommandContext<'_>,
     address: &str,

@@ -1,4 +1,4 @@
-//! `queryCq`: units of a consume queue, and what a group would take of them.
+//! `queryCq`: the units of a consume queue, and whether a group's filter matches them.
 
 use anyhow::Context;
 use protocol::body::{ConsumeQueueData, QueryConsumeQueueResponseBody};

@@ -1,4 +1,4 @@
-//! `queryMsgById`: one message by the id that says where it lies, or by its unique key.
+//! `queryMsgById`: finds a message by its offset message id or unique key.
 
 use protocol::message::MessageExt;
 use protocol::properties::{self, Properties};
@@ -67,8 +67,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends a copy: a new message with the same body, tag, keys and properties of its own. That of a half message goes to the topic
-/// that its commit would have delivered it to.
+/// Sends a copy with the same body, tag, keys and user properties. The copy of a half message goes to its real topic.
 async fn resend(
     session: &Session,
     id: &str,
@@ -96,7 +95,7 @@ async fn resend(
     Ok(())
 }
 
-/// Prints a message with the file of its body and what each group did with it.
+/// Prints a message, the path of its saved body, and each group's consumption status.
 pub(super) async fn show(
     session: &Session,
     found: &LocatedMessage,
@@ -120,7 +119,7 @@ pub(super) async fn show(
     Ok(())
 }
 
-/// The tracks below a message.
+/// Formats each group's consumption status.
 pub(super) fn tracks_text(tracks: &[track::MessageTrack]) -> String {
     let lines: String = tracks.iter().map(track::MessageTrack::line).collect();
     if lines.is_empty() { "\n\nWARN: No Consumer\n".to_owned() } else { format!("\n\n{lines}") }

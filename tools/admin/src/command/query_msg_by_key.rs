@@ -37,7 +37,7 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// Messages shown at most. Source: RocketMQ `QueryMsgByKeySubCommand`.
+/// The default limit. Source: RocketMQ `QueryMsgByKeySubCommand`.
 const MESSAGES_MAX: i32 = 64;
 
 async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
@@ -76,7 +76,7 @@ fn line(id: impl std::fmt::Display, queue: i32, offset: u64) -> String {
     format!("{:<50} {queue:>4} {offset:>40}", id.to_string())
 }
 
-/// The messages with a key of every broker that has the topic, or of a cluster if one is named; none found is an empty list.
+/// Queries by key at every broker of the topic, or of `cluster` if given. No match is not an error.
 pub(super) async fn query(
     session: &Session,
     header: &QueryMessageRequestHeader,

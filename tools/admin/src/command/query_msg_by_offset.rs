@@ -1,4 +1,4 @@
-//! `queryMsgByOffset`: the message at one place of a queue.
+//! `queryMsgByOffset`: the message at a queue offset.
 
 use anyhow::bail;
 use protocol::body::MessageQueue;

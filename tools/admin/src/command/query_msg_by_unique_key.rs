@@ -1,4 +1,4 @@
-//! `queryMsgByUniqueKey`: the messages that have the id which their producer gave them.
+//! `queryMsgByUniqueKey`: finds messages by their producer-assigned id.
 
 use anyhow::anyhow;
 

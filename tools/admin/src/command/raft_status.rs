@@ -1,4 +1,4 @@
-//! `raftStatus`: how every replica of a Raft group sees it. Trireme's own.
+//! `raftStatus`: each replica's view of its Raft group. Trireme only.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -43,7 +43,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
         match ctx.session.fetch_body::<RaftStatusBody>(&address, request).await {
             Ok(status) => {
-                // A standby that a name server still lists has responded under its host name.
+                // Skip a duplicate: a standby may be reached by its registered address and by its host name.
                 if !responding.insert((status.group.clone(), status.node.clone())) && status.is_standby() {
                     continue;
                 }
@@ -66,7 +66,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
             {
                 ctx.out.heading(&format!("#Broker\t{address} is not in a Raft group\n{gap}"))?;
             }
-            // When one replica does not answer, the operator needs the others' view most.
+            // Continue: when one replica is unresponsive, the others' views matter most.
             Err(error) => {
                 let reported = waiting_replicas(ctx.session).await;
                 let diagnosis = reported.iter().find(|view| view.own.address == address).and_then(diagnose);
@@ -102,7 +102,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     failed.map_or(Ok(()), |error| Err(error).context("not every replica responded"))
 }
 
-/// The addresses that the options name, with those of the replicas that wait and are in no route.
+/// The selected addresses, plus those of replicas that are waiting to start and in no route.
 async fn replicas(ctx: &CommandContext<'_>) -> anyhow::Result<Vec<String>> {
     let listed = ctx.brokers().await;
     if ctx.args.has("b") {

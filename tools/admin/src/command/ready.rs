@@ -1,4 +1,4 @@
-//! `ready`: whether a server serves, for the probes of containers. Trireme's own.
+//! `ready`: a readiness probe for containers. Trireme only.
 
 use anyhow::{Context, bail};
 use net::ClientTls;
@@ -38,7 +38,8 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name servers and RocketMQ's brokers do not know the request, or refuse it without a user. Such an answer shows that they serve.
+/// Whether a response code means ready. Name servers and RocketMQ's brokers reject the request as unknown or
+/// unauthenticated, which still shows that they are serving.
 fn is_ready(code: i32) -> bool {
     let serving = [ResponseCode::Success, ResponseCode::RequestCodeNotSupported, ResponseCode::NoPermission];
     serving.iter().any(|serving| serving.number() == code)

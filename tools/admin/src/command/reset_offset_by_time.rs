@@ -1,4 +1,4 @@
-//! `resetOffsetByTime`: takes a group to a point in time, online or not.
+//! `resetOffsetByTime`: resets an online or offline group's offsets to a point in time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +19,8 @@ use crate::{groups, warn};
 
 /// As seconds these numbers are the years 2001 to 2286, and as milliseconds the first months of 1970.
 const PROBABLY_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
-/// As an offset: the one at the time of `-s`. Source: RocketMQ `AdminBrokerProcessor.resetOffsetInner`.
+/// The `-o` value that selects the offset at the time of `-s`. Source: RocketMQ
+/// `AdminBrokerProcessor.resetOffsetInner`.
 const BY_TIME: i64 = -1;
 
 pub(crate) const COMMAND: Command = Command {
@@ -63,7 +64,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         "a reset of one queue needs both -b and -q; without them every queue would move to the time of -s"
     );
     let is_force = args.boolean("f").unwrap_or(true);
-    // Like the end, the present skips the waiting retries too.
+    // Like `end`, `now` also skips pending retries.
     let reset_time = if input == "now" && offset.is_none() { AT_END } else { timestamp };
     let reset = OffsetReset { group, topic, timestamp: reset_time, is_force, cluster: args.value("c") };
     let target = match offset {
@@ -82,7 +83,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         return dry_run(ctx, &reset, queue, offset).await;
     }
     let may_skip = reset_time == AT_END || offset.is_some() || args.boolean("f") == Some(true);
-    // The start is before all messages.
+    // A reset to the start (timestamp 0) skips nothing.
     if !may_skip && timestamp > 0 {
         refuse_skips(&ctx, &reset, queue, &target).await?;
     }
@@ -118,7 +119,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The broker that `-b` names, or all of the reset.
+/// The broker that `-b` names, or all brokers that the reset affects.
 async fn addresses(ctx: &CommandContext<'_>, reset: &OffsetReset<'_>) -> anyhow::Result<Vec<String>> {
     Ok(match ctx.args.value("b") {
         Some(address) => vec![address.to_owned()],
@@ -126,7 +127,7 @@ async fn addresses(ctx: &CommandContext<'_>, reset: &OffsetReset<'_>) -> anyhow:
     })
 }
 
-/// Fails if a time, which is easily mistyped, would skip unread messages. A new group may begin at any time.
+/// Fails if the reset would skip unread messages, since a time is easily mistyped. A new group may start anywhere.
 async fn refuse_skips(
     ctx: &CommandContext<'_>,
     reset: &OffsetReset<'_>,
@@ -150,7 +151,7 @@ async fn refuse_skips(
     Ok(())
 }
 
-/// Shows the position and the new offset of each queue, and what the group would consume again or skip.
+/// Shows each queue's current and new offset, and how many messages would be redelivered or skipped.
 async fn dry_run(
     ctx: CommandContext<'_>,
     reset: &OffsetReset<'_>,

@@ -1,5 +1,5 @@
-//! `resumeCheckHalfMessage`: lists the transactions that have had all their checks, and resumes the checks, commits or dismisses them.
-//! RocketMQ has the request for the checks in its admin library, and no command.
+//! `resumeCheckHalfMessage`: lists, rechecks, commits or rolls back parked transactions, which have exhausted their
+//! checks. RocketMQ offers the recheck only in its admin library.
 
 use anyhow::{Context, bail, ensure};
 use diagnostics::{ParkedTransaction, ParkedTransactions};
@@ -36,7 +36,6 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// What the operator wants for a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransactionAction {
     Resume,
@@ -72,7 +71,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A broker that fails does not keep the transactions of the others undecided.
+/// Acts on the parked transactions of all selected masters, continuing after a failure.
 async fn run_all(ctx: &mut CommandContext<'_>, action: TransactionAction) -> anyhow::Result<()> {
     let session = ctx.session;
     let masters = if ctx.args.has("b") { ctx.masters().await? } else { session.masters(None).await? };
@@ -115,7 +114,7 @@ async fn run_at(
     Ok(count)
 }
 
-/// Prints a line for each transaction that has succeeded, and returns the first failure.
+/// Acts on each transaction, prints the successes, and returns the first failure.
 async fn apply_action_to_all(
     ctx: &mut CommandContext<'_>,
     address: &str,
@@ -183,7 +182,7 @@ async fn apply_action(
     Ok(())
 }
 
-/// A half message, or its copy in TRANS_CHECK_MAX_TIME_TOPIC.
+/// Converts a half message, or its copy in `TRANS_CHECK_MAX_TIME_TOPIC`.
 fn to_parked_transaction(offset_id: &str, message: &MessageExt) -> ParkedTransaction {
     let property = |name| message.properties.get(name).unwrap_or_default().to_owned();
     ParkedTransaction {

@@ -60,7 +60,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(traced?)
 }
 
-/// What RocketMQ's producers write into the trace topic about a message.
+/// The trace message that a RocketMQ producer would write for this send.
 fn trace_message(ctx: &CommandContext<'_>, sent: &SendResult, cost_ms: i64) -> Message {
     let (args, id) = (ctx.args, sent.message_id());
     let keys = args.value("k").unwrap_or_default();

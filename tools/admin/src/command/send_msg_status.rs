@@ -1,4 +1,4 @@
-//! `sendMsgStatus`: sends messages to one broker, through the topic that is named like it, and shows what it answered.
+//! `sendMsgStatus`: sends messages to the topic named after a broker, and shows the responses.
 
 use trireme_client::Message;
 

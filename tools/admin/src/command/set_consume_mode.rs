@@ -51,7 +51,8 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A consumer that pulls begins at the committed offset, which rests at the oldest open message of a group that pops.
+/// Warns that switching to pull redelivers acknowledged messages: a POP group's committed offset stays at its oldest
+/// unacked message.
 async fn warn_of_redeliveries(
     ctx: &mut CommandContext<'_>,
     masters: &[String],

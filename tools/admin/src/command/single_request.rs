@@ -1,4 +1,4 @@
-//! Commands that send one request, to one server or to several, and print one line when every server has answered with success.
+//! Commands that send one request to one or more servers, and print one line if all succeed.
 
 use protocol::header::{
     CloneGroupOffsetRequestHeader, DeleteKVConfigRequestHeader, GetKVConfigRequestHeader,
@@ -12,11 +12,11 @@ use crate::options::Opt;
 
 /// The servers to which a command sends its request.
 enum Destination {
-    /// The broker that `-b` names. A replica of a Raft group passes requests for the group on to the leader.
+    /// The broker that `-b` names. A replica forwards group requests to its Raft leader.
     Broker,
     /// The broker that `-b` names, the masters of the cluster that `-c` names, or every master.
     Masters,
-    /// The same, and their slaves or followers.
+    /// Like `Masters`, plus their slaves or followers.
     Replicas,
     /// The masters of the brokers that have the topic `-t`.
     BrokersOfTopic,
@@ -45,7 +45,7 @@ fn send(
             }
             Destination::NameServers => session.name_servers()?.to_vec(),
         };
-        // A server that fails keeps no other one from getting the request.
+        // Continue after a failure, so that every server gets the request.
         let mut outcome = Ok(());
         for address in &addresses {
             outcome = outcome.and(session.call(address, request.clone()).await.map(drop));
@@ -73,7 +73,7 @@ fn send_with_remark(
     })
 }
 
-/// Trireme's own.
+/// Trireme only.
 pub(crate) const ADD_REPLICA: Command = Command {
     name: "addReplica",
     about: "Add a replica to a Raft group; it votes when it has caught up.",
@@ -100,7 +100,7 @@ pub(crate) const ADD_REPLICA: Command = Command {
     },
 };
 
-/// Trireme's own.
+/// Trireme only.
 pub(crate) const UPDATE_REPLICA: Command = Command {
     name: "updateReplica",
     about: "Make a replica of a Raft group a standby, or a voter.",
@@ -129,7 +129,7 @@ fn update_replica(node: &str, address: Option<&str>, standby: bool) -> RemotingC
     RemotingCommand::request_with(RequestCode::RaftUpdateReplica, &header)
 }
 
-/// Trireme's own.
+/// Trireme only.
 pub(crate) const REMOVE_REPLICA: Command = Command {
     name: "removeReplica",
     about: "Remove a replica from a Raft group.",
@@ -146,7 +146,7 @@ pub(crate) const REMOVE_REPLICA: Command = Command {
     },
 };
 
-/// Trireme's own.
+/// Trireme only.
 pub(crate) const TRANSFER_LEADER: Command = Command {
     name: "transferLeader",
     about: "Transfer the leadership of a Raft group.",
@@ -164,7 +164,7 @@ pub(crate) const TRANSFER_LEADER: Command = Command {
     },
 };
 
-/// Trireme's own. The request goes to the replica whose disk lost acknowledged messages, not to the leader.
+/// Trireme only. The request goes to the replica whose disk lost acknowledged messages, not to the leader.
 pub(crate) const TRUST_REPLICA: Command = Command {
     name: "trustReplica",
     about: "Let a replica that may lack entries vote, when the others are gone for good. Entries that only they had are lost.",
@@ -176,7 +176,7 @@ pub(crate) const TRUST_REPLICA: Command = Command {
     },
 };
 
-/// Trireme's own.
+/// Trireme only.
 pub(crate) const FINALIZE_UPGRADE: Command = Command {
     name: "finalizeUpgrade",
     about: "Raise the version of Raft groups after every replica is upgraded. This enables new features, and ends the chance of a rollback.",

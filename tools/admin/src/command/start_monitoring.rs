@@ -1,6 +1,6 @@
-//! `startMonitoring`: prints every minute how far each consumer group is behind, and which members are stuck.
+//! `startMonitoring`: prints each consumer group's lag and stuck members every minute.
 //!
-//! RocketMQ's tool writes the same lines into its client log, where few look; here they go to standard output.
+//! The lines go to standard output. RocketMQ's tool writes them to its client log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,11 +26,11 @@ pub(crate) const COMMAND: Command = Command {
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const SEPARATOR: &str = "=========================================";
 
-/// What a group has not consumed of a topic.
+/// A group's lag in one topic.
 #[derive(Debug, Default, PartialEq)]
 struct UndoneMessages {
     total: i64,
-    /// In the queue that has most.
+    /// The largest lag of any queue.
     single_queue: i64,
     /// Time between the last message that was consumed and the newest one.
     delay_ms: i64,

@@ -91,7 +91,7 @@ async fn rows(session: &Session, topic: &str, only_active: bool) -> anyhow::Resu
     Ok(rows)
 }
 
-/// A statistic over all brokers; a broker that has none of it counts nothing.
+/// Sums a statistic over all brokers, ignoring those without it.
 async fn traffic(session: &Session, brokers: &BTreeMap<String, String>, name: &str, key: &str) -> Traffic {
     let header = ViewBrokerStatsDataRequestHeader { stats_name: name.into(), stats_key: key.into() };
     let request = || RemotingCommand::request_with(RequestCode::ViewBrokerStatsData, &header);
@@ -105,7 +105,7 @@ async fn traffic(session: &Session, brokers: &BTreeMap<String, String>, name: &s
     all
 }
 
-/// The longest span that has been measured yet.
+/// The last day's total, or else the hour's or minute's.
 pub(super) fn day_total(stats: &BrokerStatsData) -> i64 {
     let spans = [&stats.stats_day, &stats.stats_hour, &stats.stats_minute];
     spans.into_iter().map(|span| span.sum).find(|sum| *sum != 0).unwrap_or_default()

@@ -1,6 +1,6 @@
-//! `shortenTieredRetention`, `undeleteTiered` and `takeOverTiered`. Trireme's own.
+//! `shortenTieredRetention`, `undeleteTiered` and `takeOverTiered`. Trireme only.
 //!
-//! Always true: each shows what it would do, and changes nothing without `--yes`.
+//! Invariant: without `--yes`, each only previews its change.
 
 use anyhow::{Context, bail};
 use diagnostics::TieredChange;
@@ -66,7 +66,7 @@ async fn run(ctx: CommandContext<'_>, action: &str) -> anyhow::Result<()> {
                 let json = json.value("steps", &change.steps).value("notes", &change.notes);
                 ctx.out.show(&text(&address, &change, applies), json)?;
             }
-            // The other brokers have prefixes of their own.
+            // Continue: each broker has its own prefix in the object store.
             Err(error) => {
                 if let Some(earlier) = failed.replace(error) {
                     writeln!(ctx.out, "{earlier:#}")?;

@@ -1,4 +1,4 @@
-//! `tieredStatus`: what each broker name keeps in its object store and on its disks. Trireme's own.
+//! `tieredStatus`: what each broker name has in its object store and on its disks. Trireme only.
 
 use anyhow::Context;
 use diagnostics::{Diagnostics, TieredFacts};
@@ -64,7 +64,7 @@ pub(crate) async fn fetch_status(session: &Session, address: &str) -> anyhow::Re
     Ok(serde_json::from_slice::<Diagnostics>(&response.body)?.tiered)
 }
 
-/// The lines that hold for the whole broker name.
+/// The lines common to all processes of a broker name.
 fn summary(tiered: &TieredFacts) -> String {
     let location = if tiered.location.is_empty() { "none" } else { &tiered.location };
     let mut text = format!("#ObjectStore\t{location}\n#Uploaded\t{}", pluralize(tiered.objects, "object"));

@@ -1,4 +1,4 @@
-//! `topicRoute`: where a topic lives.
+//! `topicRoute`: the brokers and queues of a topic.
 
 use protocol::body::{QueueData, TopicRouteData};
 

@@ -35,7 +35,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(body.clone());
         let response = ctx.session.call(&address, request).await?;
         writeln!(ctx.out, "update broker config success, {address}")?;
-        // The remark names the keys that are in force and those that wait for the next start. RocketMQ's broker sends none.
+        // The remark lists the applied keys and those that need a restart. RocketMQ sends none.
         if let Some(remark) = response.remark {
             writeln!(ctx.out, "{remark}")?;
         }

@@ -29,7 +29,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name servers accept a key that they do not know, as in RocketMQ.
+/// Warns of an unknown key, which name servers accept, as in RocketMQ.
 async fn warn_if_unknown(ctx: &CommandContext<'_>, key: &str) {
     let request = RemotingCommand::request(RequestCode::GetNamesrvConfig);
     let Ok(response) = ctx.session.call_name_server(request).await else { return };

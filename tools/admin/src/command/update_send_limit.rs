@@ -1,4 +1,4 @@
-//! `updateSendLimit`: changes one limit in the setting `sendLimits`. Trireme's own.
+//! `updateSendLimit`: changes one limit in the setting `sendLimits`. Trireme only.
 
 use anyhow::{bail, ensure};
 use config::{LimitScope, SEND_LIMITS, SendLimit, SendLimits};
@@ -49,7 +49,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     ensure_complete(outcome)
 }
 
-/// A replica stands for its leader: a follower's list may be old, and would replace that of the group.
+/// Redirects `-b` from a replica to its leader: a follower's limits may be stale, and would overwrite the group's.
 async fn targets(ctx: &CommandContext<'_>) -> anyhow::Result<ChangeTargets> {
     let session = ctx.session;
     if let Some(address) = ctx.args.value("b")

@@ -38,7 +38,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
-    // Broadcasting and beginning at the smallest offset are off unless asked for. Source: RocketMQ `UpdateSubGroupSubCommand`.
+    // Broadcasting and starting at the minimum offset are off by default. Source: RocketMQ `UpdateSubGroupSubCommand`.
     let defaults = GroupFields {
         consume_broadcast_enable: Some(false),
         consume_from_min_enable: Some(false),

@@ -32,7 +32,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let fields = GroupFields { attributes: parse_signed_attributes(config.attributes), ..fields };
         ResourceChange::Group(ResourceSpec::new(config.group_name, WriteMode::Put, fields))
     }));
-    // RocketMQ's tool has two sentences for this too.
+    // RocketMQ's wording also differs between `-b` and `-c`.
     let what = if ctx.args.has("b") { "group config" } else { "subscription group config" };
     let success = |address: &str| {
         format!("submit batch of {what} to {address} success, please check the result later.")

@@ -76,7 +76,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     ensure_complete(outcome)
 }
 
-/// RocketMQ too accepts the attribute without tiered storage.
+/// Warns that `reserve.time` has no effect without tiered storage. Like RocketMQ, the broker accepts it anyway.
 async fn warn_of_reserve_time(session: &Session, address: &str) {
     if let Ok(None) = tiered_status::fetch_status(session, address).await {
         warn(&format!(

@@ -24,7 +24,6 @@ const KIND: Opt = Opt::value("t", "userType", "Super or Normal");
 const SHOW_PASSWORDS: Opt =
     Opt::flag("", "showPasswords", "print the passwords, which only a super user gets");
 const FORCE: Opt = Opt::flag("", "force", "although it ends a password that may be in use");
-/// Stands for a password that is not shown.
 const HIDDEN: &str = "******";
 
 pub(crate) const CREATE: Command = Command {
@@ -132,7 +131,7 @@ fn fields(args: &ParsedArgs) -> anyhow::Result<UserFields> {
     Ok(UserFields { password, user_type: text("t"), user_status: text("s"), ..UserFields::default() })
 }
 
-/// Other users of a machine can see a command line, but not standard input.
+/// Reads the password from standard input for `-`, since other users can see a command line.
 fn read_password(input: String) -> anyhow::Result<String> {
     if input != "-" {
         return Ok(input);
@@ -167,7 +166,7 @@ async fn show(ctx: CommandContext<'_>) -> anyhow::Result<()> {
                 user.former_password = None;
             }
             let signatures = by_user.remove(&user.username).unwrap_or_default();
-            // The former password of the brokers' user is in their files, and not in the table.
+            // The brokers' own user has its former password in their files, not in the user table.
             let has_former = report.with_former_password.contains(&user.username)
                 || signatures::last_signature(&signatures, &[PasswordKind::Former]).is_some();
             let last =

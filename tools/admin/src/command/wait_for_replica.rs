@@ -1,4 +1,4 @@
-//! `waitForReplica`: ends when a replica has caught up, so that the next machine may be restarted. Trireme's own.
+//! `waitForReplica`: blocks until a replica has caught up, for rolling restarts. Trireme only.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,15 +16,14 @@ use crate::error::AdminError;
 use crate::options::Opt;
 use crate::topic_brokers::is_transient;
 
-/// Time between two requests to the replica and its leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time between two reports of what the command waits for.
+/// The interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// A replica is ready once it has the log. For so long after that it may still be applying it, and have former passwords.
+/// How long a ready replica may still be applying its log, and so have stale passwords.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the command waits by default for a replica that neither starts nor copies.
+/// The default timeout without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// The same for one that does. The Helm chart allows a start as long.
+/// The default timeout in total. Matches the Helm chart's limit for a start.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 /// Sets `MQBROKER_OPTIONS` for the broker's systemd unit.
 const OPTIONS_FILE: &str = "/etc/default/mqbroker";
@@ -102,11 +101,11 @@ async fn wait_for_others(
     Ok(())
 }
 
-/// Why the replica's group could lose its majority with it. Only a voter that says that it is ready counts.
+/// Why stopping the replica could cost its group the quorum. Only voters that report ready count.
 async fn stop_blocker(ctx: &CommandContext<'_>, address: &str) -> Result<Option<String>, AdminError> {
     let replica = match status(ctx, address).await {
         Ok(replica) => replica,
-        // A replica that does not run is part of no majority.
+        // Stopping a replica that is already down changes nothing.
         Err(AdminError::Remoting(RemotingError::Connect { source, .. }))
             if source.kind() == ErrorKind::ConnectionRefused =>
         {
@@ -136,7 +135,7 @@ async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Durat
             last_lagging_at = Some(Instant::now());
         }
         let may_miss_user = last_lagging_at.is_some_and(|at: Instant| at.elapsed() < APPLY_TIMEOUT);
-        // A replica that starts does not answer yet, and one whose leader died has none for a moment.
+        // Expect transient errors: the replica may be starting, or briefly have no leader.
         let replica = status(ctx, address).await;
         deadline.record_progress(&replica, Instant::now());
         let reason = match async { fetch_last_indexes(ctx, &replica?).await }.await {
@@ -171,10 +170,10 @@ async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Durat
     Ok(())
 }
 
-/// When the command gives up.
+/// A deadline that progress extends.
 struct ProgressDeadline {
     at: Instant,
-    /// No progress postpones it beyond this.
+    /// The upper bound for `at`.
     limit: Instant,
     /// The last log index that the replica has reported.
     last_index: Option<i64>,
@@ -189,7 +188,7 @@ impl ProgressDeadline {
         }
     }
 
-    /// Postpones the default while the replica is opening its store, or its log grows.
+    /// Extends a default deadline while the replica is opening its store, or its log grows.
     fn record_progress(&mut self, status: &Result<RaftStatusBody, AdminError>, now: Instant) {
         let has_progress = match status {
             Ok(status) => self.last_index.replace(status.last) != Some(status.last),
@@ -201,20 +200,20 @@ impl ProgressDeadline {
     }
 }
 
-/// Whether the replica does not say that it is ready. The request needs no user.
+/// Whether the replica is not ready yet. Needs no credentials.
 async fn is_lagging(ctx: &CommandContext<'_>, address: &str) -> bool {
     let response = ctx.session.call(address, RemotingCommand::request(RequestCode::Ready)).await;
     response.is_err_and(|error| is_transient(&error))
 }
 
-/// The last log index of each.
+/// The last log indexes of a replica and its leader.
 #[derive(Debug, PartialEq, Eq)]
 struct LastIndexes {
     replica: i64,
     leader: i64,
 }
 
-/// How far the replica is; `None` as long as it has no leader, or waits for its vote.
+/// The replica's progress; `None` while it has no leader or no vote.
 async fn fetch_last_indexes(
     ctx: &CommandContext<'_>,
     replica: &RaftStatusBody,

@@ -1,4 +1,4 @@
-//! `wipeWritePerm` and `addWritePerm`: take a broker's topics out of what producers see, and put them back.
+//! `wipeWritePerm` and `addWritePerm`: hide a broker's queues from producers, and restore them.
 
 use anyhow::bail;
 use protocol::header::{
@@ -36,8 +36,8 @@ pub(crate) const ADD: Command = Command {
     },
 };
 
-/// Sends `request` to every name server, also after one has failed. `verb` begins the line for each, `count` reads how many topics
-/// changed.
+/// Sends `request` to every name server, continuing after failures. `verb` starts each output line, and `count` reads
+/// how many topics changed.
 async fn send_to_all<H: Header>(
     ctx: CommandContext<'_>,
     verb: &str,

@@ -1,4 +1,4 @@
-//! What the commands share that change a topic, consumer group, user or rule through `change`.
+//! Helpers for commands that change a topic, consumer group, user or rule through `change`.
 
 use anyhow::{anyhow, bail};
 
@@ -21,7 +21,7 @@ impl CommandContext<'_> {
         }
     }
 
-    /// The plan of these changes at those targets.
+    /// Plans these changes for [`Self::targets`].
     pub(crate) async fn plan(&self, changes: &[ResourceChange]) -> anyhow::Result<ChangePlan> {
         match ChangePlan::for_command(self.session, &self.targets().await?, changes).await {
             Err(ChangeError::Admin(error)) if error.is_unavailable() => {
@@ -39,7 +39,7 @@ impl CommandContext<'_> {
             Err(error @ ChangeError::Unconfirmed { .. }) => bail!("{error}: give --force to do it anyway"),
             outcome => outcome?,
         };
-        // The outcome has the broker names that this change has missed.
+        // The outcome already lists the missed broker names, so do not report them twice.
         self.session.absent_brokers.take();
         if !outcome.applied.is_empty() {
             advisories.iter().for_each(|warning| warn(&warning.text));
@@ -47,12 +47,13 @@ impl CommandContext<'_> {
         Ok(outcome)
     }
 
-    /// Prints what `--force` has confirmed. Its figures may be above those of the refusal before.
+    /// Prints the impacts that `--force` confirmed. Their counts may have grown since the run without it.
     pub(crate) fn print_impacts(&mut self, outcome: &ApplyOutcome) -> std::io::Result<()> {
         outcome.impacts.iter().try_for_each(|impact| writeln!(self.out, "confirmed with --force: {impact}."))
     }
 
-    /// Makes a change, and prints `success` of the address of each broker name that has it. Fails if one has not.
+    /// Applies changes, and prints `success_line(address)` for each broker name that took them. Fails if any missed
+    /// them.
     pub(crate) async fn apply_changes(
         &mut self,
         changes: &[ResourceChange],
@@ -67,8 +68,8 @@ impl CommandContext<'_> {
     }
 }
 
-/// Prints the brokers' remarks, and fails if a broker name has missed the change. If all have refused it, a repeat is of no use, and
-/// the first refusal is the error.
+/// Prints the brokers' remarks, and fails if a broker name missed the change. If all rejected it, a retry is pointless,
+/// so the first rejection is the error.
 pub(crate) fn ensure_complete(mut outcome: ApplyOutcome) -> anyhow::Result<()> {
     for (address, remark) in outcome.applied.iter().flat_map(|applied| &applied.remarks) {
         warn(&format!("{address}: {remark}"));

@@ -16,7 +16,7 @@ pub(crate) type CommandFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<(
 
 /// One command of mqadmin.
 pub(crate) struct Command {
-    /// RocketMQ's name.
+    /// The command's name, as in RocketMQ.
     pub name: &'static str,
     /// One line for the list of commands.
     pub about: &'static str,

@@ -1,7 +1,8 @@
-//! Takes a snapshot: asks all name servers, then all brokers that they list, each concurrently.
+//! Collects a cluster snapshot: queries all name servers concurrently, then all brokers that they list.
 //!
-//! Always true: requests go only to addresses that a name server lists, to their fast ports, and to their Raft groups. Their number
-//! grows with the brokers, not with topics or groups, except for brokers without diagnostics (`fallback`).
+//! Invariant: requests go only to addresses that a name server lists, their fast ports, and their Raft groups. The
+//! request count grows with the brokers, not with topics or groups, except for brokers without diagnostics
+//! (`fallback`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,20 +36,21 @@ use crate::text::now_millis;
 
 /// How long a server may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before a cluster that seems to be in a failover is asked again. An election takes less.
+/// The delay before resampling a cluster that seems to be in a failover. An election takes less.
 const RESAMPLE_DELAY: Duration = Duration::from_millis(600);
-/// The most times that such a cluster is asked.
+/// The most samples of a cluster in transition.
 const SAMPLES_MAX: usize = 5;
-/// How long a broker name is missed if only earlier snapshots know it.
+/// How long a broker name is reported as lost if only earlier snapshots know it.
 const LOST_BROKER_TTL_MS: i64 = 600_000;
-/// The most refused users whose rules are fetched from one broker name.
+/// The most refused users whose ACLs are fetched per broker name.
 const REFUSED_USERS_MAX: usize = 32;
 /// The distance of a broker's fast (VIP) port below its main one. Source: RocketMQ `MixAll.brokerVIPChannel`.
 const FAST_PORT_OFFSET: u16 = 2;
 /// Where the script `restart` of a generated cluster records the settings that wait for a restart.
 const PENDING_NAMESPACE: &str = "PENDING_SETTINGS";
 
-/// Asks the cluster. The `previous` snapshot shows which broker names have disappeared, where the name servers do not say so.
+/// Takes a snapshot of the cluster. `previous` reveals which broker names have disappeared, if the name servers do not
+/// report that.
 pub async fn collect(
     session: &Session,
     options: &DoctorOptions,
@@ -57,7 +59,8 @@ pub async fn collect(
     let mut snapshot = take_snapshot(session, options).await;
     let mut seen = BTreeSet::new();
     for samples in 1..SAMPLES_MAX {
-        // During a rolling restart each look may catch another server as it stops. One that is down twice is down.
+        // During a rolling restart, each sample may catch a different server stopping. Stop once a sample shows no new
+        // one.
         let seen_before = seen.len();
         seen.extend(unresponsive_servers(&snapshot).cloned());
         if !is_in_transition(&snapshot) || (samples > 1 && seen.len() == seen_before) {
@@ -119,7 +122,7 @@ fn is_in_transition(snapshot: &ClusterSnapshot) -> bool {
             || (broker.unreachable.is_empty()
                 && (broker.metadata.is_none() || !broker.failed_checks.is_empty()))
     };
-    // Brokers need a moment to notice that a name server has stopped, and only they know since when it is down.
+    // Brokers need a moment to notice that a name server has stopped, and only they know since when.
     let mut failures = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().err());
     failures.any(RequestFailure::may_be_shutdown)
         || routes.any(|other| Some(other) != first)
@@ -189,7 +192,7 @@ async fn query_name_server(session: &Session, address: &str) -> Result<NameServe
     })
 }
 
-/// Asks all processes of a broker name. `entries` has what each name server lists.
+/// Queries all processes of a broker name. `entries` has each name server's listing.
 async fn query_broker(session: &Session, entries: &[&BrokerData], options: &DoctorOptions) -> BrokerSnapshot {
     let listed: Vec<(&i64, &String)> = entries.iter().flat_map(|entry| &entry.broker_addrs).collect();
     let addresses: BTreeSet<&String> = listed.iter().map(|(_, address)| *address).collect();
@@ -220,7 +223,7 @@ async fn query_broker(session: &Session, entries: &[&BrokerData], options: &Doct
     let standbys: BTreeSet<&str> = standbys.map(|peer| peer.broker_address.as_str()).collect();
     let unlisted =
         standbys.into_iter().filter(|standby| listed.iter().all(|(_, address)| address != standby));
-    // The rules find a standby that does not respond in the status of its leader.
+    // Ignore failures: the rules detect an unresponsive standby from its leader's status.
     let responses = join_all(unlisted.map(|address| query_process(ServerClient { session, address }))).await;
     broker.processes.extend(responses.into_iter().flatten().map(|(process, _)| process));
     let address = broker.leader().map(|leader| leader.address.clone());
@@ -237,7 +240,7 @@ async fn query_broker(session: &Session, entries: &[&BrokerData], options: &Doct
     broker
 }
 
-/// The rules of the users who have lacked a permission. A user whose rules cannot be read is left out.
+/// The ACLs of the users who were denied a permission. Unreadable ACLs are omitted.
 async fn fetch_refused_user_acls(session: &Session, broker: &BrokerSnapshot) -> BTreeMap<String, Acl> {
     let Some(leader) = broker.leader() else { return BTreeMap::new() };
     let server = ServerClient { session, address: &leader.address };
@@ -255,7 +258,7 @@ async fn fetch_refused_user_acls(session: &Session, broker: &BrokerSnapshot) -> 
     acls.into_iter().flatten().collect()
 }
 
-/// AUTH_GET_ACL would fail for a deleted user, with the code that says that the doctor itself is refused.
+/// Uses AUTH_LIST_ACL: for a deleted user, AUTH_GET_ACL fails with the same code as if the doctor itself were denied.
 async fn fetch_acl(server: ServerClient<'_>, user: String) -> Option<(String, Acl)> {
     let subject = format!("User:{user}");
     let header =
@@ -268,7 +271,8 @@ async fn fetch_acl(server: ServerClient<'_>, user: String) -> Option<(String, Ac
     Some((user, user_acl.map(Acl::from_info).transpose().ok()?.unwrap_or_default()))
 }
 
-/// A process of this broker name. A port at its `connectionsMax` closes new connections, and the fast port has a limit of its own.
+/// Queries a process of broker `name`. If the main port closes the connection, as it does at `connectionsMax`, tries
+/// the fast port, which has its own limit.
 async fn query_listed_process(
     server: ServerClient<'_>,
     name: &str,
@@ -297,7 +301,7 @@ async fn query_fast_port(server: ServerClient<'_>, name: &str) -> Option<(Proces
     })
 }
 
-/// One process, and what it did not tell.
+/// Queries one process. Also returns the checks that failed.
 async fn query_process(server: ServerClient<'_>) -> Result<(ProcessSnapshot, Vec<String>), RequestFailure> {
     let started_ms = now_millis();
     let (runtime, settings, raft, ha, (diagnostics, ended_ms)) = tokio::join!(
@@ -316,7 +320,7 @@ async fn query_process(server: ServerClient<'_>) -> Result<(ProcessSnapshot, Vec
         ha: ha.ok(),
         ..ProcessSnapshot::default()
     };
-    // A broker outside a Raft group refuses the request, and so does RocketMQ's.
+    // A broker outside a Raft group refuses `RaftStatus`, and so does RocketMQ.
     match raft {
         Ok(response) => {
             process.raft = server.decode(&response).ok();
@@ -361,7 +365,7 @@ async fn query_process(server: ServerClient<'_>) -> Result<(ProcessSnapshot, Vec
     Ok((process, failed_checks))
 }
 
-/// Asks the leader for its tables, and moves the state of its messages there.
+/// Fetches topics and groups from the leader, and moves the message facts of its diagnostics into the result.
 async fn fetch_metadata(
     session: &Session,
     leader: &mut ProcessSnapshot,
@@ -384,7 +388,7 @@ async fn fetch_metadata(
     Ok(metadata)
 }
 
-/// One server, with a short timeout.
+/// Sends requests to one server, with a short timeout.
 #[derive(Clone, Copy)]
 pub(super) struct ServerClient<'a> {
     pub session: &'a Session,
@@ -392,7 +396,7 @@ pub(super) struct ServerClient<'a> {
 }
 
 impl ServerClient<'_> {
-    /// Any response, a refusal too.
+    /// Returns the response, whatever its code.
     pub async fn exchange(self, request: RemotingCommand) -> Result<RemotingCommand, RequestFailure> {
         Resolver::System.await_first_lookups(&[self.address]).await;
         match tokio::time::timeout(REQUEST_TIMEOUT, self.session.call_unchecked(self.address, request)).await

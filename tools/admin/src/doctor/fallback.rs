@@ -1,7 +1,7 @@
-//! The state of the messages at a broker without diagnostics, from RocketMQ's own requests.
+//! Collects consumer and message facts from a broker without diagnostics, using standard RocketMQ requests.
 //!
-//! Such a broker does not say since when an offset has not moved. So if old messages wait for connected consumers, it is asked a second
-//! time, after consumers have committed once more.
+//! Such a broker does not report how long an offset has stalled. So if connected consumers have an old backlog, the
+//! offsets are sampled again after their next commit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,14 +34,14 @@ use crate::text::now_millis;
 
 /// Requests in flight to one broker.
 const REQUEST_CONCURRENCY: usize = 32;
-/// The most consumers that are asked about themselves, and the most messages of each kind that are read.
+/// The most clients queried for their running info, and the most messages read of each kind.
 const QUERIES_MAX: usize = 256;
-/// The most waiting messages that are read of each delay level.
+/// The most pending messages read per delay level.
 const MESSAGES_PER_LEVEL_MAX: i64 = 8;
 /// Consumers commit their offsets every five seconds.
 const RESAMPLE_DELAY: Duration = Duration::from_secs(6);
 
-/// A message that a filter excludes counts as lag until the waiting pull ends.
+/// A filtered-out message counts as lag until the held pull times out.
 const PULL_WAIT_MS: i64 = 15_000;
 
 /// By group and topic, and by queue.
@@ -49,7 +49,7 @@ type GroupOffsets = BTreeMap<(String, String), BTreeMap<u32, OffsetWrapper>>;
 /// The client that has locked a queue, by group, topic and queue.
 type QueueLockOwners = BTreeMap<(String, String, u32), String>;
 
-/// Adds consumers and messages to `tables`.
+/// Adds consumers and messages to `metadata`.
 pub(super) async fn fill_metadata(
     server: ServerClient<'_>,
     leader: &ProcessSnapshot,
@@ -115,7 +115,7 @@ pub(super) async fn fill_metadata(
     Ok(())
 }
 
-/// Runs the requests, some at a time. The results have their order.
+/// Runs the requests with bounded concurrency, and returns the results in order.
 fn run_concurrently<F: Future>(
     requests: impl Iterator<Item = F>,
 ) -> Collect<Buffered<Iter<IntoIter<F>>>, Vec<F::Output>> {
@@ -163,7 +163,7 @@ fn group_progress(group: &str, topic: &str, queues: &BTreeMap<u32, OffsetWrapper
     }
 }
 
-/// The members of a group. The only member's subscriptions are the group's.
+/// The members of a group. Subscriptions are filled in only for a sole member, where they equal the group's.
 async fn fetch_consumers(
     server: ServerClient<'_>,
     group: &str,
@@ -247,8 +247,8 @@ async fn query_consumers(
     locks
 }
 
-/// Asks one client about its groups, by group and client id. It gets one request at a time, and none after a failure: a burst of them can
-/// make a Java client miss its own deadlines and reconnect.
+/// Fetches one client's running info, keyed by group and client id. Requests are sequential and stop at the first
+/// failure: a burst can make a Java client time out and reconnect.
 async fn fetch_running_infos(
     server: ServerClient<'_>,
     client: &str,
@@ -268,7 +268,8 @@ async fn fetch_running_infos(
     infos
 }
 
-/// Reads the first waiting message of the queues with lag; false if there are too many. Each counts as stalled since it was stored.
+/// Reads the first unconsumed message of each lagging queue; false if there are too many queues. A queue counts as
+/// stalled since that message was stored.
 async fn read_first_unconsumed(server: ServerClient<'_>, progress: &mut [GroupProgress]) -> bool {
     let mut lagging = Vec::new();
     for GroupProgress { topic, queues, .. } in progress {
@@ -289,7 +290,7 @@ async fn read_first_unconsumed(server: ServerClient<'_>, progress: &mut [GroupPr
     is_complete
 }
 
-/// Takes rates and stalls from two looks at the offsets.
+/// Derives rates and stall times from two samples of the offsets.
 fn apply_second_sample(
     progress: &mut GroupProgress,
     before: &GroupOffsets,
@@ -315,7 +316,7 @@ fn apply_second_sample(
     }
 }
 
-/// The latest messages that wait in a delay level for their third or a later attempt.
+/// The latest messages pending in a delay level for their third or a later attempt.
 async fn fetch_retries(server: ServerClient<'_>, leader: &ProcessSnapshot) -> Vec<RetriedMessage> {
     let levels = leader.runtime.iter().filter_map(|(key, value)| {
         let queue = key.strip_prefix("scheduleMessageOffset_")?.parse::<u32>().ok()?.checked_sub(1)?;

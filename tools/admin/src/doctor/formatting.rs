@@ -1,4 +1,4 @@
-//! Numbers, times, lists and shell words as findings and stories show them.
+//! Formats numbers, durations, lists and shell arguments for findings and message histories.
 
 use std::fmt::Display;
 
@@ -38,9 +38,9 @@ pub(super) fn format_rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}/s") } else { format!("{per_second:.0}/s") }
 }
 
-/// A text on one line: names and filters come from clients, and must not pass for a line of the output.
+/// Escapes control characters: names and filters come from clients, and must not forge a line of output.
 pub(crate) fn one_line(text: &str) -> String {
-    // The ranges reverse the direction of the text behind them.
+    // The ranges are Unicode's bidirectional controls.
     let needs_escape =
         |ch: char| ch.is_control() || matches!(ch, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let escape = |ch: char| if needs_escape(ch) { ch.escape_unicode().to_string() } else { ch.to_string() };

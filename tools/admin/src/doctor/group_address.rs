@@ -1,4 +1,4 @@
-//! Tries the address of a Raft group, as RocketMQ's remoting clients would use it.
+//! Probes a Raft group's group address, as RocketMQ's remoting clients would use it.
 
 use std::time::Duration;
 
@@ -17,16 +17,17 @@ const LOOKUP_AGE_MAX: Duration = Duration::from_secs(60);
 /// A group's address that does not lead to its group.
 #[derive(Debug, Clone)]
 pub(super) struct BadGroupAddress {
-    /// The key that sets it.
+    /// The configuration key that sets the address.
     pub key: &'static str,
     pub address: String,
     /// Which broker responded there.
     pub responder: Result<String, RequestFailure>,
-    /// Whether a replica of the group runs on this machine. Some balancers cannot be reached from their own targets.
+    /// Whether a replica of the group runs on this machine. Some load balancers are unreachable from their own targets.
     pub is_probed_from_replica: bool,
 }
 
-/// Tries the address for the side that this program is on: the other one need not be reachable from here.
+/// Probes the internal or the external group address, whichever side this program is on: the other may be unreachable
+/// from here.
 pub(super) async fn probe_group_address(
     session: &Session,
     broker: &BrokerSnapshot,

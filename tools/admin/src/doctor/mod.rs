@@ -1,8 +1,8 @@
-//! Finds out what is wrong with a cluster, for `mqadmin doctor`, the console and its metrics.
+//! Diagnoses a cluster, for `mqadmin doctor`, the console and its metrics.
 //!
-//! [`collect`] asks all servers for a [`ClusterSnapshot`], and [`evaluate`] applies the rules to it without any I/O.
+//! [`collect`] queries all servers for a [`ClusterSnapshot`], and [`evaluate`] applies the rules to it without any I/O.
 //!
-//! Always true: collecting changes nothing, and what could not be asked is a finding. A state that a healthy cluster passes through,
+//! Invariant: collecting is read-only, and a failed query becomes a finding. A transient state of a healthy cluster,
 //! such as a restart, is at most a note until it has lasted for [`DoctorOptions::patience`].
 
 mod collect;

@@ -1,4 +1,4 @@
-//! A cluster at one moment, as plain data.
+//! The snapshot of a cluster that the rules evaluate, as plain data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -15,21 +15,20 @@ use raft_rules::GroupView;
 
 use super::group_address::BadGroupAddress;
 
-/// Everything that the rules know.
+/// The state of all name servers and brokers: the input of the rules.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSnapshot {
     pub(super) name_servers: Vec<NameServerSnapshot>,
     pub(super) brokers: Vec<BrokerSnapshot>,
     /// The broker names that no name server lists any more.
     pub(super) lost: BTreeMap<String, LostBroker>,
-    /// When it was taken, in milliseconds since 1970.
     pub(super) at_ms: i64,
-    /// Whether it was taken in a pod of Kubernetes.
+    /// Whether the doctor runs in a Kubernetes pod.
     pub(super) is_in_pod: bool,
 }
 
 impl ClusterSnapshot {
-    /// When it was taken, in milliseconds since 1970.
+    /// When the snapshot was taken, in Unix milliseconds.
     pub fn at_ms(&self) -> i64 {
         self.at_ms
     }
@@ -39,7 +38,8 @@ impl ClusterSnapshot {
         self.lost.keys()
     }
 
-    /// The last process of each lost broker name, and those that have left a listed one within `ms`: cluster, broker name and address.
+    /// The last process of each lost broker name, and the processes that left a listed name within `ms`, as (cluster,
+    /// broker name, address).
     pub fn absent_processes(&self, ms: i64) -> impl Iterator<Item = (&str, &str, &str)> {
         let lost = self.lost.iter().map(|(name, lost)| (&*lost.cluster, name.as_str(), &*lost.address));
         lost.chain(self.departed().filter_map(move |(_, address, departed)| {
@@ -74,7 +74,7 @@ impl ClusterSnapshot {
         })
     }
 
-    /// What the replicas that wait have told each name server.
+    /// What replicas that cannot serve yet have reported to each name server.
     pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = &GroupView> {
         self.name_servers.iter().flat_map(|server| &server.routes).flat_map(|routes| &routes.waiting_replicas)
     }
@@ -113,27 +113,27 @@ pub(super) struct NameServerSnapshot {
 #[derive(Debug, Clone, Default)]
 pub(super) struct NameServerState {
     pub brokers: BTreeMap<String, BrokerData>,
-    /// `None` if it does not list its topics.
+    /// `None` if the topic list could not be fetched.
     pub topics: Option<BTreeSet<String>>,
-    /// The broker names that it lists without write permission.
+    /// The broker names listed without write permission.
     pub read_only: BTreeSet<String>,
-    /// The broker names that have left it; `None` from RocketMQ.
+    /// The broker names that have disappeared; `None` from RocketMQ.
     pub lost: Option<BTreeMap<String, LostBroker>>,
-    /// The processes that have left it recently, by address. They may have registered again.
+    /// The processes that left recently, by address. They may have registered again.
     pub departed: BTreeMap<String, DepartedBroker>,
-    /// The processes whose id another one has taken: the broker name by address.
+    /// The processes whose broker id another process has taken: broker name by address.
     pub displaced: BTreeMap<String, String>,
-    /// Its own state; `None` from RocketMQ.
+    /// The name server's own state; `None` from RocketMQ.
     pub facts: Option<NameServerFacts>,
     /// What it has refused recently.
     pub refusals: Vec<Refusal>,
-    /// The replicas that wait, listed or not.
+    /// The replicas that cannot serve yet, registered or not.
     pub waiting_replicas: Vec<GroupView>,
-    /// What `apply --no-restart` has recorded for a replica, such as `n0-mq0`: the time in milliseconds, and the keys that it lacks.
+    /// What `apply --no-restart` recorded per replica, such as `n0-mq0`: the time in milliseconds, and the keys not yet
+    /// applied.
     pub pending_settings: BTreeMap<String, String>,
 }
 
-/// Why a request had no result.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct RequestFailure {
     pub kind: RequestFailureKind,
@@ -146,10 +146,10 @@ pub(super) enum RequestFailureKind {
     Down,
     /// The server has accepted the connection, and closed it.
     Closed,
-    /// An attempt to connect got no response.
+    /// The connection attempt timed out.
     Unreachable,
     TimedOut,
-    /// The request lacks a user, or the user lacks a permission.
+    /// Credentials or a permission are missing.
     Denied,
     /// The server does not know the request.
     Unsupported,
@@ -157,7 +157,7 @@ pub(super) enum RequestFailureKind {
 }
 
 impl RequestFailure {
-    /// Whether a shutdown of the server would explain it.
+    /// Whether a server shutdown would explain the failure.
     pub fn may_be_shutdown(&self) -> bool {
         matches!(self.kind, RequestFailureKind::Down | RequestFailureKind::Closed)
     }
@@ -170,24 +170,25 @@ pub(super) struct BrokerSnapshot {
     pub name: String,
     /// The listed processes that responded, and the standbys.
     pub processes: Vec<ProcessSnapshot>,
-    /// The others, by address.
+    /// The listed processes that did not respond, by address.
     pub unreachable: BTreeMap<String, RequestFailure>,
-    /// The processes that responded, and whose id another one has taken.
+    /// The responding processes whose broker id another process has taken.
     pub displaced: Vec<ProcessSnapshot>,
-    /// What its leader knows.
+    /// The metadata from the leader.
     pub metadata: Option<BrokerMetadata>,
-    /// The rules of the users who were recently refused a permission, by user.
+    /// The ACLs of the users who were recently denied a permission, by user.
     pub acls: BTreeMap<String, Acl>,
-    /// What could not be asked of the processes that responded.
+    /// The queries that failed on processes that otherwise responded.
     pub failed_checks: Vec<String>,
-    /// The address of its Raft group, if that does not lead to it.
+    /// Set if the group address does not lead to this Raft group.
     pub bad_group_address: Option<BadGroupAddress>,
 }
 
 impl BrokerSnapshot {
-    /// The followers that cannot reach the leader which the doctor has reached. A report from another term concerns a failover.
+    /// The followers that cannot reach the leader, although the doctor can. Reports from another term stem from a
+    /// failover, and are ignored.
     pub(super) fn forwarding_failures(&self) -> impl Iterator<Item = (&ProcessSnapshot, &UnreachableLeader)> {
-        // A full port refuses a follower's check, and keeps the connection over which it forwards.
+        // A port at `connectionsMax` refuses a follower's check, but the existing forwarding connection still works.
         let leader = self.leader().filter(|leader| leader.fast_address.is_none());
         let term = leader.and_then(|leader| leader.raft.as_ref()).map(|status| status.term);
         self.processes.iter().filter_map(move |process| {
@@ -217,12 +218,12 @@ impl BrokerSnapshot {
         self.leader()?.setting(key)
     }
 
-    /// Whether it uploads the messages of this topic.
+    /// Whether the topic's messages go to tiered storage.
     pub fn uploads_topic(&self, topic: &str) -> bool {
         !is_internal(topic) && self.leader().and_then(ProcessSnapshot::tiered).is_some()
     }
 
-    /// Whether it has objects that its leader does not read.
+    /// Whether tiered storage has objects that the leader does not read.
     pub fn has_unused_objects(&self) -> bool {
         let leader = self.leader().filter(|leader| leader.tiered().is_none());
         let tiered = leader.and_then(|leader| leader.diagnostics.as_ref()?.tiered.as_ref());
@@ -262,7 +263,7 @@ impl BrokerSnapshot {
 #[derive(Debug, Clone, Default)]
 pub(super) struct ProcessSnapshot {
     pub address: String,
-    /// The address of its fast (VIP) port, if it was asked there because its main port closes new connections.
+    /// The fast (VIP) port's address, if the process was queried there because its main port closes new connections.
     pub fast_address: Option<String>,
     /// Whether a name server lists it with id 0.
     pub is_listed_master: bool,
@@ -277,9 +278,9 @@ pub(super) struct ProcessSnapshot {
     pub diagnostics: Option<Diagnostics>,
     /// Whether it does not know GET_DIAGNOSTICS.
     pub diagnostics_unsupported: bool,
-    /// By how much its clock is ahead of this machine's: at least, and at most.
+    /// The lower and upper bound of how far its clock is ahead of this machine's.
     pub clock_ahead_ms: Option<(i64, i64)>,
-    /// The time since its startup, if it had messages before that.
+    /// The time since startup; `None` if the store had no messages before that.
     pub restarted_ago_ms: Option<i64>,
 }
 
@@ -324,7 +325,7 @@ pub(super) struct BrokerMetadata {
     pub groups: SubscriptionGroupWrapper,
     /// The consumers that are connected to the leader, by group.
     pub consumers: BTreeMap<String, Vec<ConsumerFacts>>,
-    /// The ids of consumers that were asked about themselves and did not respond.
+    /// The ids of consumers that did not return their running info.
     pub unresponsive_consumers: BTreeSet<String>,
     pub messages: MessageFacts,
 }

@@ -1,6 +1,7 @@
 //! The certificate authority (CA) of a cluster, and the certificate of each machine.
 //!
-//! Always true: the CA's key is only in `secrets`, no key is lost, and each certificate has passed the handshake of two replicas.
+//! Invariant: the CA's key is only in `secrets`, no key is ever lost, and each certificate has passed a
+//! replica-to-replica TLS handshake.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -36,13 +37,13 @@ pub(super) const CERTIFICATE_PATH: &str = "etc/rocketmq/server.pem";
 pub(super) const KEY_PATH: &str = "etc/rocketmq/server.key";
 const CA_KEY_PATH: &str = "secrets/ca.key";
 const CA_CERTIFICATE_PATH: &str = "secrets/ca.pem";
-/// What the machines and the clients trust since the last run.
+/// The CA certificates that machines and clients trust as of the last run.
 pub(super) const TRUSTED_CA_PATH: &str = "application/ca.pem";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 const CA_VALIDITY_DAYS: u32 = 20 * 365;
 const MACHINE_VALIDITY_DAYS: u32 = 2 * 365;
 
-/// The runs that replace the CA. After each one, machines and clients with its files accept those with the files before it.
+/// The phases of replacing the CA, one per run. Each phase's files interoperate with those of the previous phase.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum CaRotationPhase {
     /// `ca.pem` gets the new CA too, and the certificates stay.
@@ -93,7 +94,8 @@ pub(super) async fn issue(
     distribute_ca(directory, plan, &ca_pem).await
 }
 
-/// Copies the operator's own certificates, as far as a running cluster can take them. Returns when the first certificate expires.
+/// Copies the operator's certificates, one rotation phase at a time if the CA changes. Returns the earliest expiry and
+/// the phase.
 pub(super) async fn copy_supplied(
     directory: &mut ClusterDirectory,
     plan: &ClusterPlan,
@@ -167,7 +169,8 @@ pub(super) fn is_missing_name(certificate: &str, name: &str) -> bool {
     ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_err())
 }
 
-/// This is no error, because servers and remoting clients check no name. Clients use the former address until they have moved.
+/// Only a warning, because servers and remoting clients do not check names. The former address counts too, because
+/// clients use it until they have moved.
 fn warn_of_missing_names(pair: &KeyPairPem, plan: &ClusterPlan, previous: Option<&ClusterPlan>) {
     let KeyPairPem { host, certificate, .. } = pair;
     let sets = previous.into_iter().chain([plan]).flat_map(|plan| &plan.sets);
@@ -241,7 +244,7 @@ async fn handshake(identity: &Identity, trusted: &TrustedCertificates) -> anyhow
     Ok(())
 }
 
-/// A later run signs under the same name, so the name must stay the same in every release.
+/// The CA's parameters. Later runs sign under the same subject, so it must not change between releases.
 fn ca_params(plan: &ClusterPlan) -> anyhow::Result<CertificateParams> {
     let mut params = params(&format!("Trireme CA {}", plan.id), Vec::new(), CA_VALIDITY_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -253,7 +256,7 @@ fn params(subject: &str, names: Vec<String>, days: u32) -> anyhow::Result<Certif
     let now = date_time_ymd(1970, 1, 1) + SystemTime::now().duration_since(UNIX_EPOCH)?;
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, subject);
-    // By default the number follows from the key, which a renewal keeps.
+    // By default the serial number is derived from the key, which a renewal keeps.
     params.serial_number = Some(SerialNumber::from_slice(random_hex::<10>()?.as_bytes()));
     // The clock of a server may be behind.
     params.not_before = now - DAY;

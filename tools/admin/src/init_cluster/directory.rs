@@ -1,6 +1,6 @@
-//! The directory of a cluster's files. It collects the files of a run, and writes them at the end.
+//! The output directory of `initCluster`. Buffers the files of a run, and writes them at the end.
 //!
-//! Always true: a file is replaced whole, and a secret is never readable by other users, not even while it is written.
+//! Invariant: a file is replaced atomically, and a secret is never readable by other users, even while it is written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -20,7 +20,7 @@ type FileContents = (Vec<u8>, u32);
 /// The directory, as it will be after [`Self::write`].
 pub(super) struct ClusterDirectory {
     root: PathBuf,
-    /// The path of each file, with its next bytes and mode, or with nothing if it is removed.
+    /// Buffered writes: each path with its bytes and mode, or `None` to remove it.
     pending: Vec<(String, Option<FileContents>)>,
 }
 
@@ -93,7 +93,7 @@ impl ClusterDirectory {
         }
     }
 
-    /// A value in the file of a replica, where the operator may have edited it. In a conflict, the offered value counts.
+    /// A value from a replica's file, which the operator may have edited. In a merge conflict, `FILE.new` wins.
     pub fn setting(&self, host: &str, group: &RaftGroupPlan, key: &str) -> Option<String> {
         let path = format!("{host}/etc/trireme/{}.conf", group.file_name());
         let text = [format!("{path}.new"), path].iter().find_map(|path| self.read(path).ok()?)?;

@@ -1,7 +1,7 @@
-//! The configuration files and scripts of a cluster: the texts in `templates`, with each `{{name}}` filled in.
+//! Generates a cluster's configuration files and scripts from `templates`, substituting each `{{name}}`.
 //!
-//! Always true: the same plan and passwords give the same configuration, and the files in `/etc/trireme` are the same on all
-//! machines of a set.
+//! Invariant: the same plan and passwords give the same configuration, and `/etc/trireme` is identical on all machines
+//! of a set.
 
 use super::directory::{ClusterDirectory, GeneratedFile, PUBLIC_MODE, SCRIPT_MODE, SECRET_MODE};
 use super::haproxy;
@@ -10,10 +10,10 @@ use super::secrets::{EXAMPLE_FILE, Passwords};
 use super::tasks::ApplyTasks;
 use super::users::{self, USERS_FILE};
 
-/// The text for each `{{name}}`. Of two texts for a name, the first one counts.
+/// The value for each `{{name}}`. The first entry for a name wins.
 type TemplateValues<'a> = Vec<(&'a str, String)>;
 
-/// A file that has the name of its template, in this directory.
+/// A file in `$directory` that is named after its template.
 macro_rules! template {
     ($directory:literal, $name:literal, $mode:ident) => {
         GeneratedFile::new(concat!($directory, $name), include_str!(concat!("templates/", $name)), $mode)
@@ -113,7 +113,7 @@ fn machine_templates(set: &MachineSet) -> Vec<GeneratedFile> {
         // The script `install` gives these to the Raft groups.
         GeneratedFile::new(".password-of-admin", "{{admin}}\n", SECRET_MODE),
         GeneratedFile::new(".password-of-broker", "{{broker}}\n", SECRET_MODE),
-        // A machine without a name server gets this file too, so that a mistaken start opens nothing.
+        // A machine without a name server gets this file too, so that one started by mistake is still secured.
         template!("etc/trireme/", "namesrv.conf", SECRET_MODE),
         template!("etc/rocketmq/", "tls.properties", PUBLIC_MODE),
         template!("etc/default/", "mqbroker", PUBLIC_MODE),
@@ -121,7 +121,7 @@ fn machine_templates(set: &MachineSet) -> Vec<GeneratedFile> {
         template!("etc/systemd/system/mqbroker.service.d/", "stores.conf", PUBLIC_MODE),
         template!("root/.trireme/conf/", "mqadmin.properties", PUBLIC_MODE),
         template!("root/.trireme/conf/", "tools.yml", SECRET_MODE),
-        // This file lies apart, because `install` leaves a console alone that was configured by hand.
+        // Kept outside `etc`, because `install` leaves a hand-configured console alone.
         template!("console/", "console.conf", SECRET_MODE),
     ];
     if set.virtual_ip().is_some() {

@@ -1,4 +1,4 @@
-//! The files of a balancer. In HAProxy's templates, a line with `{{host}}` is repeated for each machine.
+//! Generates a load balancer's files. In HAProxy's templates, a line with `{{host}}` is repeated for each machine.
 
 use std::net::Ipv4Addr;
 

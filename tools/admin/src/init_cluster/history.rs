@@ -1,6 +1,7 @@
-//! The versions that a directory has had. A machine keeps the one that it has installed, and so recognises an old copy.
+//! The version history of the generated directory. A machine records the version that it installed, so it can reject an
+//! outdated copy.
 //!
-//! Always true: a run adds a version if the machines' files differ from those of the last run in more than their certificates.
+//! Invariant: a run adds a version if the machines' files differ from the last run's in more than their certificates.
 
 use anyhow::Result;
 use daemon::Properties;
@@ -13,7 +14,8 @@ use super::update::DirectoryUpdate;
 /// In a machine's directory: the cluster's id, its versions, and the checksum of each file that awaits a merge.
 pub(super) const HISTORY_FILE: &str = ".history";
 
-/// Adds the versions to the records of this run, and gives them to each machine and balancer. `last` has those of the last run.
+/// Adds the versions to this run's records, and writes them into each machine's and balancer's directory. `last` has
+/// the previous run's records.
 pub(super) fn record(
     files: &mut ClusterDirectory,
     plan: &ClusterPlan,

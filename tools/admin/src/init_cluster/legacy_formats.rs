@@ -1,7 +1,8 @@
-//! Reads the directories and the machines of earlier releases. A directory is converted when a run reads it.
+//! Reads directories and machine installations from earlier releases. A directory is converted when a run reads it.
 //!
-//! Releases 0.6.0 and 0.7.0 recorded no versions, and no checksums of single values. Release 0.6.0 recorded no checksums at all. Its
-//! file is untouched if it has the fixed lines of one of that release's templates, and the plan's values in its other lines.
+//! Releases 0.6.0 and 0.7.0 recorded no versions and no per-value checksums; 0.6.0 recorded no checksums at all. A
+//! 0.6.0 file counts as unedited if its fixed lines match a template of that release, and its other lines have the
+//! plan's values.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +21,9 @@ use super::users;
 
 /// Release 0.7.0 kept the steps of a failed run here.
 const POSTPONED_FILE: &str = ".postponed-steps";
-/// In a machine's directory: the checksums of what such a release had last generated there.
+/// In a machine's directory: the checksums of what release 0.6.0 or 0.7.0 last generated there.
 const ADOPTED_FILE: &str = ".adopted";
-/// How the lines begin that had a placeholder, separated by `|`.
+/// The prefixes of the 0.6.0 template lines that had a placeholder, separated by `|`.
 const VARIABLE_LINES: &str = "# A replica of|# Copies the files|identity=|host=|hosts=|data=|stores=|virtual_ip=|ports=|\
     brokers=|brokerName=|namesrvAddr=|listenPort=|storePathRootDir=|dLegerGroup=|dLegerPeers=|preferredLeaderIds=|\
     raftGroupAddress=|metricsPromExporterPort=|initAuthenticationUser=|innerClient|export NAMESRV_ADDR=|export ENDPOINTS=|\
@@ -34,7 +35,7 @@ const TEMPLATE_CHECKSUMS: &str = "3488560cbdcf3a8b 450886e1ae30fbb6 8a0f8670dbf7
     c44db5a1c114bfa7 e8446b7b784bedae f56880db55a4d01b c4e2985c9d7d30ce 015ed51d9da75d7d \
     4a0df4cd9d35a8c2 9cf44156b25a48de 113ef8128e41dfbb dc456e2cfe549977 a3f56c89f4874752";
 
-/// The files whose settings or commands have changed since. An edited one needs a merge.
+/// The files whose settings or commands have changed since 0.6.0. An edited one needs a merge.
 const OUTDATED_FILES: &str =
     "install|create-example|keepalived.conf|trireme-ready|haproxy.cfg|resets.nft|virtual-ip.nft";
 
@@ -47,7 +48,7 @@ pub(super) fn convert_plan(stored: &mut Properties) -> Result<()> {
     Ok(())
 }
 
-/// Gives the directory the files and the records that today's run of this plan would have left.
+/// Adds the files and records that the current release would have written for this plan.
 pub(super) fn convert_directory(
     directory: &mut ClusterDirectory,
     plan: &ClusterPlan,
@@ -81,8 +82,8 @@ pub(super) fn take_postponed_steps(directory: &mut ClusterDirectory) -> Result<O
     Ok(steps.map(ApplyTask::Postponed))
 }
 
-/// The plan before the machines and Raft groups that the open tasks of release 0.8.0 add. Those tasks do not say where a removed
-/// Raft group was, or which of several new machines replaces which, so such changes count as begun.
+/// Reconstructs the plan before the open tasks of release 0.8.0 added machines and Raft groups. Those tasks do not say
+/// where a removed group was, or which of several new machines replaces which, so such changes count as started.
 pub(super) fn plan_before(tasks: &ApplyTasks, last: &ClusterPlan) -> ClusterPlan {
     let (mut plan, mut retired) = (last.clone(), BTreeMap::new());
     for task in &tasks.open {
@@ -105,7 +106,7 @@ pub(super) fn plan_before(tasks: &ApplyTasks, last: &ClusterPlan) -> ClusterPlan
     if retired.is_empty() { plan } else { last.clone() }
 }
 
-/// Completes the records of release 0.6.0 or 0.7.0 from today's templates.
+/// Completes the records of release 0.6.0 or 0.7.0 from the current templates.
 fn complete_legacy_records(
     directory: &mut ClusterDirectory,
     plan: &ClusterPlan,
@@ -137,7 +138,8 @@ fn complete_legacy_records(
     Ok(())
 }
 
-/// Recognises an old copy on a machine without a version: it still has a generated value that the machine's directory had replaced.
+/// Rejects an outdated copy of the directory on a machine without a recorded version. Such a copy still has a generated
+/// value that the installed files have replaced.
 pub(super) async fn check_ancestry(installation: &Installation<'_>) -> Result<()> {
     let Installation { source, machine, files, .. } = installation;
     let adopted = Properties::parse(&source.read(ADOPTED_FILE)?.unwrap_or_default())?;
@@ -163,7 +165,8 @@ pub(super) async fn check_ancestry(installation: &Installation<'_>) -> Result<()
     Ok(())
 }
 
-/// Whether release 0.7.0 has left a `FILE.new` on the machine. It recorded the offered text as installed, so the base is unknown.
+/// Whether release 0.7.0 left a `FILE.new` on the machine. It recorded the proposed text as installed, so the merge
+/// base is unknown.
 pub(super) fn has_legacy_new_file(machine: &ClusterDirectory, path: &str) -> bool {
     machine.has(&format!("{}.new", install_path(path)))
         && !machine.has(&format!("{MERGE_BASES_DIR}/{path}.offered"))
@@ -174,9 +177,10 @@ pub(super) fn copy_of_0_6(source: &ClusterDirectory, path: &str) -> Result<Optio
     source.read(&format!(".0.6.0/{path}"))
 }
 
-/// Returns the checksums that release 0.6.0 would have recorded. `former` has the files of its plan, from today's templates.
+/// Returns the checksums that release 0.6.0 would have recorded. `previous` has its plan's files, from the current
+/// templates.
 ///
-/// Its `install` kept no copy of what it installed, which today's script needs for a merge. So each host's directory gets one.
+/// That release's `install` kept no copy of what it installed, which a merge needs. So each host's directory gets one.
 fn checksums_of_0_6(
     directory: &mut ClusterDirectory,
     plan: &ClusterPlan,
@@ -200,7 +204,7 @@ fn checksums_of_0_6(
 }
 
 fn is_unedited(existing: &str, current: &GeneratedFile) -> bool {
-    // The values in a script only repeat the plan, and today's scripts have other variables.
+    // A script's values only repeat the plan, and the current scripts have other variables.
     let is_script = existing.starts_with("#!");
     let mut values = existing.lines().filter(|line| variable_start(line).is_some() && !line.starts_with('#'));
     TEMPLATE_CHECKSUMS.contains(&checksum(&fixed_lines(existing)))
@@ -208,7 +212,7 @@ fn is_unedited(existing: &str, current: &GeneratedFile) -> bool {
             || values.all(|line| current.text.lines().any(|desired| has_same_values(line, desired))))
 }
 
-/// Compares a line of the release with one of today. HAProxy's lines have other options by now.
+/// Compares a line from 0.6.0 with a current one, ignoring HAProxy's changed server options.
 fn has_same_values(line: &str, current: &str) -> bool {
     match variable_start(line) {
         Some("server ") => {

@@ -1,7 +1,8 @@
-//! Merges a new text into a file that may have been edited. `update` does that in the directory, and `stage` on a machine.
+//! Three-way merge of generated text into a file that may have been edited. `update` uses it in the directory, and
+//! `stage` on a machine.
 //!
-//! Always true: no edit is lost, and no changed setting is left out silently. In a properties file, only two new values for one
-//! key conflict. Any other file conflicts if both sides have changed it.
+//! Invariant: no edit is lost, and no changed setting is silently dropped. A properties file conflicts only on keys
+//! that both sides changed to different values. Any other file conflicts if both sides changed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use ring::digest::{SHA256, digest};
 
 use super::plan::join_with;
 
-/// What conflicts in a file that has no keys.
+/// The conflict's name for a file without keys.
 const WHOLE_TEXT: &str = "its text";
 
 /// The settings that releases up to 0.9.0 have generated, and that are now left to the defaults.
@@ -23,11 +24,11 @@ pub(super) const FORMERLY_GENERATED: [(&str, &str); 4] = [
     ("filterChangeWaitSeconds", "600"),
 ];
 
-/// The text from which both sides have started. A merge only compares with it, so checksums are enough.
+/// The common ancestor of both sides. A merge only compares with it, so checksums suffice.
 #[derive(Default)]
 pub(super) struct MergeBase {
     text_checksum: String,
-    /// Of the text without its comments.
+    /// The checksum of the text without comments.
     pub settings_checksum: String,
     value_checksums: BTreeMap<String, String>,
 }
@@ -107,7 +108,7 @@ impl MergeBase {
     }
 }
 
-/// Gives the file `own` what `wanted` has changed since `base`.
+/// Applies to `local` the changes from `base` to `desired`.
 pub(super) fn merge(
     path: &str,
     local: &[u8],
@@ -138,7 +139,7 @@ pub(super) fn merge(
         .filter(is_new);
     let (changes, mut conflicts): (Vec<&str>, Vec<&str>) =
         differing.partition(|key| base.has_value(key, trimmed_value(&current, key)));
-    // The operator's own value of such a setting stays.
+    // Keep the operator's value of a setting that is no longer generated.
     for (key, generated) in FORMERLY_GENERATED {
         if base.has_value(key, Some(generated)) && desired.get(key).is_none() {
             conflicts.retain(|conflict| *conflict != key);
@@ -149,7 +150,7 @@ pub(super) fn merge(
     Ok(MergeResult { bytes, conflicts: conflicts.into_iter().map(str::to_owned).collect(), proposed })
 }
 
-/// The file with the values that `source` has for these keys. A key that `source` lacks is removed.
+/// The file with `source`'s values for these keys. A key missing from `source` is removed.
 pub(super) fn with_values(file: &[u8], keys: &[&str], source: &Properties) -> anyhow::Result<Vec<u8>> {
     let current = Properties::parse_bytes(file)?;
     let mut differing = keys.to_vec();
@@ -186,7 +187,7 @@ pub(super) fn checksum(text: &str) -> String {
     HEXLOWER.encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
 }
 
-/// A new comment is no reason to merge a file by hand.
+/// Checksums the text without comments, so that a changed comment forces no manual merge.
 pub(super) fn settings_checksum(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'));
     checksum(&join_with(lines, "\n"))

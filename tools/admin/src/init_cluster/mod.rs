@@ -1,11 +1,14 @@
-//! `initCluster`: writes the files of a secured cluster, without a network. Trireme's own.
+//! `initCluster`: generates the files of a secured cluster, offline. Not in RocketMQ.
 //!
-//! `revision` turns the options into a `plan`, which `plan_file` keeps. `secrets` and `certificates` hold what is random, and
-//! `files` and `haproxy` the configuration that follows from those. `update` brings the `directory` up to date with `merge`, and
-//! `history` records its versions. `users` keeps the consoles' users equal. `tasks` compares the plan with the applied one, `steps`
-//! orders the result, and `script` prints and saves it. `stage` is the part of the script `install` that merges. `migrations` reads
-//! what earlier releases wrote.
-//! Always true: all input is checked before the first file is written.
+//! - `planner` turns the options into a `plan`, which `plan_file` persists.
+//! - `secrets` and `certificates` create passwords and keys; `files` and `haproxy` render the configuration.
+//! - `update` merges that into the `directory` with `merge`, and `history` records the versions.
+//! - `users` keeps the consoles' users in sync.
+//! - `tasks` diffs the plan against the applied one, `steps` orders the result, and `script` prints and saves it.
+//! - `stage` is the merging part of the `install` script.
+//! - `legacy_formats` reads what earlier releases wrote.
+//!
+//! Invariant: all input is validated before the first file is written.
 
 mod certificates;
 mod directory;
@@ -91,6 +94,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     let passwords = secrets::read(&directory)?;
     let mut tasks = ApplyTasks::default();
     if let Some(last) = last {
+        // Use the passwords as last written, so that one changed in `secrets` since then becomes a task.
         let written = secrets::last_written(&directory, last.main_host(), &passwords);
         let written = checksums(&records, &written, &directory);
         tasks = ApplyTasks::read(&mut directory, last, written)?;
@@ -99,6 +103,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     let applied = &tasks.applied;
     let mut plan = Planner { given, applied, tasks: &tasks }.plan(last)?;
     let planned = last.map(|last| tasks.changes(last)).unwrap_or_default();
+    // Clean up machines that were planned but never applied. `update` removes only files with a merge record.
     let used = [applied.directories(), plan.directories()].concat();
     for unused in
         last.map(ClusterPlan::directories).unwrap_or_default().iter().filter(|name| !used.contains(name))
@@ -110,6 +115,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         Some(source) => certificates::copy_supplied(&mut directory, &plan, last, Path::new(source)).await?,
         None => (certificates::issue(&mut directory, &plan, last.is_none()).await?, None),
     };
+    // In the first rotation phase, the machines still have their former certificates.
     plan.has_own_certificates |= given.has("certificates") && ca_phase != Some(CaRotationPhase::TrustBoth);
     let desired = files::generate(&plan, &passwords, &tasks, &directory);
     let mut update = update::update(&mut directory, &records, desired)?;
@@ -123,7 +129,8 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     let script = steps::build_script(out, &plan, &tasks, &directory);
     directory.add(TASKS_FILE, serde_json::to_string(&tasks)?, SECRET_MODE);
     directory.add("apply", script.apply_script(tasks.run), SCRIPT_MODE);
-    // The plan comes last, so that a run that is interrupted can be repeated. Its checksums could confirm a guessed password.
+    // Write the plan last, so that an interrupted run can be repeated. It is secret: its checksums could confirm a
+    // guessed password.
     directory.add(PLAN_FILE, plan_file::text(&plan, &update.records), SECRET_MODE);
     directory.write()?;
 

@@ -1,15 +1,15 @@
-//! Parses the values of options.
+//! Parses and validates option values.
 //!
-//! Always true: no value has a character that a shell, a unit or a properties file would interpret.
+//! Invariant: no value has a character that a shell, a systemd unit or a properties file would interpret.
 
 use std::net::Ipv4Addr;
 
 use anyhow::{bail, ensure};
 
-/// The directories beside those of the hosts.
+/// The names in the output directory that a host must not have.
 const RESERVED_NAMES: [&str; 6] =
     ["admin", "application", "apply", "load-balancer", "secrets", "cluster.properties"];
-/// The broker's unit hides these directories, or a reboot empties them.
+/// The broker's systemd unit hides these directories, or a reboot empties them.
 const FORBIDDEN_DATA_DIRS: [&str; 6] = ["/home", "/root", "/tmp", "/var/tmp", "/run", "/dev"];
 /// A broker has a topic with its own name, and one with the cluster's name after a prefix. Topic names have at most 127 bytes.
 const NAME_BYTES_MAX: usize = 100;

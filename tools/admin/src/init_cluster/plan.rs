@@ -1,6 +1,7 @@
-//! The shape of a cluster: its machines, its Raft groups, and how clients reach them.
+//! The topology of a cluster: its machines, its Raft groups, and how clients reach them.
 //!
-//! Always true: a replica id and a Raft group's ports occur once in the cluster, so one balancer or one second site fits all groups.
+//! Invariant: replica ids and each Raft group's ports are unique in the cluster, so one balancer or one second site can
+//! serve all groups.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,10 +14,9 @@ use serde::{Deserialize, Serialize};
 pub(super) const GROUPS_MAX: u16 = 9;
 pub(super) const CONSOLE_METRICS_PORT: u16 = 5560;
 
-/// A cluster.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct ClusterPlan {
-    /// Tells this cluster from others, in the name of its CA and on its machines.
+    /// Identifies this cluster, in its CA's name and on its machines.
     pub id: String,
     pub cluster_name: String,
     /// In the order in which they were added.
@@ -27,7 +27,7 @@ pub(super) struct ClusterPlan {
     pub data_directory: String,
     pub allows_plain_clients: bool,
     pub has_own_certificates: bool,
-    /// Whether the sites have exchanged their roles, in a take-over or a planned move.
+    /// Whether the sites have swapped roles, in a take-over or a planned move.
     pub second_site_votes: bool,
 }
 
@@ -46,7 +46,6 @@ pub(super) struct MachineSet {
     pub is_second_site: bool,
 }
 
-/// A machine.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Machine {
     pub host: String,
@@ -54,7 +53,7 @@ pub(super) struct Machine {
     pub number: u32,
 }
 
-/// What leads clients to a live replica.
+/// The address that leads clients to a live replica.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum ClientAddress {
     VirtualIp(Ipv4Addr),
@@ -65,9 +64,9 @@ pub(super) enum ClientAddress {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct RaftGroupPlan {
     pub name: String,
-    /// The index of its machines at the first site.
+    /// The index of its machine set at the first site.
     pub set: usize,
-    /// Decides its ports.
+    /// Determines the group's ports.
     pub number: u16,
 }
 
@@ -98,7 +97,8 @@ impl ClusterPlan {
         self.sets.iter().find(|set| set.hosts().any(|other| other == host))
     }
 
-    /// What this plan has for a set of another plan. Each site has one set with name servers, whatever its machines are.
+    /// This plan's counterpart to a set of another plan. Each site has one set with name servers, whatever its machines
+    /// are.
     pub fn corresponding_set(&self, set: &MachineSet) -> Option<&MachineSet> {
         let site_set = self.sets.iter().find(|candidate| candidate.is_second_site == set.is_second_site);
         if set.has_name_servers() { site_set } else { set.hosts().find_map(|host| self.set_of(host)) }
@@ -170,15 +170,15 @@ impl ClusterPlan {
         join_with(sets.flat_map(|set| set.addresses(9876)), ";")
     }
 
-    /// The value of `dLegerPeers` on these machines. A leader would give a vote to each new replica that it lists, and standbys
-    /// that listed only themselves would found a group. So voters list their own site, and standbys list both.
+    /// The value of `dLegerPeers` on these machines. Voters list only their own site, because a leader makes each new
+    /// replica that it lists a voter. Standbys list both sites, or they would bootstrap their own group.
     pub fn peers(&self, set: &MachineSet, group: &RaftGroupPlan) -> String {
         let listed = [self.voters(group)].into_iter().chain(self.is_standby(set).then_some(set));
         let peer = |machine: &Machine| format!("n{}-{}:{}", machine.number, machine.host, group.raft_port());
         join_with(listed.flat_map(|set| &set.machines).map(peer), ";")
     }
 
-    /// The groups of a set of machines take turns.
+    /// Assigns preferred leaders round-robin within a machine set.
     pub fn preferred_leader<'a>(&self, set: &'a MachineSet, group: &RaftGroupPlan) -> &'a Machine {
         let earlier = self.groups_on(set).take_while(|other| *other != group).count();
         &set.machines[earlier % set.machines.len()]
@@ -204,7 +204,7 @@ impl MachineSet {
         self.hosts().map(move |host| format!("{host}:{port}"))
     }
 
-    /// Further machines of the first site have none, so that applications keep their list.
+    /// Additional sets at the first site have no name servers, so that applications can keep their list.
     pub fn has_name_servers(&self) -> bool {
         self.index == 0 || self.is_second_site
     }

@@ -1,6 +1,7 @@
-//! The plan as `cluster.properties` keeps it for later runs.
+//! Persists the plan in `cluster.properties` for later runs.
 //!
-//! Always true: a file of every release is valid. The oldest has one set of machines, whose keys have no prefix, and no names.
+//! Invariant: every earlier release's file stays readable. The oldest has one machine set, with unprefixed keys, and no
+//! cluster or broker names.
 
 use anyhow::{Context, ensure};
 use daemon::Properties;

@@ -1,6 +1,6 @@
-//! Turns the options of a run into a plan. A run is about one set of machines, to which its address, zones and groups apply.
+//! Turns the options of a run into a plan. A run targets one machine set, to which its address, zones and groups apply.
 //!
-//! Always true: a run changes no name, port or directory of an applied Raft group. A repeated run changes nothing.
+//! Invariant: a run never changes the name, ports or directory of an applied Raft group, and is idempotent.
 
 use anyhow::{Context, bail, ensure};
 
@@ -16,20 +16,22 @@ pub(super) const DEFAULT_CLUSTER: &str = "DefaultCluster";
 /// The options that name a set of machines.
 const HOST_OPTIONS: [&str; 3] = ["hosts", "group-hosts", "standby-hosts"];
 
-/// The options of a run, and what the machines have.
+/// The options of a run, and the state already applied to the machines.
 pub(super) struct Planner<'a> {
     pub given: &'a ParsedArgs,
-    /// The last plan whose `apply` has begun. It is empty in the first run.
+    /// The last plan whose `apply` has started; empty in the first run.
     pub applied: &'a ClusterPlan,
     pub tasks: &'a ApplyTasks,
 }
 
 impl Planner<'_> {
-    /// `last` is the plan of the last run. It decides what an omitted option means, unless the run calls its changes off.
+    /// Builds the plan. Omitted options default to `last`, the previous run's plan, or with `--call-off` to the applied
+    /// plan.
     pub fn plan(&self, last: Option<&ClusterPlan>) -> anyhow::Result<ClusterPlan> {
         let Some(last) = last else { return self.initial_plan() };
         let previous = if self.given.has("call-off") { self.applied } else { last };
-        // The operator may have locked plain clients out by hand, so only their own option admits them again.
+        // The operator may have locked out plaintext clients by hand, so only `--allow-plain-clients` admits them
+        // again.
         let allows_plain_clients = previous.allows_plain_clients && last.allows_plain_clients;
         self.revise_plan(ClusterPlan { allows_plain_clients, ..previous.clone() })
     }
@@ -107,7 +109,8 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// Finds the set that has or had all of these hosts but one at most, and gives it that one.
+    /// Replaces one host: finds the set that has or had all of `desired` but at most one, and swaps that one in.
+    /// Returns the set's index.
     fn replace_host(&self, plan: &mut ClusterPlan, desired: &[String]) -> anyhow::Result<usize> {
         let is_unused = |host: &str| plan.set_of(host).is_none() && self.applied.set_of(host).is_none();
         let versions =
@@ -132,7 +135,7 @@ impl Planner<'_> {
         Ok(index)
     }
 
-    /// The machine with the replica id that it has had, or else with the next one.
+    /// The machine for `host`, with its previous replica number or else the next unused one.
     fn machine(&self, plan: &ClusterPlan, host: String) -> Machine {
         let all = Vec::from_iter(plan.machines().cloned().chain(self.tasks.known_machines()));
         let next = all.iter().map(|machine| machine.number + 1).max().unwrap_or(0);
@@ -188,7 +191,7 @@ impl Planner<'_> {
         Ok(index)
     }
 
-    /// A Raft group that is not applied yet can still be dropped or renamed.
+    /// Applies `--groups` and `--broker-names`. Only a Raft group that is not applied yet can be dropped or renamed.
     fn set_groups(&self, plan: &mut ClusterPlan, set: usize) -> anyhow::Result<()> {
         let Self { given, applied, .. } = self;
         let current = Vec::from_iter(plan.groups_on(&plan.sets[set]).map(|group| group.name.clone()));
@@ -219,7 +222,7 @@ impl Planner<'_> {
             "--groups {count} is too few for {}: leave the option out, or use --remove-group",
             names.join(",")
         );
-        // The former number must not add a Raft group in place of the one whose removal it was meant to call off.
+        // An operator who repeats the old `--groups` to undo a removal must not get a new Raft group instead.
         let removed = applied.groups.iter().find(|group| plan.group(&group.name).is_none());
         if let Some(group) = removed.filter(|_| count > named && given.has("groups")) {
             bail!(
@@ -261,11 +264,11 @@ fn find_set<'a>(plan: &'a ClusterPlan, hosts: &[String]) -> Option<&'a MachineSe
     sets.find(|set| set.machines.iter().all(|machine| hosts.contains(&machine.host)))
 }
 
-/// Machines that lose their last Raft group leave the plan.
+/// Removes a Raft group, and its machine set if that has no other group.
 fn remove_group(plan: &mut ClusterPlan, name: &str) -> anyhow::Result<()> {
     let names = join_with(plan.groups.iter().map(|group| &group.name), ", ");
     let Some(position) = plan.groups.iter().position(|group| group.name == name) else {
-        // A group whose addition was called off has left its name for the next one.
+        // A repeated run must succeed. If the group's addition was cancelled, its name is the next default name.
         let mut grown = plan.clone();
         let is_next = grown.add_group(0, None).is_ok() && grown.group(name).is_some();
         let is_removed = is_next || plan.removed.contains_key(name);

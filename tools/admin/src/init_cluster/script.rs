@@ -1,4 +1,4 @@
-//! Fills in the template `steps`, and keeps the result in two forms: the text that `initCluster` prints, and the script `apply`.
+//! Renders the `steps` template in two forms: the text that `initCluster` prints, and the `apply` script.
 
 use raft_rules::shell_quote;
 
@@ -8,7 +8,7 @@ use super::plan::join_with;
 /// Both forms of the steps so far.
 #[derive(Default)]
 pub(super) struct ApplyScript {
-    /// The directory, as a word for a shell.
+    /// The output directory, shell-quoted.
     pub out: String,
     pub printed: String,
     pub steps: String,
@@ -16,12 +16,13 @@ pub(super) struct ApplyScript {
 }
 
 impl ApplyScript {
-    /// Adds a text of the template that needs no values.
+    /// Adds a step that needs no template values.
     pub fn add(&mut self, id: &str, hosts: &[&str]) {
         self.add_with(id, hosts, &[]);
     }
 
-    /// A step with commands is left out if it has no machines, or its `commands` are empty. A `name` becomes part of its id.
+    /// Adds the step `id`. A step with commands is omitted if `hosts` or its `commands` value is empty. A `name` value
+    /// is appended to its id.
     pub fn add_with(&mut self, id: &str, hosts: &[&str], values: &[(&str, &str)]) {
         let template = include_str!("templates/steps");
         let text = template.split("\n== ").find_map(|text| text.strip_prefix(id)?.strip_prefix(' '));

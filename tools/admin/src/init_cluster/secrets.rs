@@ -1,4 +1,4 @@
-//! The passwords of a cluster. Always true: no run replaces one.
+//! The passwords of a cluster. Invariant: no run replaces a password.
 
 use anyhow::{Context, ensure};
 use daemon::Properties;
@@ -9,7 +9,7 @@ use super::directory::{ClusterDirectory, SECRET_MODE};
 use super::users::MACHINE_COPY_PATH;
 
 pub(super) const PASSWORDS_FILE: &str = "secrets/passwords.properties";
-/// The line of `application/env` with the password of `example`. An owner may edit `env`, but not this file.
+/// A copy of the `application/env` line with the password of `example`. An operator may edit `env`, but not this file.
 pub(super) const EXAMPLE_FILE: &str = "admin/.password-of-example";
 const USERS: [&str; 4] = ["admin", "broker", "example", "operator"];
 

@@ -1,6 +1,8 @@
-//! `stageFiles`: works out the files that a machine gets from its directory. The script `install` then puts them into place.
+//! `stageFiles`: merges a machine's generated files with the installed ones. The `install` script then moves the result
+//! into place.
 //!
-//! Always true: a directory that lacks a change which the machine has stages nothing. After a conflict, only offers are staged.
+//! Invariant: an outdated directory stages nothing. After a conflict, only the proposed `FILE.new` texts and their
+//! records are staged.
 
 use anyhow::{Context, bail, ensure};
 use daemon::{Properties, decode_file};
@@ -15,11 +17,11 @@ use crate::command_context::{Command, CommandContext};
 use crate::options::{Opt, ParsedArgs};
 use crate::warn;
 
-/// Says which replica a machine is, and which version of the directory it has.
+/// Records which replica a machine is, and which version of the directory it has installed.
 const INSTALLED_MARKER: &str = "etc/default/trireme-installed";
-/// The configuration files as the directory had them at the last installation.
+/// The generated files as of the last installation: the bases of the next merge.
 pub(super) const MERGE_BASES_DIR: &str = "var/lib/trireme-install";
-/// A leader adds every replica that its file lists. So these keys follow a change of the Raft group, and never precede it.
+/// A leader adds every replica that its file lists, so these keys are updated only after a membership change.
 pub(super) const MEMBER_KEYS: [&str; 2] = [PEERS_KEY, PREFERRED_LEADER_KEY];
 const PEERS_KEY: &str = "dLegerPeers";
 const PREFERRED_LEADER_KEY: &str = "preferredLeaderIds";
@@ -125,7 +127,7 @@ impl Installation<'_> {
         for path in &self.files {
             let target = install_path(path);
             let desired = self.source.read_bytes(path)?.unwrap_or_default();
-            // A copy over an earlier copy keeps a FILE.new that the operator has deleted.
+            // Compare the checksum too: copying over an earlier copy leaves a FILE.new that the operator has deleted.
             ensure!(
                 self.history.get(&format!("unmerged.{path}")) != Some(&*checksum(&decode_file(&desired)))
                     || self.source.read(&format!("{path}.new"))?.is_none(),
@@ -140,7 +142,7 @@ impl Installation<'_> {
             if path == users::MACHINE_COPY_PATH {
                 users::check(&format!("/{target}"), &merged.bytes)?;
             }
-            // The operator ends a conflict by deleting FILE.new, whichever value the file has then.
+            // The operator resolves a conflict by deleting FILE.new, whichever value the file has then.
             let offered_path = format!("{MERGE_BASES_DIR}/{path}.offered");
             let is_resolved = self.machine.read_bytes(&offered_path)?.as_ref() == Some(&desired)
                 && !self.machine.has(&format!("{target}.new"));
@@ -214,14 +216,15 @@ impl Installation<'_> {
             _ => MergeBase::default(),
         };
         let merged = merge(path, &local, &base, &desired)?;
-        // The directory has taken this machine's users over. With another text, the file would count as edited for good.
+        // The directory has adopted this machine's users. Take its exact text, or the file would count as edited
+        // forever.
         let is_adopted = path == users::MACHINE_COPY_PATH
             && !base.has_text(&decode_file(&desired))
             && users::are_equivalent(&merged.bytes, &desired);
         Ok(if is_adopted { whole_file(&desired) } else { merged })
     }
 
-    /// Whether the replica has a store, and its Raft group has yet to get the offered peers.
+    /// Whether the replica has a store, and its peers differ from the incoming ones.
     fn defers_membership_change(&self, current: &Properties, incoming: &Properties) -> bool {
         let has_log = |store: &str| self.machine.has(&format!("{}/commitlog", store.trim_start_matches('/')));
         trimmed_value(current, "storePathRootDir").is_some_and(has_log)
@@ -234,7 +237,7 @@ impl Installation<'_> {
         Ok(text.map(|text| Properties::parse(&text)).transpose()?)
     }
 
-    /// The base of the next merge. It has a new preferred leader only when the machine has taken it.
+    /// The base of the next merge. It gets a new preferred leader only once the machine has applied it.
     fn next_base(&self, path: &str, desired: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         let Some(local) = self.machine.read_bytes(&install_path(path))?.filter(|_| is_properties_file(path))
         else {
@@ -248,7 +251,7 @@ impl Installation<'_> {
     }
 }
 
-/// A preferred leader of `preferring` that is none of the peers of `listing`.
+/// A preferred leader of `preferring` that is not among the peers of `listing`.
 fn unlisted_leader<'a>(preferring: &'a Properties, listing: &Properties) -> Option<&'a str> {
     let peers = trimmed_value(listing, PEERS_KEY)?;
     let is_listed = |id: &str| peers.split(';').any(|peer| peer.trim().split('-').next() == Some(id));
@@ -262,7 +265,7 @@ pub(super) fn install_path(path: &str) -> String {
     path.strip_prefix("console/").map_or_else(|| path.to_owned(), |name| format!("etc/trireme/{name}"))
 }
 
-/// The package's samples have no users. They return when the package is purged and installed again.
+/// Whether the file is the package's sample, which has no users. Purging and reinstalling the package restores it.
 fn is_sample(target: &str, bytes: &[u8]) -> anyhow::Result<bool> {
     let keys = match target {
         "etc/trireme/namesrv.conf" => ["initAuthenticationUser", "innerClientAuthenticationCredentials"],

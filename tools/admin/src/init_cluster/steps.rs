@@ -1,7 +1,7 @@
-//! Puts the open tasks into the order of their steps, whose texts are in the template `steps`.
+//! Orders the open tasks into steps, whose texts are in the `steps` template.
 //!
-//! Always true: each step can be repeated, and needs no machine that has been replaced since. Only `addReplica` and `removeReplica`
-//! change the members of a running Raft group.
+//! Invariant: each step is idempotent, and needs no machine that has since been replaced. Only `addReplica` and
+//! `removeReplica` change the members of a running Raft group.
 
 use raft_rules::shell_quote;
 
@@ -38,7 +38,7 @@ pub(super) fn build_script(
     steps.prepare(&added);
     steps.install();
     steps.stop_and_start();
-    // A replaced machine must vote before another one restarts.
+    // A replacement must be a voter before another machine restarts.
     existing.iter().for_each(|group| steps.change_members(group));
     steps.restart();
     added.iter().for_each(|group| steps.change_members(group));
@@ -76,7 +76,7 @@ impl<'a> ScriptBuilder<'a> {
         self.hosts.iter().copied().filter(is_changed).collect()
     }
 
-    /// What must hold before any machine changes.
+    /// Adds the preconditions, which must hold before any machine changes.
     fn prepare(&mut self, added: &[&RaftGroupPlan]) {
         for set in self.sets_with(ApplyTask::Start) {
             let more = if set.virtual_ip().is_some() { ", and keepalived and nftables" } else { "" };
@@ -107,13 +107,13 @@ impl<'a> ScriptBuilder<'a> {
     fn check_drain(&mut self, name: &str, hosts: &[String]) {
         let mut hosts = self.tasks.unreplaced(hosts);
         let file = group_file_name(name);
-        // The installation takes the group out of the options, and a machine that leaves disables its service.
+        // Installing removes the group from the options, and a departing machine disables its service.
         let mut running_check = match hosts.first().and_then(|host| self.plan.set_of(host)) {
             Some(_) => format!("grep -qs /{file}.conf /etc/default/mqbroker"),
             None => "systemctl is-enabled mqbroker".to_owned(),
         };
         if self.tasks.has(&ApplyTask::AddGroup(name.to_owned())) {
-            // The addition has failed half way. The group has never formed if no machine has a log.
+            // The addition failed halfway. If no machine has a log, the group never formed.
             running_check +=
                 &format!(" && compgen -G '{}/{file}/commitlog/*' > /dev/null", self.plan.data_directory);
         } else {
@@ -126,7 +126,8 @@ impl<'a> ScriptBuilder<'a> {
         let Self { plan, tasks, hosts, script } = self;
         script.add("copy", hosts);
         let voters = voters(plan);
-        // The rounds sign as the administrator, and end before a new machine starts, which knows only the new password.
+        // These rounds sign as the administrator. They must end before a new machine starts, because it knows only the
+        // new password.
         if tasks.has_new_password("broker") {
             script.add_with("password", &voters, &[("name", "broker"), ("option", "")]);
             script.add("broker-password-accept", hosts);
@@ -141,7 +142,8 @@ impl<'a> ScriptBuilder<'a> {
         script.add("install", hosts);
     }
 
-    /// Follows the installation, in which the standbys of a removed Raft group ask its voters whether it is drained.
+    /// Runs after the installation, during which the standbys of a removed Raft group ask its voters whether it is
+    /// drained.
     fn stop_and_start(&mut self) {
         for task in &self.tasks.open {
             let ApplyTask::RemoveGroup { group, hosts, .. } = task else { continue };
@@ -150,7 +152,7 @@ impl<'a> ScriptBuilder<'a> {
             self.script.add_with("stop", &leaving, &[("name", group)]);
         }
         let new = self.hosts_with(ApplyTask::Start);
-        // A machine may have been replaced under its name. A service that the operator has stopped stays stopped.
+        // A machine may have been replaced under the same host name. A service that the operator stopped stays stopped.
         let existing = Vec::from_iter(self.hosts.iter().copied().filter(|host| !new.contains(host)));
         self.script.add("start-if-new", &existing);
         self.script.add("start", &new);
@@ -172,7 +174,7 @@ impl<'a> ScriptBuilder<'a> {
             for Machine { host, number } in set.machines.iter().filter(|machine| joins(&machine.host)) {
                 let standby = if plan.is_standby(set) { " --standby" } else { "" };
                 let add = format!("addReplica{standby} -b {name} -i n{number} -a {host}:{raft_port}");
-                // addReplica gives up after eight seconds, but the copy continues.
+                // addReplica times out after eight seconds, but the copy continues.
                 let member = format!("is_member n{number} {host}");
                 commands += &format!("\n{member} || mqadmin {add}{option} || {member}");
                 commands += &format!("\nmqadmin waitForReplica -b {host}:{port}");
@@ -182,7 +184,7 @@ impl<'a> ScriptBuilder<'a> {
             if let ApplyTask::Retire { group, number, .. } = task
                 && group == name
             {
-                // The first request spares a replica that has just rejoined with another store.
+                // The first request skips a replica that has just rejoined with another store.
                 let remove = format!("mqadmin removeReplica -b {name} -i n{number}{option}");
                 commands += &format!("\nwhile is_member n{number}; do {remove}; done");
             }
@@ -200,7 +202,7 @@ impl<'a> ScriptBuilder<'a> {
         self.script.add("restart", &self.hosts_with(ApplyTask::Regroup));
     }
 
-    /// Gives the replicas the settings that name other machines.
+    /// Updates the settings that name other machines.
     fn update_settings(&mut self) {
         self.script.add("wait", &self.hosts);
         let (plan, replicas) = (self.plan, self.replicas_with(ApplyTask::NameServers));
@@ -230,12 +232,13 @@ impl<'a> ScriptBuilder<'a> {
         self.script.add_with(id, &[self.plan.main_host()], &[("commands", &join_with(commands, "\n"))]);
     }
 
-    /// A new address and a reload of HAProxy both disconnect clients, so remoting clients use the leaders meanwhile.
+    /// Changes client addresses. A new address and a HAProxy reload both disconnect clients, so remoting clients
+    /// connect directly to the leaders meanwhile.
     fn update_addresses(&mut self, files: &ClusterDirectory) {
         let plan = self.plan;
         let replicas = self.replicas_with(ApplyTask::Reroute);
         let voters = Vec::from_iter(replicas.iter().copied().filter(|(set, ..)| !plan.is_standby(set)));
-        // The step waits 30 s for a client's next route, and 30 s more for its held pulls and its heartbeats.
+        // The step waits 30 s for clients to refresh their routes, and 30 s more for their held pulls and heartbeats.
         self.update_key("withdraw-address", "raftGroupAddress", &voters, |_| String::new());
         for (host, directory) in plan.balancers() {
             let routes = plan.sets_for_balancer(host).map(|set| {
@@ -261,7 +264,8 @@ impl<'a> ScriptBuilder<'a> {
         }
     }
 
-    /// Follows the addresses, because a broker publishes its address when it starts. The keys are those that other steps have set.
+    /// Runs after the address changes, because a broker publishes its address at startup. `keys` are those that other
+    /// steps have already set.
     fn restart_for_settings(&mut self) {
         let key =
             |task: fn(String) -> ApplyTask, key| if self.hosts_with(task).is_empty() { "" } else { key };

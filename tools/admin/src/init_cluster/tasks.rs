@@ -1,7 +1,8 @@
-//! What the machines still lack: the difference between the applied plan and the wanted one, and the rest of a change that has begun.
+//! The work left for `apply`: the diff between the applied and the desired plan, plus the rest of any change in
+//! progress.
 //!
-//! Always true: a run whose `apply` has not begun leaves no task behind. Only the first run counts at once, because a copy of the
-//! directory from before the first `apply` cannot know whether the cluster runs.
+//! Invariant: a run whose `apply` has not started leaves no task behind. The first run is the exception and counts at
+//! once, because a copy of the directory from before the first `apply` cannot know whether the cluster runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +20,18 @@ use super::users::USERS_FILE;
 
 /// Its checksums could confirm a guessed password, so the file is a secret.
 pub(super) const TASKS_FILE: &str = ".tasks";
-/// `apply` adds `RUN begun` before it changes a machine, `RUN STEP HOST` for each finished step, and `RUN all` at its end.
+/// `apply` appends `RUN begun` before it changes a machine, `RUN STEP HOST` for each finished step, and `RUN all` at
+/// its end.
 const PROGRESS_FILE: &str = ".applied";
 
-/// One thing that is left to do. A string is a host, but the user of a `Password`, and the path of a `Changed` file.
+/// One pending task. A `String` is a host, except for `Password` (a user), `Changed` (a path), `AddGroup` (a broker
+/// name) and `Postponed` (a text).
 ///
-/// The `hosts` of a removed Raft group begin with a voter. In `Regroup`, the machine's service gets other Raft groups. In `Reroute`,
-/// remoting clients leave the machine's address while it changes. `StartConsole` only brings the notes about the consoles, because each
-/// machine knows whether its console has run. Only earlier releases write `PreferredLeader` and `Postponed`.
+/// - `RemoveGroup`: `hosts` starts with a voter.
+/// - `Regroup`: the machine's set of Raft groups changes.
+/// - `Reroute`: remoting clients avoid the machine's address while it changes.
+/// - `StartConsole`: only adds notes; each machine knows whether its console has run.
+/// - `PreferredLeader`, `Postponed`: written only by earlier releases.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum ApplyTask {
     #[serde(rename = "Found")]
@@ -63,17 +68,18 @@ pub(super) enum ApplyTask {
     Postponed(String),
 }
 
-/// Of the settings of each file by its path, and of each password by `@` and its user.
+/// The checksums of each file's settings, keyed by path, and of each password, keyed by `@user`.
 pub(super) type Checksums = BTreeMap<String, String>;
 
-/// The tasks, as the directory keeps them.
+/// The tasks, as persisted in `.tasks`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ApplyTasks {
-    /// Counts the runs, so that the progress of an earlier `apply` counts for no later one.
+    /// The run's number, so that an earlier `apply`'s progress is not credited to a later one.
     pub run: u64,
     pub open: BTreeSet<ApplyTask>,
-    /// The plan of the last run whose `apply` has begun, its checksums, and its tasks if it has not finished.
+    /// The plan of the last run whose `apply` has started. `checksums` and `started`, its unfinished tasks, belong to
+    /// that run.
     pub applied: ClusterPlan,
     checksums: Checksums,
     #[serde(rename = "begun")]
@@ -99,7 +105,7 @@ pub(super) fn checksums(
 }
 
 impl ApplyTasks {
-    /// Reads the tasks of the last run, which had this plan and these checksums, and how far its `apply` has come.
+    /// Reads the last run's tasks and the progress of its `apply`. `plan` and `checksums` are that run's.
     pub fn read(
         directory: &mut ClusterDirectory,
         plan: &ClusterPlan,
@@ -118,7 +124,8 @@ impl ApplyTasks {
             tasks.checksums = checksums;
             tasks.started = tasks.open.clone();
         }
-        // Release 0.8.0 kept only the tasks. They have not begun if its `apply` has recorded no step since it last finished.
+        // Release 0.8.0 persisted only the tasks. They have not started if its `apply` has recorded no step since it
+        // last finished.
         if is_plan_missing && events.last().is_some_and(|(_, event)| *event == "all") {
             tasks.applied = legacy_formats::plan_before(&tasks, plan);
             let mut unstarted = Self::default();
@@ -135,7 +142,7 @@ impl ApplyTasks {
         self.open.contains(task)
     }
 
-    /// Names the changes that the open tasks make on the way to this plan.
+    /// Describes the changes that the open tasks make to reach `plan`.
     pub fn changes(&self, plan: &ClusterPlan) -> BTreeSet<String> {
         let name = |task: &ApplyTask| match task {
             ApplyTask::Start(host) if self.applied.set_of(host).is_none() => {
@@ -163,7 +170,7 @@ impl ApplyTasks {
         self.open.iter().any(|task| matches!(task, ApplyTask::Join { host, .. } if host == name))
     }
 
-    /// Those of the hosts that no other machine has replaced.
+    /// The `hosts` that no other machine has replaced.
     pub fn unreplaced<'a>(&self, hosts: &'a [String]) -> Vec<&'a str> {
         let retires =
             |task: &ApplyTask, name: &str| matches!(task, ApplyTask::Retire { host, .. } if host == name);
@@ -179,7 +186,7 @@ impl ApplyTasks {
         is_bootstrapped && (plan.group(name).is_some() || plan.removed.contains_key(name))
     }
 
-    /// The machines that may have a replica, also those that a begun change takes out.
+    /// The machines that may have a replica, including those that a change in progress removes.
     pub fn known_machines(&self) -> Vec<Machine> {
         let leaving = self.started.iter().flat_map(|task| match task.clone() {
             ApplyTask::Retire { host, number, .. } => vec![(host, number)],
@@ -190,7 +197,8 @@ impl ApplyTasks {
         self.applied.machines().cloned().chain(leaving).collect()
     }
 
-    /// Replaces the open tasks by those that lead to this plan. Returns false if the round has to wait for the one before it.
+    /// Replaces the open tasks with those that lead to `plan`. Returns false if the previous CA rotation phase must be
+    /// applied first.
     pub fn derive(
         &mut self,
         plan: &ClusterPlan,
@@ -202,14 +210,15 @@ impl ApplyTasks {
         let last = std::mem::replace(&mut self.open, self.started.clone());
         if changed.contains(&TRUSTED_CA_PATH) || ca_phase == Some(CaRotationPhase::NewCertificates) {
             let last_phase = last.into_iter().find(|task| matches!(task, ApplyTask::Authority(_)));
-            // Each round replaces the files of the last. Only a directory in which `apply` is used knows whether they were installed.
+            // Each phase overwrites the previous one's files. Whether those were installed is known only if `apply` is
+            // in use.
             if ca_phase.is_some() && last_phase.is_some() && self.is_tracked {
                 return false;
             }
             self.open.retain(|task| !matches!(task, ApplyTask::Authority(_)));
             self.open.extend(ca_phase.map(ApplyTask::Authority).or(last_phase));
         }
-        // A directory lacks this file until all its machines run the console.
+        // The applied checksums include this file only once all machines run the console.
         self.add_if(ApplyTask::StartConsole, !self.checksums.contains_key(USERS_FILE));
         if self.applied.sets.is_empty() {
             self.open.insert(ApplyTask::Bootstrap);
@@ -219,7 +228,7 @@ impl ApplyTasks {
         } else {
             self.add_plan_diff(&self.applied.clone(), plan, &changed);
         }
-        // A later plan can take back a machine or a Raft group whose removal has begun.
+        // A later plan can restore a machine or a Raft group whose removal has started.
         self.open.retain(|task| match task {
             ApplyTask::RemoveGroup { group, .. } => plan.group(group).is_none(),
             ApplyTask::Retire { number, .. } => plan.machines().all(|machine| machine.number != *number),

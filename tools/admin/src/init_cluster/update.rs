@@ -1,6 +1,7 @@
-//! Brings the configuration files of a directory up to date, and records what was generated for the next merge.
+//! Updates the configuration files of a directory, and records what was generated for the next merge.
 //!
-//! Always true: after a conflict, every run fails until the file has the new value, or the operator has deleted `FILE.new`.
+//! Invariant: after a conflict, every run fails until the file has the new value, or the operator has deleted
+//! `FILE.new`.
 
 use anyhow::{Context, Result};
 use daemon::{Properties, decode_file};
@@ -11,7 +12,7 @@ use super::merge::{MergeBase, merge, settings_checksum};
 /// The result of [`update`].
 #[derive(Default)]
 pub(super) struct DirectoryUpdate {
-    /// What the next run needs.
+    /// The merge bases and conflicts, for the next run.
     pub records: Properties,
     /// The path of each file that has a `FILE.new` beside it, and what conflicts.
     pub unmerged: Vec<(String, String)>,
@@ -28,7 +29,7 @@ pub(super) fn update(
     {
         let base = MergeBase::from_records(stored, path).unwrap_or_default();
         directory.remove(format!("{path}.new"));
-        // An edited file stays, and is merged again if its plan returns.
+        // Keep an edited file: it is merged again if a later plan generates it.
         match directory.read(path)? {
             Some(text) if !base.has_text(&text) => base.record(&mut update.records, path),
             _ => directory.remove(path),
@@ -42,7 +43,7 @@ pub(super) fn update(
         if directory.read(&new_path)?.is_some() {
             match stored.get(&conflicts_key) {
                 Some(keys) => base.mark_conflicting(keys.split(", ")),
-                // Without a record of what conflicts, every difference does.
+                // Without a record of the conflicts, treat every difference as one.
                 None => base = MergeBase::default(),
             }
         }

@@ -1,7 +1,7 @@
-//! The console's users: one file in `secrets`, of which each machine's directory has a copy.
+//! The console's users: one master file in `secrets`, and a copy in each machine's directory.
 //!
-//! Always true: an edit of any copy reaches that file, and after a run all copies are equal to it. `apply` keeps them equal when it
-//! takes over the edits that were made on a machine.
+//! Invariant: an edit of any copy is merged into the master file, and after a run all copies equal it. `apply` keeps
+//! them equal when it adopts edits made on a machine.
 
 use anyhow::{Result, anyhow, ensure};
 use daemon::Properties;
@@ -16,7 +16,7 @@ use crate::console_users::parse;
 pub(super) const USERS_FILE: &str = "secrets/console-users.properties";
 /// In a machine's directory.
 pub(super) const MACHINE_COPY_PATH: &str = "console/console-users.properties";
-/// The text that the copies last got, by which an edited copy differs from an outdated one.
+/// The text last distributed to the copies, which distinguishes an edited copy from an outdated one.
 const COPIED_FILE: &str = "secrets/.console-users-copied";
 
 /// The file before any edit.
@@ -29,7 +29,8 @@ pub(super) fn generated(path: &str, passwords: &Passwords) -> GeneratedFile {
     )
 }
 
-/// Merges the edits of the copies into the one file. Releases up to 0.10.0 had only the copies, each with a record of its own.
+/// Merges the copies' edits into the master file. Releases up to 0.10.0 had only the copies, each with its own merge
+/// base.
 pub(super) fn merge_copies(
     directory: &mut ClusterDirectory,
     last: &ClusterPlan,
@@ -82,12 +83,12 @@ pub(super) fn distribute(
     Ok(())
 }
 
-/// A running console ignores a file with an error, but no console starts with it.
+/// Validates a users file. A running console ignores an invalid one, but no console starts with it.
 pub(super) fn check(path: &str, users: &[u8]) -> Result<()> {
     parse(users).map(drop).map_err(|reason| anyhow!("no console would start with {path}: {reason}"))
 }
 
-/// A file that was written by hand, with the wanted users that it lacks.
+/// Adds the `desired` users that are missing from a hand-written file.
 pub(super) fn with_missing_users(local: &[u8], desired: &[u8]) -> Result<Vec<u8>> {
     let (current, desired) = (Properties::parse_bytes(local)?, Properties::parse_bytes(desired)?);
     let names = desired.iter().map(|(name, _)| name);

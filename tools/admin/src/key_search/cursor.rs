@@ -1,6 +1,6 @@
-//! Reads the messages of one topic and one broker that have a unique key, a few index files at a time, newest first.
+//! A cursor that searches one topic at one broker for a unique key, a few index files at a time, newest first.
 //!
-//! A broker of RocketMQ ignores the scope of a request. Its first response then covers its whole log.
+//! RocketMQ's brokers ignore the requested range, so their first response covers the whole log.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,11 +13,11 @@ use crate::error::AdminError;
 use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX, query_request, read_query};
 use crate::session::Session;
 
-/// A request covers at most so many index files, so that a slow disk can respond in time.
+/// The maximum index files per request, so that a slow disk can respond in time.
 pub(super) const FILES_MAX: u64 = 256;
 /// How far the clocks of two brokers may differ before a search misses a later copy.
 const CLOCK_SKEW_MAX_MS: i64 = 3_600_000;
-/// A response with this many bytes may lack older copies.
+/// A response of this size may be truncated, omitting older copies.
 const FULL_PAGE_BYTES: usize = 2 << 20;
 
 /// Where and when a message was stored. Its retries, dead letters and traces come later.
@@ -35,19 +35,19 @@ impl<'a> StoreLocation<'a> {
     }
 }
 
-/// A search, and how far it has come.
+/// A search and its progress.
 #[derive(Debug)]
 pub(crate) struct SearchCursor {
     pub(super) broker: String,
     address: String,
     pub(crate) header: QueryMessageRequestHeader,
-    /// The first physical offset that counts.
+    /// The lowest physical offset to search.
     from: u64,
-    /// The log before this position is left; 0 if only tiered storage is, and `None` at the end.
+    /// The log before this position remains to be searched. 0 if only tiered storage remains, `None` when done.
     pub(crate) before: Option<u64>,
     /// Whether the broker may skip messages that are in no consume queue, as those of a deleted topic.
     pub(crate) is_queued_only: bool,
-    /// Messages with their bodies are limited to one response for each step.
+    /// Whether to keep bodies, which limits each step to one response.
     keeps_bodies: bool,
 }
 
@@ -81,7 +81,7 @@ impl SearchCursor {
         self.header.end_timestamp = *times.end();
     }
 
-    /// Lets the broker skip what is older than a message. Only on another broker does that depend on a clock.
+    /// Skips messages older than `first`: by position on its broker, and by time on others.
     pub(crate) fn since(mut self, first: StoreLocation<'_>) -> Self {
         if self.broker == first.broker {
             self.from = first.position;
@@ -104,7 +104,7 @@ impl SearchCursor {
         Ok(found)
     }
 
-    /// Calls `each` with the messages of one response for the whole search.
+    /// Runs the whole search as one request, and calls `on_message` with each result.
     pub(crate) async fn for_each(
         &self,
         session: &Session,
@@ -146,7 +146,7 @@ impl SearchCursor {
             next_before = next_before.max(self.query(session, request, add).await?);
             let has_new = copies.len() > count_before;
             let is_full = count >= UNIQUE_KEY_RESULTS_MAX || bytes >= FULL_PAGE_BYTES;
-            // Such a broker would be asked forever.
+            // A broker that ignores the time range would be queried forever.
             let ignores_time = !has_new && copies.values().all(|copy| copy.store_timestamp > oldest);
             if !is_full || ignores_time || self.keeps_bodies {
                 break;

@@ -1,4 +1,4 @@
-//! The time in a message's id. It comes from the producer's clock, so it only says where a search looks first.
+//! Extracts the send time from a message id. It is the producer's clock, so only a hint for where to search first.
 
 use std::ops::RangeInclusive;
 
@@ -8,7 +8,7 @@ use protocol::message_id::UniqueKey;
 
 /// The id of a 5.x client counts seconds from the start of 2021 in UTC. Source: rocketmq-clients `MessageIdCodec`.
 const EPOCH_SECONDS: i64 = 1_609_459_200;
-/// A broker usually stores a message within this time of the one in its id.
+/// The usual maximum difference between the id's time and the store time.
 const TOLERANCE_MS: i64 = 2_000;
 
 /// The store times that the message with this id probably has, in ms. A 4.x client counts from the start of the month in its own
@@ -25,7 +25,7 @@ pub(crate) fn likely_times(id: &str, now: Timestamp, zone: &TimeZone) -> Vec<Ran
     times.into_iter().map(|time| time - TOLERANCE_MS..=time + TOLERANCE_MS).collect()
 }
 
-/// The last time that was so long after the start of a month.
+/// The most recent time that is `month_millis` after the start of a month.
 fn latest_in_month(month_millis: u32, now: &ZonedDateTime) -> Option<i64> {
     let this_month = now.first_of_month().ok()?.start_of_day().ok()?;
     let last_month = this_month.yesterday().ok()?.first_of_month().ok()?;
@@ -34,7 +34,7 @@ fn latest_in_month(month_millis: u32, now: &ZonedDateTime) -> Option<i64> {
     times.into_iter().find(|time| *time <= now.timestamp().as_millisecond() + TOLERANCE_MS)
 }
 
-/// The id has a version of 1 byte, an address of 6, a process of 2, the seconds in 4, and a counter of 4.
+/// The id's bytes: version (1), address (6), process (2), seconds (4), counter (4).
 fn time_in_5x_id(id: &str) -> Option<i64> {
     let seconds = id.get(18..26).filter(|_| id.len() == 34 && id.starts_with("01"))?;
     Some((EPOCH_SECONDS + i64::from(u32::from_str_radix(seconds, 16).ok()?)) * 1_000)

@@ -1,6 +1,7 @@
-//! Searches for a unique key from the end of the log, so that a recent message costs the same in a log of any size (docs/design/storage.md#the-key-index).
+//! Searches for a unique key from the end of the log, so that finding a recent message is cheap in a log of any size
+//! (docs/design/storage.md#the-key-index).
 //!
-//! Always true: a search that finds nothing has covered all that its cursors cover, or has a failure.
+//! Invariant: an empty result means that the cursors were exhausted, or a failure is recorded.
 
 mod cursor;
 mod id_time;
@@ -18,7 +19,7 @@ use crate::error::AdminError;
 use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX};
 use crate::session::Session;
 
-/// Runs cursors, and remembers the brokers that have failed, so that it waits for each only once.
+/// Runs cursors, and skips brokers that have failed, so that each times out only once.
 pub(crate) struct KeySearch<'a> {
     session: &'a Session,
     failed: BTreeSet<String>,
@@ -31,8 +32,8 @@ impl<'a> KeySearch<'a> {
         Self { session, failed: BTreeSet::new(), failure: None }
     }
 
-    /// Moves all cursors back in growing steps, until the messages that they have found are enough. A producer may have repeated
-    /// its send, so the search then continues up to an index file without a further copy. Returns the messages, oldest first.
+    /// Moves all cursors back in growing steps until `is_enough` holds. A producer may have retried, so it then
+    /// continues until an index file has no further copy. Returns the messages, oldest first.
     pub(crate) async fn search_backwards(
         &mut self,
         mut cursors: Vec<SearchCursor>,
@@ -59,7 +60,7 @@ impl<'a> KeySearch<'a> {
         }
     }
 
-    /// Completes what [`Self::search_backwards`] has `found` of a message that was sent to `topic`.
+    /// Adds the copies of a message in `topic` that [`Self::search_backwards`] may have missed.
     pub(crate) async fn find_remaining(
         &mut self,
         mut found: Vec<LocatedMessage>,
@@ -86,7 +87,7 @@ impl<'a> KeySearch<'a> {
     }
 
     async fn step(&mut self, cursors: Vec<&mut SearchCursor>, files: u64) -> Vec<LocatedMessage> {
-        // A broker's first query shows whether it responds.
+        // Query each broker once first, to find the unresponsive ones.
         let mut brokers = BTreeSet::new();
         let (first, rest): (Vec<_>, Vec<_>) =
             cursors.into_iter().partition(|cursor| brokers.insert(cursor.broker.clone()));

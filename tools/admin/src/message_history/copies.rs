@@ -1,4 +1,4 @@
-//! The brokers that a story asks, and the copies of a message that they have under its unique key.
+//! Queries a cluster's brokers for the copies of a message, by its unique key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::key_search::{KeySearch, SearchCursor, StoreLocation, sort_and_dedup};
 use crate::messages::LocatedMessage;
 use crate::session::{Session, preferred_address};
 
-/// How long a story waits for a broker that does not hold the message.
+/// The timeout for brokers other than the message's own.
 const OTHER_BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The masters of a message's cluster. A client may send a retry or a dead letter to any of them.
@@ -41,7 +41,7 @@ impl<'a> ClusterBrokers<'a> {
         Ok(Self { session, addresses })
     }
 
-    /// Removes the brokers besides `home` that do not respond, so that a story waits for each only once. Returns their names.
+    /// Removes the unresponsive brokers, except `home_broker`, so that each times out only once. Returns their names.
     pub(super) async fn remove_unresponsive(&mut self, home_broker: &str, topic: &str) -> Vec<String> {
         let brokers = &*self;
         let others = brokers.addresses.iter().filter(|(name, _)| *name != home_broker);
@@ -90,7 +90,7 @@ impl<'a> ClusterBrokers<'a> {
         Ok(copies)
     }
 
-    /// The same on one broker.
+    /// Like [`Self::copies`], on one broker.
     pub(super) async fn copies_at(
         &self,
         broker: &str,
@@ -144,7 +144,7 @@ impl<'a> ClusterBrokers<'a> {
         let address = self.address(broker)?;
         let key = found.message.properties.get(properties::UNIQ_KEY);
         let mut cursor = key.map(|key| SearchCursor::new(broker, address, topic, key));
-        // The copy in the message's own topic shows that it was committed or delivered, also after that topic was deleted.
+        // The copy in the original topic proves a commit or delivery, even after that topic was deleted.
         if let Some(cursor) = &mut cursor
             && broker == found.broker
             && topic != found.message.topic
@@ -155,7 +155,7 @@ impl<'a> ClusterBrokers<'a> {
         Ok(cursor)
     }
 
-    /// Whether the broker says that a message is no longer in its queue, although retention has not removed it from there.
+    /// Whether a message is missing from its consume queue for a reason other than retention.
     pub(super) async fn is_removed_from_queue(&self, found: &LocatedMessage) -> bool {
         let message = &found.message;
         match self.unit(found).await {
@@ -187,15 +187,16 @@ impl<'a> ClusterBrokers<'a> {
     pub(super) async fn due_ms(&self, pending: &LocatedMessage) -> Option<i64> {
         let message = &pending.message;
         if message.topic == topic::TIMER {
-            // A whole second is the one before the due time, as RocketMQ writes it.
+            // For a whole second, RocketMQ writes the second before the due time.
             let out_ms: i64 = message.properties.get(properties::TIMER_OUT_MS)?.parse().ok()?;
             return Some(if out_ms % 1_000 == 0 { out_ms.saturating_add(1_000) } else { out_ms });
         }
-        // The consume queue of a level has the due time in the field for the tag.
+        // A delay level's consume queue stores the due time in the tag code field.
         self.unit(pending).await.ok()?.queue_data?.first().map(|entry| entry.tags_code)
     }
 
-    /// The response to GET_MESSAGE_STATES; `None` from a broker that does not know the request, or to a user who may not send it.
+    /// The response to GET_MESSAGE_STATES; `None` if the broker does not support the request, or the user may not send
+    /// it.
     pub(super) async fn states<T: DeserializeOwned>(
         &self,
         found: &LocatedMessage,
@@ -205,7 +206,7 @@ impl<'a> ClusterBrokers<'a> {
             .await
     }
 
-    /// The response to a GET_MESSAGE_STATES of the caller's, as [`Self::states`] returns it.
+    /// Like [`Self::states`], with a request that the caller has built.
     pub(super) async fn states_at<T: DeserializeOwned>(
         &self,
         broker: &str,

@@ -1,4 +1,4 @@
-//! A story as text.
+//! Formats a message history as text.
 
 use std::fmt::{self, Display, Formatter};
 

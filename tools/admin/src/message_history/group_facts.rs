@@ -1,4 +1,4 @@
-//! What the brokers know about one group and one message. `verdict` judges it.
+//! Collects what the brokers know about one group and one message, for `group_state` to evaluate.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::key_search::sort_and_dedup;
 use crate::messages::LocatedMessage;
 use crate::{groups, lite, text};
 
-/// The most consumers of a broadcasting group that are asked for their offsets.
+/// The most members of a broadcasting group that are queried for their offsets.
 const BROADCAST_CLIENTS_MAX: usize = 64;
 
 /// The response to GET_MESSAGE_STATES for a group.
@@ -30,13 +30,13 @@ pub(super) struct GroupMessageState {
     /// The group's subscription to the topic; if no member is connected, the last one.
     pub(super) subscription: Option<GroupSubscription>,
     pub(super) is_broadcasting: bool,
-    /// Whether its members subscribe to its retry topic, if it has had any.
+    /// Whether the group's members subscribe to its retry topic; `None` if it has had no members.
     pub(super) reads_retry_topic: Option<bool>,
-    /// Whether its members lock queues to consume them in order.
+    /// Whether the group's members lock queues to consume in order.
     pub(super) is_orderly: bool,
-    /// When an operator last had the message delivered again to a group that pops.
+    /// When an operator last redelivered the message to this POP group.
     pub(super) redelivered_ms: Option<i64>,
-    /// The end of the log just before that.
+    /// The end of the log just before that redelivery.
     pub(super) redelivered_log_end: Option<u64>,
     pub(super) pop: Option<MessagePopState>,
 }
@@ -47,13 +47,13 @@ pub(super) struct GroupSubscription {
     pub(super) expression: String,
 }
 
-/// The message in a group that pops.
+/// The message's state in a POP group.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct MessagePopState {
     pub(super) is_ordered: bool,
     pub(super) is_done: bool,
     pub(super) delivery: Option<UnackedDelivery>,
-    /// Whether it has used up its attempts.
+    /// Whether the message has used up its attempts.
     pub(super) is_exhausted: bool,
     /// Whether the message matches the filter of the consumer group's last pop. The broker compares tags only by their hashes.
     pub(super) filter_matches: Option<bool>,
@@ -69,19 +69,19 @@ pub(super) struct UnackedDelivery {
     pub(super) client: Option<String>,
 }
 
-/// One group at one moment.
+/// What is known about one group's consumption of the message.
 #[derive(Debug, Default)]
 pub(super) struct GroupFacts {
     pub(super) group: String,
-    /// The time of the message's broker, if it tells.
+    /// The clock of the message's broker if it reports one, else this machine's.
     pub(super) now_ms: i64,
     pub(super) connection: ConsumerConnection,
-    /// The broker's words if no member is connected.
+    /// The broker's error text if no member is connected.
     pub(super) offline: Option<String>,
     pub(super) state: Option<GroupMessageState>,
-    /// Its offsets in the message's queue; `None` if that is not among the readable queues.
+    /// The group's offsets in the message's queue; `None` if that queue is not readable.
     pub(super) offsets: Option<OffsetWrapper>,
-    /// Its offsets in its retry topic, by broker and queue.
+    /// The group's offsets in its retry topic, by broker and queue.
     pub(super) retry_offsets: BTreeMap<(String, i32), OffsetWrapper>,
     /// The offset of each member of a broadcasting group in the message's queue, if the member reports it.
     pub(super) member_offsets: Vec<(String, Option<i64>)>,
@@ -91,11 +91,11 @@ pub(super) struct GroupFacts {
     pub(super) lite: Option<LitePosition>,
 }
 
-/// A lite group in the lite topic of the message.
+/// A lite group's position in the message's lite topic.
 #[derive(Debug)]
 pub(super) struct LitePosition {
     pub(super) lite_topic: String,
-    /// The unconsumed messages before it; negative if the group is past it.
+    /// The number of unconsumed messages before the message; negative if the group is past it.
     pub(super) ahead: i64,
     pub(super) owner: Option<LiteDeliveryOwner>,
 }
@@ -119,11 +119,11 @@ impl LitePosition {
     }
 }
 
-/// The last copy that a group's failure, or an operator's redelivery, has left.
+/// The latest retry, dead letter or redelivered copy of the message for one group.
 #[derive(Debug)]
 pub(super) struct FollowUpCopy {
     pub(super) copy: LocatedMessage,
-    /// The due time of a retry that waits.
+    /// The due time of a pending retry.
     pub(super) due_ms: Option<i64>,
     /// This copy, and the group's dead letters before it.
     pub(super) records: Vec<MessageCopy>,
@@ -170,7 +170,7 @@ impl GroupFacts {
         Ok(facts)
     }
 
-    /// Broadcasting consumers keep their offsets themselves.
+    /// Queries the members, because broadcasting consumers store their own offsets.
     async fn query_member_offsets(
         &self,
         brokers: &ClusterBrokers<'_>,
@@ -195,7 +195,7 @@ impl GroupFacts {
         offsets.await
     }
 
-    /// Must be called after [`Self::read`], and `scheduled` must have been read after it too.
+    /// Finds the group's latest follow-up copy. Call it after [`Self::read`], with `scheduled` also read afterwards.
     pub(super) async fn follow_up(
         &self,
         brokers: &ClusterBrokers<'_>,
@@ -258,7 +258,8 @@ impl GroupFacts {
         connected.or_else(|| self.state.as_ref()?.subscription.clone())
     }
 
-    /// Whether the group's filter takes a message, if the filter is known. A pop carries its own, which counts.
+    /// Whether the group's filter matches the message; `None` if the filter is unknown. A pop's own filter takes
+    /// precedence.
     pub(super) fn filter_matches(&self, message: &MessageExt) -> Option<bool> {
         let popped = self.pop().and_then(|pop| pop.filter_matches);
         let Some(GroupSubscription { is_sql, expression }) = self.subscription(&message.topic) else {
@@ -272,7 +273,7 @@ impl GroupFacts {
         let Ok(tags) = TagExpression::parse(&expression) else { return popped };
         let tag = message.tags().unwrap_or_default();
         let matches = tags.is_all() || tags.tags.iter().any(|subscribed| subscribed == tag);
-        // Consumers drop a message whose tag has only the hash of a wanted one.
+        // Consumers drop a message whose tag matches only by a hash collision.
         let collides = !matches && tags.matches_code(protocol::tags::tags_code(tag));
         Some(!collides && popped.unwrap_or(matches))
     }

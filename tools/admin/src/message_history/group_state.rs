@@ -1,4 +1,4 @@
-//! The state of a message in one group, from the facts. Pure.
+//! Derives a message's state in one group from the collected facts, without I/O.
 
 use protocol::body::{ConsumeType, OffsetWrapper};
 use protocol::message::MessageExt;
@@ -48,12 +48,12 @@ pub(super) fn evaluate(
     }
 }
 
-/// A group about which a request has failed.
+/// The result for a group whose query failed.
 pub(super) fn unknown(group: &str, error: &AdminError) -> GroupMessageHistory {
     without_facts(group.to_owned(), ConsumptionState::Unknown, error.to_string())
 }
 
-/// A group of a message that is not in its topic; `None` if it never will be.
+/// A group's state for a message that is not in its topic; `None` if it never will be.
 pub(super) fn for_hidden_message(group: String, status: MessageStatus) -> Option<GroupMessageHistory> {
     let (state, detail) = match status {
         MessageStatus::TransactionOpen => (ConsumptionState::Waiting, "the transaction is not committed"),
@@ -67,7 +67,8 @@ pub(super) fn for_hidden_message(group: String, status: MessageStatus) -> Option
     Some(without_facts(group, state, detail.to_owned()))
 }
 
-/// The offsets of a topic that was created again say nothing about a message of the deleted one. Retries and dead letters still do.
+/// Resets an offset-based state to unknown: a recreated topic's offsets say nothing about a message of the deleted one.
+/// Retries and dead letters stay valid.
 pub(super) fn invalidate_offset_state(history: &mut GroupMessageHistory) {
     if !matches!(history.state, ConsumptionState::Retrying | ConsumptionState::DeadLettered) {
         (history.state, history.attempt, history.detail) =
@@ -263,7 +264,8 @@ impl GroupEvaluator<'_> {
         }
     }
 
-    /// Consumed, unless a later retry or dead letter may have been missed. Those of a group that pops are on the message's broker.
+    /// Consumed, unless a later retry or dead letter may have been missed. For a POP group, only the message's own
+    /// broker can have one.
     fn consumed(&self, attempt: Option<u32>, detail: String) -> StateEvidence {
         let gap = if self.gaps.is_unindexed {
             UNINDEXED_TEXT.to_owned()
@@ -345,7 +347,7 @@ impl GroupEvaluator<'_> {
         }
     }
 
-    /// Why no consumer takes a message that waits, if that is evident.
+    /// Why no consumer takes a pending message, if that is evident.
     fn absence_reason(&self) -> &'static str {
         let facts = self.facts;
         if facts.offline.is_some() {

@@ -1,4 +1,4 @@
-//! Finds the copy of a message with which its story begins.
+//! Finds a message by id, as the starting point of its history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::messages::{self, LocatedMessage};
 use crate::session::{Session, preferred_address};
 use crate::topics;
 
-/// A message by any id. The unique key of a 4.x client looks like an offset message id, so both are tried.
+/// Finds a message by any id. A 4.x client's unique key looks like an offset message id, so both are tried.
 pub(super) async fn find(
     session: &Session,
     topic: Option<&str>,
@@ -27,7 +27,7 @@ pub(super) async fn find(
         match messages::by_offset_id(session, topic, position).await {
             Ok(found) if topic.is_some() => return Ok(found),
             Ok(found) => return messages::by_offset_id(session, Some(&found.message.topic), position).await,
-            // Every broker refuses a position at which it has no message.
+            // Brokers use this code for a position without a message.
             Err(error) if error.has_code(ResponseCode::SystemError) => {}
             Err(error) => search.failure = Some(error),
         }
@@ -55,8 +55,9 @@ pub(super) async fn find(
     Ok(lookup.original(&copy, topic).await.unwrap_or(copy))
 }
 
-/// Calls `each` with the delayed and half messages of one broker that a query would find once they reach its topic. It skips the
-/// ids in `known`, and adds the others. A rolled-back or recalled message counts too: only its story tells the difference.
+/// Calls `on_message` with one broker's delayed and half messages that the query would find once they reach its topic.
+/// Skips the ids in `seen_ids`, and adds the others. Rolled-back and recalled messages are included: only their history
+/// tells them apart.
 pub async fn for_each_pending(
     session: &Session,
     address: &str,
@@ -92,7 +93,7 @@ struct MessageLookup<'a> {
 }
 
 impl MessageLookup<'_> {
-    /// The latest copies that are in a topic or wait for it, oldest first.
+    /// The latest copies that are in `topic` or pending for it, oldest first.
     async fn in_topic(&mut self, topic: &str) -> Vec<LocatedMessage> {
         let is_match =
             |copy: &LocatedMessage| copy.message.topic == topic || original_topic(&copy.message) == topic;
@@ -104,7 +105,8 @@ impl MessageLookup<'_> {
         self.search.find_remaining(found, &self.brokers, topic, self.key).await
     }
 
-    /// The same for any topic. Each topic costs its own reads, so the time in the id is tried before the whole log.
+    /// Like [`Self::in_topic`], for all topics. Each topic costs reads, so the time encoded in the id is tried before
+    /// the whole log.
     async fn in_all_topics(&mut self, session: &Session) -> Result<Vec<LocatedMessage>, AdminError> {
         let all = topics::all(session).await?.topic_list;
         let mut names: Vec<&str> = all.iter().map(String::as_str).collect();
@@ -124,7 +126,7 @@ impl MessageLookup<'_> {
         Ok(Vec::new())
     }
 
-    /// The message in `topic`. It is newer than a copy that waits for that topic, and older than a retry or a dead letter.
+    /// The message in `topic`. It is newer than a copy pending for that topic, and older than a retry or a dead letter.
     async fn original(&mut self, copy: &LocatedMessage, topic: &str) -> Option<LocatedMessage> {
         let mut cursors = new_cursors(&self.brokers, &[topic], self.key);
         if destination(&copy.message) == topic {

@@ -1,10 +1,10 @@
-//! One message's story: when and where it was stored, and what each consumer group has done with it.
+//! Reconstructs a message's history: when and where it was stored, and what each consumer group has done with it.
 //!
-//! It needs no tracing in clients. It is put together from the message's copies, which keep its unique key in the topics for half
-//! messages, delays, retries and dead letters; from consumer offsets; and from GET_MESSAGE_STATES, where a broker knows that request.
+//! It needs no client-side tracing. Its sources are the message's copies, which keep its unique key in the half
+//! message, delay, retry and dead letter topics; the consumer offsets; and GET_MESSAGE_STATES, where supported.
 //!
-//! Always true: offsets are read before copies. A broker stores a retry or a dead letter before the offset passes the message, so a
-//! message that failed never counts as consumed. What cannot be read makes a state unknown, with the reason.
+//! Invariant: offsets are read before copies. A broker stores a retry or a dead letter before the offset passes the
+//! message, so a failed message never counts as consumed. A failed read makes a state unknown, with the reason.
 
 mod copies;
 mod display;
@@ -38,19 +38,19 @@ use crate::session::Session;
 /// What happened to one message.
 #[derive(Debug, Clone, Serialize)]
 pub struct MessageHistory {
-    /// The id that its producer gave it.
+    /// The message id that the producer assigned.
     pub id: String,
-    /// The topic that it was sent to.
+    /// The topic that the message was sent to.
     pub topic: String,
-    /// Whether consumers can see it.
+    /// Whether consumers can see the message.
     pub status: MessageStatus,
     /// The status in words, with its evidence.
     pub detail: String,
     /// When a delayed message is due.
     pub due_ms: Option<i64>,
-    /// Where it is stored, oldest first. Of each group's retries only the last is listed.
+    /// The stored copies, oldest first. Only each group's last retry is listed.
     pub records: Vec<MessageCopy>,
-    /// The groups that consume its topic.
+    /// The groups that consume the message's topic.
     pub groups: Vec<GroupMessageHistory>,
     #[serde(skip)]
     zone: TimeZone,
@@ -60,19 +60,19 @@ pub struct MessageHistory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MessageStatus {
-    /// It is in its topic.
+    /// The message is in its topic.
     Stored,
-    /// Its transaction is neither committed nor rolled back.
+    /// The transaction is neither committed nor rolled back.
     TransactionOpen,
-    /// Its transaction was committed, so it is in its topic.
+    /// The transaction was committed, so the message is in its topic.
     Committed,
-    /// Its transaction was rolled back.
+    /// The transaction was rolled back.
     RolledBack,
-    /// It waits for its delay level or delivery time.
+    /// The message awaits its delay level or delivery time.
     Delayed,
-    /// Its producer recalled it before it was due.
+    /// The producer recalled the message before it was due.
     Recalled,
-    /// The brokers do not tell.
+    /// The status cannot be determined.
     Unknown,
 }
 
@@ -100,13 +100,13 @@ pub struct MessageCopy {
 pub struct GroupMessageHistory {
     /// The group's name.
     pub group: String,
-    /// Its state.
+    /// The message's state in this group.
     pub state: ConsumptionState,
     /// The number of the current or next delivery, from 1; of the last one for a dead letter.
     pub attempt: Option<u32>,
     /// The evidence, or why the state is unknown.
     pub detail: String,
-    /// The unconsumed messages before it in its queue; `None` once the group is past it.
+    /// The number of unconsumed messages before this one in its queue; `None` once the group is past it.
     pub ahead: Option<i64>,
     /// The number of connected consumers.
     pub members: usize,
@@ -119,39 +119,39 @@ pub struct GroupMessageHistory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConsumptionState {
-    /// No consumer has got it yet.
+    /// The message has not been delivered yet.
     Waiting,
-    /// The group's filter excludes it.
+    /// The group's filter excludes the message.
     Filtered,
-    /// A consumer has it for the first time.
+    /// The first delivery is unacknowledged.
     InFlight,
     /// An attempt has failed, and another is in flight or follows.
     Retrying,
-    /// It is in the group's dead letter queue.
+    /// The message is in the group's dead letter queue.
     DeadLettered,
-    /// The group is past it, and it has no pending retry and no dead letter.
+    /// The group is past the message, which has no pending retry and no dead letter.
     Consumed,
-    /// The same, but the broker does not know the group's filter.
+    /// Like `Consumed`, but the broker does not know the group's filter.
     ConsumedOrFiltered,
-    /// The brokers do not tell.
+    /// The state cannot be determined.
     Unknown,
 }
 
 /// The kind of a group's connected consumers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsumerKind {
-    /// None is connected; the broker's words for that.
+    /// No consumer is connected. Holds the broker's error text.
     Offline(String),
     /// Pull consumers or simple consumers.
     Active,
-    /// Each gets every message.
+    /// Every consumer gets every message.
     Broadcasting,
     /// Push consumers, or consumers of which nothing is known.
     Passive,
 }
 
-/// The story of the message with this id: an offset message id, a unique key, or the id of a 5.x client. Without a topic every topic is
-/// searched.
+/// The history of the message with this id: an offset message id, a unique key, or a 5.x client's id. Without a topic,
+/// all topics are searched.
 pub async fn by_id(session: &Session, topic: Option<&str>, id: &str) -> Result<MessageHistory, AdminError> {
     for_message(session, &find(session, topic, id).await?).await
 }
@@ -161,7 +161,7 @@ pub async fn find(session: &Session, topic: Option<&str>, id: &str) -> Result<Lo
     lookup::find(session, topic, id.trim()).await
 }
 
-/// The story of a message, from any of its copies.
+/// The history of a message, given any of its copies.
 pub async fn for_message(session: &Session, found: &LocatedMessage) -> Result<MessageHistory, AdminError> {
     let mut brokers = ClusterBrokers::for_message(session, found).await?;
     let mut origin = MessageOrigin::resolve(&mut brokers, found).await?;
@@ -188,8 +188,8 @@ pub async fn for_message(session: &Session, found: &LocatedMessage) -> Result<Me
     Ok(MessageHistory { id, topic, status, detail, due_ms, records, groups, zone })
 }
 
-/// As [`query_each`](crate::messages::query_each), for a key of messages that follow a record, such as its traces. The broker
-/// may skip what is older than `first`.
+/// Like [`query_each`](crate::messages::query_each), for messages stored after `first`, such as its traces. The broker
+/// may skip older ones.
 pub async fn query_since(
     session: &Session,
     first: Option<&MessageCopy>,
@@ -212,7 +212,7 @@ pub async fn query_since(
     cursor.for_each(session, false, on_message).await
 }
 
-/// Each group with the copy that it consumes: the one in the message's topic, or else the dead letter that was asked for.
+/// Each group with the copy that it consumes: the one in the message's topic, or else the requested dead letter.
 async fn consumed_copies<'a>(
     brokers: &ClusterBrokers<'_>,
     origin: &'a MessageOrigin,

@@ -1,4 +1,4 @@
-//! The first part of a story: follows a message through its transaction or delay into its topic.
+//! The first part of a message history: follows a message through its transaction or delay into its topic.
 
 use protocol::message::MessageExt;
 use protocol::{properties, sys_flag, topic};
@@ -12,7 +12,7 @@ use crate::key_search::sort_and_dedup;
 use crate::messages::LocatedMessage;
 use crate::text;
 
-/// The topics in which messages wait before consumers can see them.
+/// The topics that hold pending messages, which consumers cannot see yet.
 pub(super) const HIDDEN_TOPICS: [&str; 3] = [topic::TRANSACTION_HALF, topic::SCHEDULE, topic::TIMER];
 
 /// How a message got into its topic, or why it is not there.
@@ -57,7 +57,7 @@ impl MessageOrigin {
         let (message, home_broker) = (&found.message, found.broker.as_str());
         let topic = original_topic(message).to_owned();
         let unresponsive = brokers.remove_unresponsive(home_broker, &topic).await;
-        // Before the copies: a transaction that has ended by now has its committed copy.
+        // Read the state before the copies, so that an ended transaction's committed copy is found.
         let transaction: Option<HalfMessageState> =
             if message.topic == topic::TRANSACTION_HALF { brokers.states(found, "").await? } else { None };
         let is_unindexed = !brokers.is_indexed(found).await?;
@@ -150,7 +150,7 @@ async fn stored_copies(
 ) -> Result<Vec<LocatedMessage>, AdminError> {
     let mut copies = brokers.copies(topic, found).await?;
     copies.extend(if destination(&found.message) == topic {
-        // A story says "rolled back" only if the whole log has no commit.
+        // Report "rolled back" only if the whole log has no commit.
         let has_commit = |copies: &[LocatedMessage]| copies.iter().any(|copy| is_committed(&copy.message));
         let needs_commit = has_ended && !has_commit(&copies);
         let should_stop = |earlier: &[LocatedMessage]| !needs_commit || has_commit(earlier);
@@ -167,7 +167,7 @@ async fn stored_copies(
     Ok(copies)
 }
 
-/// The copies of `subject` on its broker that wait for `topic`, or have waited for it.
+/// The copies of `subject` on its broker that are or were pending for `topic`.
 async fn hidden_copies(
     brokers: &ClusterBrokers<'_>,
     subject: &LocatedMessage,
@@ -216,7 +216,7 @@ fn visible_copy<'a>(
     }
 }
 
-/// Whether a message is in one of the system topics where messages wait for their time or their commit.
+/// Whether a message is in a system topic for delayed or half messages.
 pub fn is_hidden(message: &MessageExt) -> bool {
     HIDDEN_TOPICS.contains(&message.topic.as_str())
 }
@@ -229,7 +229,7 @@ pub(super) fn is_recall(message: &MessageExt) -> bool {
     message.topic == topic::TIMER && message.properties.contains(properties::TIMER_DEL_UNIQKEY)
 }
 
-/// The topic of a copy; for one that waits, the topic that it will be delivered to.
+/// The topic of a copy; for a pending one, the topic that it will be delivered to.
 pub(super) fn destination(message: &MessageExt) -> &str {
     message.properties.get(properties::REAL_TOPIC).filter(|_| is_hidden(message)).unwrap_or(&message.topic)
 }

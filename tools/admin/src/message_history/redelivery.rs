@@ -1,9 +1,9 @@
-//! Delivers one message again to one group, and to no other.
+//! Redelivers one message to one consumer group only.
 //!
-//! Push consumers of the remoting protocol read their group's retry topic, so they get a copy there. For a group that pops, as gRPC
-//! consumers do, the broker makes the message itself available again, or a dead letter in place of its deleted original.
+//! Remoting push consumers read their group's retry topic, so they get a copy there. For a POP group, such as gRPC
+//! consumers, the broker makes the message itself visible again, or its dead letter if the original was deleted.
 //!
-//! Always true: a redelivery that is known not to arrive is refused.
+//! Invariant: a redelivery that is known not to arrive is refused.
 
 use protocol::message::MessageExt;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic};
@@ -23,7 +23,7 @@ const NO_ORIGINAL_TEXT: &str = "its consumers read no retry topic, and the origi
 /// How a message gets to its group.
 #[derive(Debug)]
 pub enum Redelivery {
-    /// The broker has made it available to the group's next pop.
+    /// The broker has made the message available to the group's next pop.
     Done,
     /// The caller must send this copy, which is for the group's retry topic.
     Send {
@@ -34,13 +34,13 @@ pub enum Redelivery {
     },
 }
 
-/// A redelivery that has not begun.
+/// A planned redelivery.
 pub(crate) enum RedeliveryPlan {
     /// A broker makes the message available to the group's next pop.
     Reopen {
         address: String,
         request: Box<RemotingCommand>,
-        /// Whether it has done so since the copy that was found was stored.
+        /// Whether the message was already reopened after the found copy was stored.
         is_repeat: bool,
     },
     /// See [`Redelivery::Send`].
@@ -195,7 +195,7 @@ impl RedeliveryPlan {
     }
 }
 
-/// Whether a dead letter is a copy of this message, and not of another one with the same key.
+/// Whether a dead letter is a copy of this message, and not of another with the same key.
 fn is_copy_of(dead_letter: &MessageExt, message: &MessageExt) -> bool {
     dead_letter.body_crc == message.body_crc
         || dead_letter.properties.get(properties::ORIGIN_MESSAGE_ID)

@@ -1,4 +1,4 @@
-//! The clients of a RocketMQ broker: which of them are not tested with Trireme, and which need care during the move. Pure.
+//! Reports RocketMQ clients that are untested with Trireme, or need care during the migration. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::export::is_system_group;
 
 /// The oldest Java client of docs/compatibility.md. Source: RocketMQ `MQVersion.V4_9_0`.
 const JAVA_VERSION_MIN: i32 = 393;
-/// RocketMQ's proxies in cluster mode tell each other of their clients through this topic.
+/// RocketMQ's cluster-mode proxies exchange their clients' heartbeats through this topic.
 const PROXY_TOPIC: &str = "DefaultHeartBeatSyncerTopic";
 
 pub(super) fn check(metadata: &MasterMetadata) -> Vec<MigrationFinding> {
@@ -71,7 +71,7 @@ fn untested_clients(metadata: &MasterMetadata) -> Vec<MigrationFinding> {
     groups.into_iter().map(finding).collect()
 }
 
-/// The groups that say that they pop, or have a retry topic of POP: `%RETRY%group_topic` or `%RETRY%group+topic`.
+/// The groups that report POP mode, or have a POP retry topic: `%RETRY%group_topic` or `%RETRY%group+topic`.
 fn popping_groups(metadata: &MasterMetadata) -> BTreeSet<&str> {
     let (topics, groups) = (&metadata.topics.topic_config_table, &metadata.groups.subscription_group_table);
     let retried = topics.keys().filter_map(|name| name.strip_prefix(topic::RETRY_PREFIX));

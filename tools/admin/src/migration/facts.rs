@@ -1,4 +1,4 @@
-//! Asks name servers and brokers. Each question that gets no answer becomes a finding.
+//! Collects the facts from name servers and brokers. Each failed request becomes a finding.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,13 +18,13 @@ use super::replicated_state::ReplicatedState;
 use crate::session::{MASTER_ID, Session};
 use crate::{AdminError, groups, text, topics};
 
-/// What the processes of one broker name said.
+/// What the processes of one broker name reported.
 #[derive(Debug, Default)]
 pub(super) struct MigrationFacts {
     pub(super) broker: BrokerData,
     /// The master first.
     pub(super) processes: Vec<BrokerProcess>,
-    /// `None` for a Trireme broker, and without a master that answers.
+    /// `None` for a Trireme broker, or without a registered master.
     pub(super) metadata: Option<MasterMetadata>,
     pub(super) unchecked: Vec<MigrationFinding>,
 }
@@ -35,15 +35,15 @@ pub(super) struct BrokerProcess {
     pub(super) id: i64,
     pub(super) address: String,
     pub(super) version: Option<String>,
-    /// All keys with their values, defaults too.
+    /// All settings, including defaults.
     pub(super) settings: Option<Properties>,
-    /// The offsets of its commit log.
+    /// The range of its commit log.
     pub(super) log: Option<Range<i64>>,
-    /// Only of the [`MigrationFacts::trireme_slaves`] and their master.
+    /// Fetched only for the [`MigrationFacts::trireme_slaves`] and their master.
     pub(super) replicated_state: Option<ReplicatedState>,
 }
 
-/// What the master knows. A part that it did not tell is empty.
+/// The master's metadata. A part that could not be fetched is empty.
 #[derive(Debug, Default)]
 pub(super) struct MasterMetadata {
     pub(super) topics: TopicConfigAndMappingSerializeWrapper,
@@ -51,19 +51,19 @@ pub(super) struct MasterMetadata {
     /// By group; `None` for one without a connected consumer.
     pub(super) consumers: BTreeMap<String, Option<ConsumerConnection>>,
     pub(super) producers: ProducerTableInfo,
-    /// Whether its log has a trace of POP.
+    /// Whether the revive topic shows that consumers have used POP.
     pub(super) has_popped: bool,
     /// The findings about the filters that the members of consumer groups report.
     pub(super) filter_findings: Vec<MigrationFinding>,
 }
 
 impl MigrationFacts {
-    /// The keys of the master, or else of another process.
+    /// The settings of the master, or else of another process.
     pub(super) fn settings(&self) -> Option<&Properties> {
         self.processes.iter().find_map(|process| process.settings.as_ref())
     }
 
-    /// The value of one of these keys; empty if there is none.
+    /// One value from [`Self::settings`]; empty if missing.
     pub(super) fn setting(&self, name: &str) -> &str {
         self.settings().and_then(|settings| settings.get(name)).unwrap_or_default()
     }
@@ -116,7 +116,7 @@ pub(super) async fn list_brokers(session: &Session) -> (BTreeMap<String, BrokerD
     (brokers, unchecked)
 }
 
-/// Asks all processes of a broker name.
+/// Queries all processes of a broker name.
 pub(super) async fn collect(session: &Session, broker: BrokerData) -> MigrationFacts {
     let mut facts = MigrationFacts::default();
     for (&id, address) in &broker.broker_addrs {
@@ -141,7 +141,7 @@ pub(super) async fn collect(session: &Session, broker: BrokerData) -> MigrationF
         });
     }
     if facts.trireme_slaves().next().is_some() {
-        // The master last, so that no slave has fetched newer tables.
+        // Query the master last, so that no slave has newer metadata.
         for process in facts.processes.iter_mut().rev().filter(|one| one.id == MASTER_ID || one.is_trireme())
         {
             let Some(settings) = &process.settings else { continue };
@@ -203,7 +203,7 @@ async fn get<B: Body>(session: &Session, address: &str, code: RequestCode) -> Re
     session.fetch_body(address, RemotingCommand::request(code)).await
 }
 
-/// The answer, or else a finding about what is missing.
+/// Returns the response, or records an `Unchecked` finding.
 fn ok_or_record<T>(
     unchecked: &mut Vec<MigrationFinding>,
     subject: &'static str,

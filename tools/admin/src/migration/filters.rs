@@ -1,4 +1,5 @@
-//! The consumer groups whose members have different filters. RocketMQ lets them skip each other's messages, and Trireme stops them.
+//! Finds consumer groups whose members have different filters. RocketMQ lets them skip each other's messages; Trireme
+//! makes them wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,9 @@ use super::finding::{FindingLevel, MigrationFinding, format_names};
 use crate::groups;
 use crate::session::Session;
 
-/// How many members are asked at a time.
 const MEMBER_CONCURRENCY: usize = 16;
 
-/// Asks the members themselves, because RocketMQ keeps only one filter for a group and topic. Not all clients respond.
+/// Queries the members themselves, because RocketMQ keeps only one filter per group and topic. Not all clients respond.
 pub(super) async fn check_members(
     session: &Session,
     address: &str,

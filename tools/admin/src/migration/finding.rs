@@ -1,11 +1,11 @@
-//! One result of the check.
+//! The findings of `checkMigration`.
 
-/// What a finding means for the move, the worst first.
+/// A finding's severity for the migration, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FindingLevel {
     /// Trireme would not start, or would not serve this.
     Blocker,
-    /// The cluster did not say.
+    /// The facts could not be fetched.
     Unchecked,
     /// It works, but not as in RocketMQ.
     Difference,

@@ -1,4 +1,4 @@
-//! The topics and consumer groups of a RocketMQ broker, judged by the rules of Trireme's broker. Pure.
+//! Checks a RocketMQ broker's topics and consumer groups against Trireme's rules. No I/O.
 
 use config::Config;
 use config::queue_mapping::{self, QueueMapping};
@@ -13,7 +13,7 @@ use super::finding::{FindingLevel, MigrationFinding};
 /// The attributes of a group that consumes lite topics begin with this. Source: RocketMQ 5.5.0 `SubscriptionGroupAttributes`.
 const LITE_PREFIX: &str = "lite.";
 
-/// `keys` may raise the limits: RocketMQ reports the keys of its file that it does not know, too.
+/// `keys` may raise the limits, because RocketMQ also reports the unknown keys in its file.
 pub(super) fn check(metadata: &MasterMetadata, keys: Option<&Properties>) -> Vec<MigrationFinding> {
     let (topics, groups) = (&metadata.topics.topic_config_table, &metadata.groups.subscription_group_table);
     let mappings = &metadata.topics.topic_queue_mapping_detail_map;
@@ -60,7 +60,8 @@ fn check_topic(config: &TopicConfig) -> Vec<MigrationFinding> {
     let mut add = |level, text| {
         findings.push(MigrationFinding::new(level, "topic", format!("{}: {text}", config.topic_name)))
     };
-    // RocketMQ allows clients the same characters. A name with others is one that it made itself, such as that of the broker.
+    // Check only the length: RocketMQ allows clients the same characters, so a name with others is a system topic, such
+    // as the broker's.
     if let Err(error @ NameError::Length { .. }) = topic::validate(&config.topic_name)
         && !topic::is_retry(&config.topic_name)
         && !topic::is_system(&config.topic_name)

@@ -1,7 +1,10 @@
-//! `checkMigration`: how each broker of a running RocketMQ cluster moves to Trireme, and what would behave differently. Trireme's own.
+//! `checkMigration`: how each broker of a running RocketMQ cluster migrates to Trireme, and what would behave
+//! differently. Not in RocketMQ.
 //!
-//! `facts`, `filters` and `holdings` ask, and the other modules are rules without I/O. Always true: only requests that read are sent, and a question without
-//! an answer is a finding, so that the exit code is 0 only if everything was seen.
+//! `facts`, `filters` and `replicated_state` send requests; the other modules are rules without I/O.
+//!
+//! Invariant: all requests are read-only, and a failed one is a finding, so exit code 0 means that everything was
+//! checked.
 
 mod clients;
 mod facts;
@@ -32,7 +35,6 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-/// How many broker names are asked at a time.
 const BROKER_CONCURRENCY: usize = 4;
 /// The most findings of one subject and level that are printed as text for a broker name.
 const PRINTED_MAX: usize = 40;

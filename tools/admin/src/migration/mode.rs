@@ -1,4 +1,5 @@
-//! The mode of a RocketMQ broker, and the steps that move it, as docs/deploy/move-in.md and docs/migration.md have them. Pure.
+//! Detects a RocketMQ broker's deployment mode, and lists its migration steps from docs/deploy/move-in.md and
+//! docs/migration.md. No I/O.
 
 use super::facts::{BrokerProcess, MigrationFacts};
 use super::finding::{FindingLevel, MigrationFinding};
@@ -10,18 +11,18 @@ const CONTROLLER_KEYS: [&str; 3] = ["enableControllerMode", "controllerAddr", "a
 const IMPORTED_KEYS: [&str; 4] =
     ["storeType", "configManagerVersion", "storePathCommitLog", "readOnlyCommitLogStorePaths"];
 
-/// How a broker name keeps and replicates its messages.
+/// How a broker name stores and replicates its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BrokerMode {
     /// A master, with or without slaves.
     Classic,
-    /// The same with its tables in RocksDB.
+    /// Like `Classic`, with metadata or consume queues in RocksDB.
     RocksDb,
     DLedger,
     Controller,
-    /// All its processes have moved.
+    /// All processes have migrated.
     Trireme,
-    /// No process has told its keys.
+    /// No process reported its settings.
     Unknown,
 }
 
@@ -63,7 +64,8 @@ impl BrokerMode {
         }
     }
 
-    /// The way that the manual recommends, because no send fails. A Trireme slave shows that its promotion was chosen instead.
+    /// The steps that the manual recommends, because no send fails: add a new broker name and drain the old one. If a
+    /// Trireme slave exists, the steps promote it instead.
     pub(super) fn steps(self, facts: &MigrationFacts) -> Vec<String> {
         let master = facts.master().map_or("the master", |master| &master.address);
         let name = &facts.broker.broker_name;
@@ -90,9 +92,10 @@ impl BrokerMode {
         }
     }
 
-    /// The other way, which brings the messages along.
+    /// The alternative steps, which import the existing messages.
     ///
-    /// No slave or follower may outlive its master: it would give POP and gRPC consumers acknowledged messages again every 5 s.
+    /// No slave or follower may outlive its master: it would redeliver acknowledged messages to POP and gRPC consumers
+    /// every 5 s.
     pub(super) fn import_steps(self, facts: &MigrationFacts) -> Vec<String> {
         let master = facts.master().map_or("the master", |master| &master.address);
         let follow = format!("beside {master}, run: mqbroker import -c broker.conf --follow");
@@ -135,7 +138,7 @@ impl BrokerMode {
     }
 }
 
-/// What the steps of the mode leave out.
+/// Reports what the mode's steps do not cover.
 pub(super) fn check(facts: &MigrationFacts) -> Vec<MigrationFinding> {
     let (mode, mut findings) = (BrokerMode::detect(facts), Vec::new());
     let peers = facts.setting("dLegerPeers").split(';').filter(|peer| !peer.trim().is_empty()).count();

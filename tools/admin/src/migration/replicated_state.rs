@@ -1,4 +1,4 @@
-//! Asks a RocketMQ master, or a Trireme slave that is to replace it, for what it holds.
+//! Fetches the replicated metadata of a RocketMQ master, or of the Trireme slave that is to replace it.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use crate::AdminError;
 use crate::session::{Session, read_body};
 
-/// The tables of one process.
+/// The metadata of one process.
 #[derive(Debug, Default)]
 pub(super) struct ReplicatedState {
     pub(super) topics: TopicConfigSerializeWrapper,
     pub(super) groups: SubscriptionGroupWrapper,
     pub(super) offsets: ConsumerOffsetSerializeWrapper,
-    /// `None` if it has none, or does not list them: RocketMQ 5 has dropped that request.
+    /// `None` without `aclEnable`, or if accounts cannot be listed: RocketMQ 5 dropped that request.
     pub(super) accounts: Option<GetBrokerClusterAclConfigResponseBody>,
     /// The names of its users, and the subjects of its ACLs.
     pub(super) users: BTreeSet<String>,
@@ -26,7 +26,7 @@ pub(super) struct ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// `key` gives the values of the process's keys.
+    /// `setting` looks up the process's settings.
     pub(super) async fn fetch<'a>(
         session: &Session,
         address: &str,

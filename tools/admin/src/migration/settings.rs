@@ -1,4 +1,4 @@
-//! The keys of a RocketMQ broker, judged by the tables with which Trireme's broker reads its file. Pure.
+//! Checks a RocketMQ broker's settings with Trireme's own configuration parser. No I/O.
 
 use config::migration::ROCKETMQ_DEFAULTS;
 use config::safe_defaults::{replacement, risk};
@@ -15,7 +15,7 @@ const LIGHT_QUEUES_BLOCKER: &str = "enableLmq=true: Trireme serves light message
 const TIERED_BLOCKER: &str = "messageStorePlugIn: Trireme has tiered storage in a format of its own, does not take over what RocketMQ \
                       uploaded, and refuses a store whose tieredStoreMetadata.json lists any of it";
 
-/// The findings of all RocketMQ processes of a broker name. One that only some of them have names them.
+/// The findings of all RocketMQ processes of a broker name. A finding that applies to only some of them lists those.
 pub(super) fn check(facts: &MigrationFacts) -> Vec<MigrationFinding> {
     let rocketmq_processes = facts.processes.iter().filter(|process| !process.is_trireme());
     let per_process: Vec<_> = rocketmq_processes
@@ -96,7 +96,7 @@ fn check_process(keys: &Properties, mode: BrokerMode, version: Option<&str>) -> 
                     ),
                 );
             }
-            // Trireme does by itself what an allowed value of a promise asks for.
+            // Skip `UNSUPPORTED_KEYS`: Trireme already behaves as their allowed values demand.
             (None, None)
                 if !value.is_empty()
                     && UNSUPPORTED_KEYS.iter().all(|(unsupported, _)| *unsupported != key) =>

@@ -1,4 +1,4 @@
-//! What would be lost if a Trireme slave replaced its RocketMQ master now. Pure.
+//! Checks what would be lost if a Trireme slave replaced its RocketMQ master now. No I/O.
 //!
 //! Delayed messages, timers, retries and open transactions are in the log, so a slave with the whole log has them all.
 
@@ -40,7 +40,7 @@ fn check_slave(master: &BrokerProcess, slave: &BrokerProcess) -> Vec<MigrationFi
     found.into_iter().map(finding).collect()
 }
 
-/// The master was asked first, so a slave that keeps up is not behind.
+/// The master was queried first, so a slave that keeps up does not appear behind.
 fn compare_logs(master: &BrokerProcess, slave: &BrokerProcess) -> Vec<(FindingLevel, String)> {
     let Some((on_master, on_slave)) = master.log.as_ref().zip(slave.log.as_ref()) else {
         return vec![(FindingLevel::Unchecked, "its log was not compared".to_owned())];
@@ -84,7 +84,8 @@ fn compare_state(on_master: &ReplicatedState, on_slave: &ReplicatedState) -> Vec
     });
     name(FindingLevel::Blocker, "consumer groups are missing or outdated", outdated.collect(), SYNC_ADVICE);
 
-    // The slave was asked first, so its offset is higher only after a reset. A group without one may begin at the end.
+    // The slave was queried first, so its offset is higher only after a reset. A group without an offset may start at
+    // the end.
     let offsets = |is_relevant: fn(Option<i64>, i64) -> bool| {
         let differing = on_master.offsets.offset_table.iter().filter(|(key, queues)| {
             let slave_offset = |queue: &i32| on_slave.offsets.offset_table.get(*key)?.get(queue).copied();

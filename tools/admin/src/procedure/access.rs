@@ -1,6 +1,6 @@
-//! The users, ACLs and accounts of one broker process, and the requests that give it those of the others.
+//! The users, ACLs and accounts of one broker process, and the requests that copy the missing ones from other brokers.
 //!
-//! Always true: nothing is deleted.
+//! Invariant: nothing is deleted.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +23,14 @@ const FIRST_VERSION_WITHOUT_ACCOUNTS: [u32; 3] = [5, 3, 3];
 
 pub(super) struct AccessTables {
     address: String,
-    /// `None` if it keeps no users.
+    /// `None` if the broker stores no users.
     users: Option<Vec<UserInfo>>,
-    /// `None` if it keeps no ACLs.
+    /// `None` if the broker stores no ACLs.
     acls: Option<Vec<AclInfo>>,
     checks_acls: bool,
     /// The access keys of RocketMQ 4's accounts.
     accounts: BTreeSet<String>,
-    /// Whether it checks accounts, and has no request that lists them, like RocketMQ 4.9.8 and 5.2.0 to 5.3.2.
+    /// Whether the broker checks accounts but cannot list them, like RocketMQ 4.9.8 and 5.2.0 to 5.3.2.
     hides_accounts: bool,
     /// The users that must stay: the one that this command signs as, and the super users of its configuration file.
     required_users: BTreeSet<String>,
@@ -66,7 +66,7 @@ impl AccessTables {
         let stores = |what: &str| match broker_kind {
             BrokerKind::Trireme => true,
             BrokerKind::RocketMq4 => false,
-            // It has each table only with a provider, and otherwise responds with an error.
+            // RocketMQ 5 has each table only with a provider, and otherwise responds with an error.
             BrokerKind::RocketMq5 => {
                 settings.get(&format!("{what}Enabled")) == Some("true")
                     || settings.get(&format!("{what}MetadataProvider")).is_some_and(|class| !class.is_empty())
@@ -99,14 +99,14 @@ impl AccessTables {
             || self.acls.iter().flatten().any(|own| own.subject.as_deref() == Some(name))
     }
 
-    /// Whether it has a user of this name that may do anything.
+    /// Whether the broker has this user, with any permission at all.
     fn has_authorized_user(&self, name: &str) -> bool {
         let is_allowed =
             |user: &UserInfo| !self.checks_acls || is_super(user) || self.has(&format!("User:{name}"));
         self.users.iter().flatten().any(|user| user.username == name && is_allowed(user))
     }
 
-    /// Its users, their former passwords, and each resource of its ACLs with the subject.
+    /// Lists the users, accounts, former passwords, and each ACL's resources with their subject.
     fn grants(&self) -> BTreeSet<String> {
         let users = self.users.iter().flatten().map(|user| &user.username).chain(&self.accounts).cloned();
         let rules = self.acls.iter().flatten().flat_map(|acl| {
@@ -119,10 +119,11 @@ impl AccessTables {
         users.chain(passwords).chain(rules).collect()
     }
 
-    /// The steps that give it the users and ACLs of the others. A user stands in for the account of its name, and the reverse.
+    /// The steps that copy missing users and ACLs from `sources`. A user and an account of the same name substitute for
+    /// each other.
     pub fn missing_steps(&self, sources: &[&Self], notes: &mut Vec<String>) -> anyhow::Result<Vec<CopyStep>> {
         notes.extend(self.compare_accounts(sources)?);
-        // A broker that returns has what was revoked in its absence, and an update of an ACL removes no resource.
+        // A returning broker still has what was revoked in its absence, and an ACL update removes no resource.
         let source_grants = BTreeSet::from_iter(sources.iter().flat_map(|source| source.grants()));
         let surplus = &(&self.grants() - &source_grants) - &self.required_users;
         if !surplus.is_empty()
@@ -139,7 +140,7 @@ impl AccessTables {
         Ok(users.into_iter().chain(acls).collect())
     }
 
-    /// Fails if it lacks accounts of the others. Returns a note about those that cannot be compared.
+    /// Fails if accounts of `sources` are missing. Returns a note if accounts cannot be compared.
     fn compare_accounts(&self, sources: &[&Self]) -> anyhow::Result<Option<String>> {
         let remedy = "give it aclEnable=true and the plain_acl.yml of the others, or users with the names and passwords of the \
                       accounts, and their ACLs";
@@ -168,7 +169,7 @@ impl AccessTables {
 
     fn user_step(&self, sources: &[&Self]) -> anyhow::Result<CopyStep> {
         let is_same = |own: &UserInfo, other: &UserInfo| {
-            // Only a super user gets passwords.
+            // Brokers return passwords only to a super user.
             let passwords = own.password.as_ref().zip(other.password.as_ref());
             (&own.user_type, &own.user_status) == (&other.user_type, &other.user_status)
                 && passwords.is_none_or(|(own, other)| own == other)
@@ -181,7 +182,7 @@ impl AccessTables {
             differing_entries(self.users.iter().flatten(), all, |user| user.username.clone(), is_same);
         if self.users.is_none() {
             outdated.retain(|name, _| !self.accounts.contains(name));
-            // Super users are those of the other brokers and their tools.
+            // Ignore super users: they belong to the other brokers and their tools.
             let refused =
                 Vec::from_iter(outdated.values().filter(|user| !is_super(user)).map(|user| &user.username));
             ensure!(
@@ -216,7 +217,7 @@ impl AccessTables {
     }
 }
 
-/// A broker reports the keys of its file, also those that its release no longer reads.
+/// Whether the broker's release ignores `aclEnable`. It still reports the key if its file has it.
 async fn ignores_accounts(session: &Session, address: &str) -> Result<bool, AdminError> {
     let version = fetch_status(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
     let numbers = version.split(['V', '_']).filter_map(|part| part.parse::<u32>().ok());

@@ -1,6 +1,6 @@
-//! `addBroker`: gives a broker name what the others of its cluster have, and then opens it to producers.
+//! `addBroker`: copies a cluster's metadata to a new broker name, and then opens it to producers.
 //!
-//! Always true: the name is closed to producers from before it gets a topic until every group has its offsets there.
+//! Invariant: the name is closed to producers from before it gets a topic until every group has its offsets there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,10 +43,9 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-/// RocketMQ's consumers refresh their routes every 30 s, and take new queues every 20 s.
+/// RocketMQ's consumers refresh their routes every 30 s, and rebalance every 20 s.
 const BROADCAST_WAIT_SECONDS: u32 = 55;
 
-/// What the operator wants copied.
 #[derive(Clone, Copy)]
 struct CopyOptions<'a> {
     /// The only broker name to copy from.
@@ -54,16 +53,15 @@ struct CopyOptions<'a> {
     keeps_order: bool,
 }
 
-/// What is to be done now.
 struct AddBrokerPlan {
-    /// Of the new name's leader or master.
+    /// The state of the new name's leader or master.
     target: BrokerState,
     broker_kind: BrokerKind,
-    /// The addresses of a master's slaves, which copy its tables but not its settings.
+    /// The addresses of a master's slaves, which replicate its metadata but not its settings.
     slaves: Vec<String>,
     permission: i32,
     missing: MissingMetadata,
-    /// What the slaves lack, with their addresses. Those of RocketMQ copy no users and ACLs.
+    /// The steps for each slave, by address. RocketMQ's slaves do not replicate users and ACLs.
     slave_steps: Vec<(String, CopyStep)>,
     /// The addresses of the other broker names.
     others: Vec<String>,
@@ -83,7 +81,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     let first = build_plan(session, &broker, options).await.with_context(refused)?;
     let AddBrokerPlan { target, broker_kind, permission, missing, slave_steps, others, .. } = &first;
     let (closed, open) = (permission & !perm::WRITE | perm::READ, permission | perm::READ | perm::WRITE);
-    // With the old name in place of the new one, the defaults of the new one would replace what the operator has set.
+    // If the operator named the old broker by mistake, the new one's defaults would overwrite its configuration.
     ensure!(
         *permission != open || from.is_some() || missing.overwritten.is_empty(),
         "{name} takes sends already, and these would be overwritten: {}. If it is the name to add, say with -f which one to copy",
@@ -111,7 +109,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         format!("Give its slave {slave} {}: {}.", step.count_text(), format_list(&step.names))
     }));
     lines.extend(missing.steps.iter().map(|step| {
-        // No setting changes without being named.
+        // List every changed setting, without truncation.
         let names =
             if step.noun == SETTING_NOUN { join_commas(&step.names) } else { format_list(&step.names) };
         format!("Give it {}: {names}.", step.count_text())
@@ -137,7 +135,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_secs(wait.into())).await;
     }
     if must_close {
-        // Groups and topics may have come meanwhile, and the leader may have changed.
+        // Plan again: groups and topics may have been created meanwhile, and the leader may have changed.
         let second = build_plan(session, &find_broker(session, name).await?, options)
             .await
             .with_context(unfinished)?;
@@ -203,8 +201,8 @@ async fn build_plan(
     })
 }
 
-/// The groups with members at a gRPC endpoint of these brokers, and whether a consumer that keeps its own offsets may be connected.
-/// That one begins a new queue at the end, so it must come before the producers.
+/// The groups with gRPC members at these brokers, and whether a broadcasting consumer may be connected. Such a consumer
+/// starts a new queue at its end, so it must arrive before the producers.
 async fn inspect_consumers(session: &Session, addresses: &[String]) -> (BTreeSet<String>, bool) {
     let (mut grpc_groups, mut has_broadcasting) = (BTreeSet::new(), false);
     for address in addresses {
@@ -218,7 +216,7 @@ async fn inspect_consumers(session: &Session, addresses: &[String]) -> (BTreeSet
     (grpc_groups, has_broadcasting)
 }
 
-/// Only a Trireme broker is asked, because RocketMQ up to 4.9.0 would not respond.
+/// Queries only Trireme, because RocketMQ up to 4.9.0 would not respond.
 async fn fetch_diagnostics(session: &Session, address: &str) -> Option<Diagnostics> {
     BrokerKind::detect(session, address)
         .await
@@ -239,7 +237,7 @@ async fn execute_plan(session: &Session, out: &mut dyn Output, plan: &AddBrokerP
     for step in &plan.missing.steps {
         let what = step.count_text();
         for request in &step.requests {
-            // The master comes last: a repeated command looks only there for what is missing.
+            // Update the master last: a rerun checks only there for what is missing.
             let is_setting = request.code == RequestCode::UpdateBrokerConfig.number();
             for address in plan.slaves.iter().filter(|_| is_setting).chain([&plan.target.address]) {
                 let response = session.call(address, request.clone()).await;

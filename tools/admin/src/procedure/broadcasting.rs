@@ -1,4 +1,4 @@
-//! The lag of consumers that broadcast. Only they know their offsets.
+//! The lag of broadcasting consumers, which store their own offsets.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{master_of, queues};
 use crate::groups;
 use crate::session::Session;
 
-/// The messages at one broker that a consumer has not consumed. A queue for which it reports no offset counts whole.
+/// A consumer's lag at one broker. A queue for which it reports no offset counts in full.
 pub(super) async fn lag(
     session: &Session,
     broker: &BrokerData,

@@ -1,4 +1,5 @@
-//! Which program a broker is. RocketMQ lacks Trireme's own requests, and RocketMQ 4 also some tables.
+//! Detects whether a broker is Trireme, RocketMQ 4 or RocketMQ 5. RocketMQ has none of Trireme's extra requests, and
+//! RocketMQ 4 is also missing some metadata tables.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use crate::error::AdminError;
 use crate::session::Session;
 
-/// RocketMQ fails the request for its status until it has taken its first sample, a second after its start.
+/// RocketMQ fails status requests until it takes its first sample, a second after startup.
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

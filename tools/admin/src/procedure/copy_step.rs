@@ -1,4 +1,5 @@
-//! One step of `addBroker`: the entries of a table that a broker lacks, and the requests that give them to it.
+//! One step of `addBroker`: the entries of one metadata table that a broker is missing, and the requests that create
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,6 @@ use protocol::RemotingCommand;
 
 use crate::doctor::formatting::{format_list, pluralize};
 
-/// What is copied of one table.
 pub(super) struct CopyStep {
     /// What one entry is called.
     pub noun: &'static str,
@@ -37,7 +37,7 @@ impl CopyStep {
     }
 }
 
-/// By name, the first entry of the others where the own one is missing, or is like none of theirs.
+/// The entries to copy, by name: the first of `others` wherever the `own` entry is missing or matches none of them.
 pub(super) fn differing_entries<'t, T: 't>(
     own: impl IntoIterator<Item = &'t T>,
     others: impl Iterator<Item = &'t T>,

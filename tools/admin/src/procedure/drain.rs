@@ -1,7 +1,8 @@
-//! `drainBroker`: closes a broker name to producers, and waits until it can deliver nothing more (docs/design/membership.md#draining-a-name).
+//! `drainBroker`: closes a broker name to producers, and waits until it has nothing left to deliver
+//! (docs/design/membership.md#draining-a-name).
 //!
-//! Always true: the command succeeds only after a count of zero, before which the broker has stored no message for the quiet time.
-//! What cannot be asked is waited for, like a message.
+//! Invariant: the command succeeds only after counting zero undelivered messages, with no message stored during the
+//! preceding quiet time. A failed query blocks the drain like an undelivered message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,11 +52,11 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-/// RocketMQ's producers refresh their routes every 30 s, and the broker takes their sends until then.
+/// RocketMQ's producers refresh their routes every 30 s, and the broker accepts their sends until then.
 const QUIET_SECONDS: u32 = 40;
 /// The time between two counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two questions to the neighbours while messages are left.
+/// The minimum time between queries to the other brokers while messages are left.
 const OTHER_BROKERS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 struct BrokerDrain<'a> {
@@ -66,17 +67,17 @@ struct BrokerDrain<'a> {
     timers: TimerCounter,
     /// The groups whose Go consumers were at the closed broker before the command. The operator has accepted their loss.
     accepted_go_groups: BTreeSet<String>,
-    /// The permission that the broker had, if the command has taken it away.
+    /// The broker's original permission, if this command has closed it.
     revoked_permission: Option<i32>,
 }
 
-/// One count.
+/// One count of the undelivered messages.
 struct DrainCount {
     broker_kind: BrokerKind,
     undelivered: UndeliveredMessages,
     /// A line for each thing that the drain waits for.
     remaining: Vec<String>,
-    /// Only of RocketMQ, and without the Go consumers of ignored groups.
+    /// Set only for RocketMQ, without the Go consumers of ignored groups.
     consumers: ConsumerState,
 }
 
@@ -106,7 +107,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     }
     if given.has("check") {
         let open = is_open.then(|| "it takes sends".to_owned());
-        // The wait below finishes a search that one count could not.
+        // The wait below finishes a timer search that one count could not.
         let remaining =
             Vec::from_iter(remaining.into_iter().filter(|line| !line.starts_with(SEARCH_LINE_PREFIX)));
         let reasons = join_commas(open.into_iter().chain(truncate_lines(&remaining)));
@@ -225,8 +226,8 @@ impl BrokerDrain<'_> {
         set_permission(self.session, out, master_of(&broker)?, permission).await
     }
 
-    /// Waits until each offline group with a lag has shown that it has no Go consumers. A group behind a proxy stays offline, and
-    /// shows that by consuming. The drain would have to wait for these groups anyway.
+    /// Waits until each offline group with lag has shown that it has no Go consumers. A group behind a proxy stays
+    /// offline, and shows it by consuming. The drain would have to wait for these groups anyway.
     async fn wait_for_offline_groups(
         &mut self,
         out: &mut dyn Output,
@@ -266,7 +267,8 @@ impl BrokerDrain<'_> {
         Ok(())
     }
 
-    /// Fails if Go consumers have come to a closed broker of RocketMQ. It then opens the broker, if it has closed it.
+    /// Fails if Go consumers have connected to a closed RocketMQ broker, and reopens the broker if this command closed
+    /// it.
     async fn abort_on_go_consumers(&self, out: &mut dyn Output, count: &DrainCount) -> anyhow::Result<()> {
         let groups = &count.consumers.go_groups - &self.accepted_go_groups;
         if groups.is_empty() {
@@ -291,7 +293,7 @@ impl BrokerDrain<'_> {
         quiet: Duration,
         deadline: Option<Instant>,
     ) -> anyhow::Result<UndeliveredMessages> {
-        // The broker's sum of messages, and since when it has been that while no route led producers there.
+        // The broker's `stored` counter, and since when it has been constant with no writable route to the broker.
         let mut quiet_since: Option<(u64, Instant)> = None;
         let mut refresh_at = Instant::now();
         let mut progress = ProgressReporter::new("Waiting for:", deadline);
@@ -324,7 +326,7 @@ impl BrokerDrain<'_> {
                         if is_refresh_due {
                             return Ok(undelivered);
                         }
-                        // The last count is one with the groups that the neighbours have now.
+                        // Count once more, with the other brokers' current groups.
                         refresh_at = started_at;
                         continue;
                     }
@@ -342,7 +344,7 @@ impl BrokerDrain<'_> {
         }
     }
 
-    /// A count at the present leader, and a line for each name server that may still lead producers there.
+    /// Counts at the current leader. Also returns a line for each name server that may still route producers there.
     async fn poll(&mut self, refresh_other_brokers: bool) -> anyhow::Result<(DrainCount, Vec<String>)> {
         let broker = find_broker(self.session, &self.name).await?;
         if refresh_other_brokers {
@@ -399,7 +401,7 @@ impl BrokerDrain<'_> {
         Ok(DrainCount { broker_kind, undelivered, remaining, consumers })
     }
 
-    /// Names all that no consumer will get, and that goes with the broker name.
+    /// Prints everything that no consumer will get, and that is lost with the broker name.
     fn print_abandoned(
         &self,
         out: &mut dyn Output,

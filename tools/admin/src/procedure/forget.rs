@@ -1,5 +1,5 @@
-//! `forgetBroker`: the name servers stop reporting a broker name as down, and forget which Raft group has it. The gRPC endpoints
-//! drop it from their routes. No message changes.
+//! `forgetBroker`: makes the name servers stop reporting a broker name as down, and drop their record of the Raft group
+//! that owns it. The gRPC endpoints remove it from their routes. No message is touched.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,11 @@ pub(crate) const COMMAND: Command = Command {
     run: |call| Box::pin(run(call)),
 };
 
-/// What one name server is to forget.
+/// What one name server has recorded about the broker name.
 struct NameServerRecord<'a> {
     name_server: &'a str,
-    /// Whether it knows a Raft group without a leader, or keeps a master waiting. Otherwise it only knows that the broker has left.
+    /// Whether the record is of a leaderless Raft group, or blocks a new master. Otherwise it only says that the broker
+    /// has left.
     is_blocking: bool,
     description: String,
 }
@@ -87,7 +88,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     if running.is_some() {
         unaware.clear();
     }
-    // A name server that missed this command before still refuses the group that runs now.
+    // Continue if a name server missed an earlier run of this command, and so still refuses the group that runs now.
     if let Some((address, processes)) = running.filter(|_| !records.iter().any(|record| record.is_blocking)) {
         bail!(
             "{name} is registered at {address}, with {processes}: drain it with mqadmin drainBroker, and stop it. A name server drops a \
@@ -106,7 +107,7 @@ async fn run(call: CommandContext<'_>) -> anyhow::Result<()> {
     let is_dry_run = given.has(DRY_RUN.key());
     let header = ForgetBrokerRequestHeader { broker_name: name.into() };
     let request = RemotingCommand::request_with(RequestCode::ForgetBroker, &header);
-    // An endpoint may remember the name for longer than the name server that it asks.
+    // Notify these too: a gRPC endpoint may remember the name for longer than its name server.
     for address in unaware.into_iter().filter(|_| !is_dry_run) {
         let error = session.call(address, request.clone()).await.err();
         let error = error.filter(|error| !error.has_code(ResponseCode::RequestCodeNotSupported));

@@ -1,4 +1,5 @@
-//! Go's remoting consumers at a broker of RocketMQ. A closed broker refuses retries, and that client takes the refusal for a success.
+//! Detects Go remoting consumers at a RocketMQ broker. A closed broker refuses retry messages, and that client mistakes
+//! the refusal for success, and so loses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::{PERMISSION_KEY, join_commas};
 /// The version with which RocketMQ's proxy registers gRPC clients. Source: RocketMQ `MQVersion.Version.V5_0_0`.
 const GRPC_CLIENT_VERSION: i32 = 413;
 
-/// The groups that have such a consumer. One that broadcasts has no retries.
+/// The groups with a Go remoting consumer, except broadcasting ones, which have no retries.
 pub(super) fn groups(consumers: &BTreeMap<String, ConsumerConnection>) -> BTreeSet<String> {
     let is_go = |connection: &Connection| {
         connection.language == LanguageCode::Go && connection.version < GRPC_CLIENT_VERSION
@@ -21,7 +22,7 @@ pub(super) fn groups(consumers: &BTreeMap<String, ConsumerConnection>) -> BTreeS
     affected.map(|(group, _)| group.clone()).collect()
 }
 
-/// The reason to leave a broker open, if there are such groups.
+/// The error that keeps a broker open if `groups` is not empty.
 pub(super) fn refusal_to_close(name: &str, groups: &BTreeSet<String>) -> Option<String> {
     (!groups.is_empty()).then(|| format!(
         "{name} stays open, because a closed broker of RocketMQ refuses retries, and the Go consumers of these groups would then \
@@ -31,7 +32,7 @@ pub(super) fn refusal_to_close(name: &str, groups: &BTreeSet<String>) -> Option<
     ))
 }
 
-/// What the operator must know about such groups at a broker that is closed.
+/// The warning about Go consumer groups at a closed broker.
 pub(super) fn loss_warning(name: &str, groups: &BTreeSet<String>) -> String {
     format!(
         "the Go consumers of these groups drop each message that they fail while {name} is closed: {}. To deliver those messages \

@@ -1,6 +1,6 @@
-//! The tables that a new broker name copies, and the requests that give it what it lacks.
+//! The metadata that `addBroker` copies, and the requests that create what the new broker name is missing.
 //!
-//! Always true: nothing is deleted, and a topic that the new name has keeps its queues.
+//! Invariant: nothing is deleted, and an existing topic keeps its queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ const BATCH_MAX: usize = 100;
 /// The noun of the step that copies settings.
 pub(super) const SETTING_NOUN: &str = "setting";
 
-/// All tables of one broker name.
+/// All metadata of one broker name.
 pub(super) struct BrokerMetadata<'a> {
     state: &'a BrokerState,
     pub broker_kind: BrokerKind,
@@ -38,13 +38,12 @@ pub(super) struct BrokerMetadata<'a> {
     modes: Vec<SetMessageRequestModeRequestBody>,
 }
 
-/// What a broker name lacks.
 pub(super) struct MissingMetadata {
-    /// In the order in which they are carried out; none is empty.
+    /// In execution order; no step is empty.
     pub steps: Vec<CopyStep>,
-    /// Whether producers must stay away until all steps are done.
+    /// Whether the steps add queues or offsets, so that the broker must stay closed to producers until they are done.
     pub has_queues: bool,
-    /// The groups, users and ACLs that the steps change at a name which has topics of applications.
+    /// The groups, users and ACLs that the steps would change, if the broker already has application topics.
     pub overwritten: Vec<String>,
     pub notes: Vec<String>,
 }
@@ -66,7 +65,7 @@ impl<'a> BrokerMetadata<'a> {
         })
     }
 
-    /// Compares this broker name with the others. `consuming` are the groups of each topic in the whole cluster.
+    /// Compares this broker name with `sources`. `groups_by_topic` covers the whole cluster.
     pub fn missing(
         &self,
         sources: &[Self],
@@ -108,7 +107,7 @@ impl<'a> BrokerMetadata<'a> {
             .collect();
         let mut steps = Vec::from_iter(settings.if_applicable(true, &mut notes));
         steps.extend(access);
-        // Consumers come as soon as the topics exist.
+        // Create groups before topics: consumers connect as soon as the topics exist.
         for (step, has_table) in [
             (groups, true),
             (self.mode_step(sources), self.broker_kind != BrokerKind::RocketMq4),
@@ -122,7 +121,8 @@ impl<'a> BrokerMetadata<'a> {
         Ok(MissingMetadata { steps, has_queues, overwritten, notes })
     }
 
-    /// A consumer may have had its group created with the defaults already, so one that differs is copied too.
+    /// Copies differing groups as well as missing ones, because a consumer may have auto-created its group with
+    /// defaults.
     fn group_step(&self, sources: &[Self]) -> CopyStep {
         let all = sources.iter().flat_map(|source| source.state.groups.subscription_group_table.values());
         let own = self.state.groups.subscription_group_table.values();
@@ -132,7 +132,7 @@ impl<'a> BrokerMetadata<'a> {
         };
         let outdated = differing_entries(own, all, |group| group.group_name.clone(), is_same);
         if self.broker_kind != BrokerKind::Trireme {
-            // Only later releases of RocketMQ take a list. An attribute needs its sign.
+            // Only later RocketMQ releases accept a list. Each attribute needs a `+` or `-` prefix.
             let entries = outdated.into_iter().map(|(name, group)| {
                 let own = self.state.groups.subscription_group_table.get(&name);
                 let removed = own.into_iter().flat_map(|own| own.attributes.keys());
@@ -205,7 +205,7 @@ impl<'a> BrokerMetadata<'a> {
         self.state.settings.get(SEND_LIMITS).and_then(SendLimits::parse).unwrap_or_default()
     }
 
-    /// A limit that it has stays: its machines may be larger or smaller than the others.
+    /// Copies only missing limits: this broker's machines may be larger or smaller than the others.
     fn send_limit_step(&self, sources: &[Self]) -> CopyStep {
         let (mut limits, mut names) = (self.send_limits(), Vec::new());
         for limit in sources.iter().flat_map(|source| source.send_limits().all().to_vec()) {
@@ -286,14 +286,15 @@ impl<'a> BrokerMetadata<'a> {
         CopyStep { noun: "topic", names: topics.keys().map(|&name| name.to_owned()).collect(), requests }
     }
 
-    /// Without an offset a group may begin a queue at its end, and skip what was sent before its consumers came.
+    /// Creates initial offsets. Without one, a group may start at a queue's end, and skip what was sent before its
+    /// consumers arrived.
     fn offset_step(
         &self,
         sources: &[Self],
         groups_by_topic: &GroupsByTopic,
         created: &BTreeMap<&str, &TopicConfig>,
     ) -> serde_json::Result<CopyStep> {
-        // RocketMQ refuses the offsets of a group that it lacks.
+        // RocketMQ refuses offsets for an unknown group.
         let accepts_offsets = |group: &&String| {
             let has = |one: &Self| one.state.groups.subscription_group_table.contains_key(*group);
             self.broker_kind == BrokerKind::Trireme || has(self) || sources.iter().any(has)
@@ -336,7 +337,7 @@ impl<'a> BrokerMetadata<'a> {
     }
 }
 
-/// What RocketMQ 4 keeps of a group. Source: RocketMQ 4.9.7 `SubscriptionGroupConfig`.
+/// The fields of a group that RocketMQ 4 stores. Source: RocketMQ 4.9.7 `SubscriptionGroupConfig`.
 fn rocketmq4_fields(group: &SubscriptionGroupConfig) -> SubscriptionGroupConfig {
     SubscriptionGroupConfig {
         broker_id: group.broker_id,

@@ -1,6 +1,6 @@
-//! The procedures for a broker name: `addBroker`, `drainBroker` and `forgetBroker`. Trireme's own.
+//! The multi-step commands for a broker name: `addBroker`, `drainBroker` and `forgetBroker`. Not in RocketMQ.
 //!
-//! Always true: each prints its plan before it changes anything, and keeps no state of its own, so that it can be run again after an
+//! Invariant: each prints its plan before it changes anything, and is stateless, so it can be rerun after an
 //! interruption.
 
 mod access;
@@ -36,10 +36,11 @@ use crate::topics::ORDER_NAMESPACE;
 const BROKER: Opt = Opt::broker_name("b", "brokerName", "the broker").required();
 pub(crate) const DRY_RUN: Opt = Opt::flag("", "dryRun", "show the plan, and change nothing");
 
-/// The key by which a broker name takes sends.
+/// The setting that controls whether a broker name accepts sends.
 const PERMISSION_KEY: &str = "brokerPermission";
 
-/// Prints a line at once. For other commands a closed pipe is no failure; here exit code 0 would mean that the procedure is done.
+/// Prints and flushes a line. Unlike in other commands, a closed pipe is an error, because exit code 0 means that the
+/// procedure is done.
 fn print_line(out: &mut dyn Output, line: impl Display) -> anyhow::Result<()> {
     let printed = writeln!(out, "{line}").and_then(|()| out.flush());
     printed.map_err(|error| anyhow!("cannot print the progress ({error}): repeat the command"))
@@ -49,20 +50,21 @@ fn join_commas<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// The address of its leader or master.
+/// The address of the broker's leader or master.
 fn master_of(broker: &BrokerData) -> anyhow::Result<&str> {
     let address = broker.broker_addrs.get(&MASTER_ID).map(String::as_str);
     address.with_context(|| format!("{} has no leader or master now: see mqadmin doctor", broker.broker_name))
 }
 
-/// The addresses of its other processes.
+/// The addresses of the broker's followers or slaves.
 fn slaves_of(broker: &BrokerData) -> impl Iterator<Item = &String> {
     broker.broker_addrs.iter().filter(|(id, _)| **id != MASTER_ID).map(|(_, address)| address)
 }
 
-/// A table, or `None` if the broker does not know the request. RocketMQ leaves out the body of an empty one.
+/// Fetches a metadata table; `None` if the broker does not support the request. RocketMQ omits the body of an empty
+/// one.
 ///
-/// Up to 4.9.0, RocketMQ does not respond to an unknown request, so a caller must not ask it for a table of RocketMQ 5.
+/// RocketMQ up to 4.9.0 does not respond to unknown requests, so never send it one of RocketMQ 5.
 async fn fetch_optional<B: Body + Default>(
     session: &Session,
     address: &str,
@@ -98,7 +100,7 @@ async fn set_permission(
     )
 }
 
-/// Passes on a broker's remark that it cannot keep a changed setting.
+/// Prints a broker's remark that it cannot persist a changed setting.
 fn warn_if_temporary(out: &mut dyn Output, address: &str, response: RemotingCommand) -> anyhow::Result<()> {
     let temporary = response.remark.filter(|remark| remark.contains("until the next start"));
     temporary.map_or(Ok(()), |remark| print_line(out, format!("Note: at {address}, {remark}")))

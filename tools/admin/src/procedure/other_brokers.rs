@@ -1,4 +1,4 @@
-//! What the other broker names of a cluster have, and which groups consume what there.
+//! The state of a cluster's other broker names, and which groups consume which topics there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use crate::session::{Session, preferred_address};
 pub(super) struct BrokerState {
     pub address: String,
     pub settings: Properties,
-    /// Without those of the system.
+    /// Without system topics.
     pub topics: BTreeMap<String, TopicConfig>,
     pub system_topics: BTreeMap<String, TopicConfig>,
-    /// Without those of the system.
+    /// Without system groups.
     pub groups: SubscriptionGroupWrapper,
     /// By `topic@group` and queue.
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
@@ -64,7 +64,7 @@ impl BrokerState {
 #[derive(Default)]
 pub(super) struct OtherBrokers {
     pub by_name: BTreeMap<String, BrokerState>,
-    /// A sentence about each that cannot be asked.
+    /// A sentence for each broker name that could not be queried.
     pub failures: Vec<String>,
 }
 
@@ -90,12 +90,12 @@ impl OtherBrokers {
         Ok(all)
     }
 
-    /// The groups that consume each topic on any of them.
+    /// The groups that consume each topic on any of these brokers.
     pub fn groups_by_topic(&self) -> GroupsByTopic {
         let mut all = GroupsByTopic::new();
         for BrokerState { topics, groups, offsets, .. } in self.by_name.values() {
             for (name, group) in offsets.keys().filter_map(|key| key.split_once('@')) {
-                // A deleted group may keep its offsets. Light queues and their groups are in no table.
+                // A deleted group may keep its offsets. Light queues and their groups have no metadata entries.
                 if light_queue::is_light(name)
                     || (topics.contains_key(name) && groups.subscription_group_table.contains_key(group))
                 {
@@ -106,7 +106,7 @@ impl OtherBrokers {
         all
     }
 
-    /// The topics of those that are open to producers.
+    /// The topics of the brokers that are open to producers.
     pub fn topics(&self) -> BTreeSet<&str> {
         self.by_name
             .values()

@@ -1,4 +1,4 @@
-//! The lines in which a drain says what it waits for.
+//! The progress output of `drainBroker`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The most lines of one report.
 const LINES_MAX: usize = 20;
 
-/// The reports of one wait.
+/// Prints the progress of one wait, and enforces its deadline.
 pub(super) struct ProgressReporter {
     heading: &'static str,
     deadline: Option<Instant>,
@@ -76,7 +76,7 @@ pub(super) fn pending_lines(
     lines
 }
 
-/// The line about the lag of a group at a broker with this permission.
+/// Describes a group's lag at a broker with this permission.
 pub(super) fn lag_line(lag: &GroupLag, broker_kind: BrokerKind, permission: i32) -> String {
     let line =
         format!("{} of topic {} for group {}", pluralize(lag.messages, "message"), lag.topic, lag.group);

@@ -1,4 +1,4 @@
-//! The offsets of the messages that a broker has in its queues.
+//! Reads the offset ranges and the units of a broker's consume queues.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,7 +34,7 @@ pub(super) async fn fetch_ranges(
     Ok(all)
 }
 
-/// One queue, also of a topic that is not in the broker's table.
+/// The range of one queue, even if its topic is not configured on the broker.
 pub(super) async fn fetch_range(
     session: &Session,
     address: &str,

@@ -1,6 +1,7 @@
-//! Counts what a broker of RocketMQ can still deliver, from RocketMQ's own requests (docs/design/membership.md#draining-a-name).
+//! Counts a RocketMQ broker's undelivered messages, using only RocketMQ's requests
+//! (docs/design/membership.md#draining-a-name).
 //!
-//! Always true: a count errs on the high side, and what RocketMQ does not report holds the drain back like a message.
+//! Invariant: a count errs on the high side, and anything that RocketMQ does not report blocks the drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,7 +31,7 @@ const ROCKSDB_HALF_TOPIC: &str = "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC";
 /// The tag of a record in the revive log that stands for popped messages. Source: RocketMQ `PopAckConstants.CK_TAG`.
 pub(super) const CHECKPOINT_TAG: &str = "ck";
 
-/// A closed RocketMQ refuses dead letters.
+/// Advice for messages that keep failing: a closed RocketMQ broker refuses dead letters.
 pub(super) const DEAD_LETTERS_HINT: &str =
     ". If a message keeps failing, run addBroker, wait for its dead letter, and drain again";
 
@@ -39,7 +40,7 @@ struct RocketMqFacts<'a> {
     session: &'a Session,
     state: BrokerState,
     status: BTreeMap<String, String>,
-    /// By topic, those of the system included.
+    /// By topic, including system topics.
     queues: BTreeMap<String, QueueRanges>,
     /// By group, if it is online.
     consumers: BTreeMap<String, ConsumerConnection>,
@@ -54,7 +55,7 @@ pub(super) struct ConsumerState {
     pub offsets: BTreeMap<String, BTreeMap<i32, i64>>,
 }
 
-/// The count, a line for each further thing that the drain waits for, and the consumers.
+/// Returns the count, a line for each other thing that the drain waits for, and the consumers.
 pub(super) async fn count(
     session: &Session,
     address: &str,
@@ -83,7 +84,8 @@ pub(super) async fn count(
         facts.state.permission().with_context(|| format!("it does not report its {PERMISSION_KEY}"))?;
     undelivered.delayed = facts.count_delayed().await?;
     undelivered.expired_transactions = facts.messages_in(topic::TRANSACTION_CHECK_MAX_TIME);
-    // Last, so that it has grown if a message has moved on during the count. An empty log ends at -1.
+    // Read this last, so that it has grown if a message moved to another topic during the count. An empty log ends at
+    // -1.
     undelivered.stored =
         status_number(&fetch_status(session, address).await?, "commitLogMaxOffset")?.max(0).unsigned_abs();
     Ok((
@@ -93,7 +95,8 @@ pub(super) async fn count(
     ))
 }
 
-/// What the stop of a drained broker does to gRPC clients. A broker does not tell whether it has a proxy or such clients.
+/// Warnings about what stopping a drained broker does to gRPC clients. A broker does not report whether it has a proxy
+/// or such clients.
 pub(super) fn shutdown_warnings(
     broker: &BrokerData,
     broker_kind: BrokerKind,
@@ -199,7 +202,8 @@ impl<'a> RocketMqFacts<'a> {
         groups.filter(|group| name.strip_prefix(*group).is_some_and(is_rest)).max_by_key(|group| group.len())
     }
 
-    /// The status lacks a delay level until RocketMQ has looked at its first message, so the ends are those of the queues.
+    /// Counts the delayed messages. The status omits a delay level until RocketMQ has read its first message, so the
+    /// end offsets come from the queues.
     async fn count_delayed(&self) -> anyhow::Result<u64> {
         let levels =
             self.state.settings.get("messageDelayLevel").unwrap_or_default().split_whitespace().count();
@@ -213,7 +217,8 @@ impl<'a> RocketMqFacts<'a> {
         Ok(levels.iter().map(|(id, queue)| lag(queue, delivered(*id))).sum())
     }
 
-    /// RocketMQ commits the offset of a message when it is popped. A timer then brings a checkpoint into the revive log.
+    /// A line if popped messages may be redelivered. RocketMQ commits a message's offset when it is popped; a timer
+    /// later writes a checkpoint to the revive log.
     async fn pending_pops_line(&self) -> anyhow::Result<Option<String>> {
         for (name, queues) in self.queues.iter().filter(|(name, _)| name.starts_with(topic::REVIVE_PREFIX)) {
             for (&id, queue) in queues {
@@ -227,7 +232,8 @@ impl<'a> RocketMqFacts<'a> {
         Ok(None)
     }
 
-    /// The revive group's offset stays at the last checkpoint, so the acknowledgements after that are no lag.
+    /// Whether these revive log records include a checkpoint. The revive group's offset stays at the last checkpoint,
+    /// so later acknowledgements are not lag.
     async fn has_checkpoint(
         &self,
         name: &str,
@@ -245,7 +251,7 @@ impl<'a> RocketMqFacts<'a> {
         Ok(false)
     }
 
-    /// A line for each kind of message that it may have, and that no request counts.
+    /// A line for each kind of message that the broker may have, but no request can count.
     fn uncountable_lines(&self) -> Vec<String> {
         let is_on = |key| self.state.settings.get(key) == Some("true");
         let mut kinds = Vec::new();

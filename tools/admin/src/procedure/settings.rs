@@ -1,7 +1,7 @@
-//! Compares the settings of a broker name with those of the others in its cluster. Pure.
+//! Compares the settings of a broker name with those of the others in its cluster. No I/O.
 //!
-//! Always true: a shared setting whose value no other name has is copied or named. A name that is in use gets none, because a
-//! shorter retention would delete its messages.
+//! Invariant: a shared setting whose value no other broker name has is either copied or reported. Nothing is copied to
+//! a name in use, because a shorter retention would delete its messages.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::PERMISSION_KEY;
 
 /// The procedure sets these in steps of their own.
 const SET_ELSEWHERE: [&str; 2] = [PERMISSION_KEY, SEND_LIMITS];
-/// Only a file has these, and they should be equal nevertheless.
+/// Settings that only the configuration file has, but that should match.
 const FILE_ONLY_KEYS: [&str; 6] = [
     "aclEnable",
     "authenticationEnabled",
@@ -22,7 +22,7 @@ const FILE_ONLY_KEYS: [&str; 6] = [
     "messageStorePlugIn",
     "tls.server.mode",
 ];
-/// An operator sets these for one incident of one broker name.
+/// Settings that an operator changes temporarily, for one incident.
 const NEVER_COPIED: [&str; 2] = ["tieredStoreAcceptLoss", "timerStopDequeue"];
 
 #[derive(Debug, Default)]

@@ -20,21 +20,22 @@ use super::rocketmq::{CHECKPOINT_TAG, DEAD_LETTERS_HINT};
 use crate::doctor::formatting::pluralize;
 use crate::session::Session;
 
-/// The tags of the timers that POP sets for itself. They are never cancelled. Source: RocketMQ `PopAckConstants`.
+/// The tags of POP's internal timers, which are never cancelled. Source: RocketMQ `PopAckConstants`.
 const POP_TAGS: [&str; 3] = [CHECKPOINT_TAG, "ack", "bAck"];
 /// Requests for records in flight to the broker.
 const READ_CONCURRENCY: usize = 32;
 /// How long one count reads records. The next count continues there.
 const READ_TIME_MAX: Duration = Duration::from_secs(5);
-/// How the line begins that stands for unread records. It names no message, and a further count may end it.
+/// The prefix of the line about timer records not yet scanned. It implies no pending message, and a later count may
+/// clear it.
 pub(super) const SEARCH_LINE_PREFIX: &str = "this command to search";
 
-/// What has been read of the timer topic.
+/// The state of the incremental scan of the timer topic.
 #[derive(Default)]
 pub(super) struct TimerCounter {
     /// The offset of the first record that has not been read.
     next_offset: i64,
-    /// By delivery time and unique key, until that time.
+    /// The records not yet due, by delivery time and unique key.
     pending: BTreeMap<(i64, String), TimerKeyCounts>,
 }
 
@@ -60,12 +61,12 @@ impl TimerCounter {
         if let Some(reason) = uncountable_reason(state) {
             return Ok(Some(format!("an unknown number of messages with a delivery time: {reason}")));
         }
-        // Before the status, so that no cancellation is forgotten while the status still has it.
+        // Fetch this before the status, so that no cancellation is evicted while the status still counts it.
         let delivered_until = fetch_delivered_until(session, address).await?;
         let status = fetch_status(session, address).await?;
         let offset_lag = status_number(&status, "timerOffsetBehind")?.abs();
         let mut in_wheel = status_number(&status, "timerCongestNum")?;
-        // While RocketMQ admits to timers, the drain waits anyway.
+        // Scan only if the status shows no timers; otherwise the drain waits anyway.
         if offset_lag == 0 && in_wheel <= 0 {
             self.pending.retain(|(due, _), _| *due >= delivered_until);
             self.next_offset = self.next_offset.max(stored.start);
@@ -144,7 +145,7 @@ async fn fetch_delivered_until(session: &Session, address: &str) -> anyhow::Resu
     time.with_context(|| format!("the timer checkpoint of {address} is malformed"))
 }
 
-/// The setting with which the status does not count all timers, and what to do.
+/// The advice if a setting keeps the status from counting all timers.
 fn uncountable_reason(state: &BrokerState) -> Option<&'static str> {
     let is = |key, value| state.settings.get(key) == Some(value);
     if is("timerWheelEnable", "false") {

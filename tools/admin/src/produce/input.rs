@@ -1,6 +1,6 @@
-//! Reads the lines of `produce`, and makes messages of them.
+//! Parses the input lines of `produce` into messages.
 //!
-//! Always true: a line is refused as soon as it passes its limit, and a complete line never waits for more input.
+//! Invariants: a line is rejected as soon as it exceeds its limit, and a complete line never waits for more input.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -26,9 +26,9 @@ use crate::warn;
 const BODY_BYTES_DEFAULT: usize = 4 << 20;
 /// The longest body that fits into a frame beside its header.
 const STORED_BYTES_MAX: usize = FRAME_BYTES_MAX - (256 << 10);
-/// JSON writes a byte as at most six.
+/// JSON escapes a byte into at most six.
 const ESCAPED_BYTES: usize = 6;
-/// The most input that is read ahead, and so the most that is in flight beside one long line.
+/// The read-ahead limit, which also bounds the bytes in flight, apart from one long line.
 const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_LINES_MAX: usize = 4_096;
 /// Source: RocketMQ 5.3.3 `CompressionType.ZLIB`.
@@ -41,7 +41,7 @@ const UTF_8_BOM: &[u8] = "\u{feff}".as_bytes();
 pub(super) struct OutgoingMessage {
     /// The number of its line, from 1.
     pub line: u64,
-    /// As it will be stored.
+    /// The body as it will be stored, possibly compressed.
     pub body: Bytes,
     pub properties: String,
     pub flag: i32,
@@ -50,7 +50,7 @@ pub(super) struct OutgoingMessage {
     pub origin: Option<(String, i32)>,
 }
 
-/// What the options say about the lines.
+/// Turns input lines into messages, according to the options.
 pub(super) struct InputReader {
     is_json: bool,
     keeps_ids: bool,
@@ -59,7 +59,7 @@ pub(super) struct InputReader {
     keys: Option<String>,
     message_group: Option<String>,
     properties: BTreeMap<String, String>,
-    /// The last id that was made.
+    /// The last generated id.
     id: UniqueKey,
     /// The lines read so far, and the empty ones among them.
     lines: u64,
@@ -106,7 +106,7 @@ impl InputReader {
         Ok(receiver)
     }
 
-    /// Passes on the messages whenever the next line would have to be waited for, until `pass` returns false.
+    /// Emits the messages read so far whenever the next read could block. Stops when `emit` returns false.
     fn read(mut self, from: impl Read, mut emit: impl FnMut(anyhow::Result<Vec<OutgoingMessage>>) -> bool) {
         let mut reader = BufReader::with_capacity(CHUNK_BYTES, from);
         let mut chunk = Vec::new();

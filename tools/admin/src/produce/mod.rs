@@ -1,7 +1,7 @@
-//! `produce`: sends the lines of standard input as messages. Trireme's own.
+//! `produce`: sends the lines of standard input as messages. Trireme only.
 //!
-//! Always true: a line that is malformed or refused ends the command. All lines before it have been sent, and none after it. Lines for
-//! different queues are in flight together, so an outage can leave holes; the error then lists the lines.
+//! Invariant: a malformed or rejected line ends the command, with all earlier lines sent and no later one. Different
+//! queues are sent concurrently, so an outage can leave gaps, which the error lists.
 
 mod input;
 mod progress;

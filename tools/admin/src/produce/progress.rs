@@ -1,4 +1,4 @@
-//! Which lines of `produce` have been sent, in words for its error. Pure.
+//! Tracks which lines `produce` has sent, for its error message.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,13 +7,13 @@ use std::fmt;
 pub(super) struct SendProgress {
     /// The messages that brokers have acknowledged.
     pub messages: i64,
-    /// Those of them that a disk or a slave did not confirm in time.
+    /// The acknowledged messages whose flush or replication was not confirmed.
     pub unconfirmed: i64,
     /// The last line that was acknowledged.
     last: u64,
-    /// Lines that are due and not acknowledged.
+    /// Lines queued for sending and not yet acknowledged.
     pending: BTreeSet<u64>,
-    /// Those of them that a broker may have stored.
+    /// The pending lines that a broker may have stored.
     unknown: BTreeSet<u64>,
 }
 

@@ -1,6 +1,6 @@
-//! The queue of each message of `produce`. Pure.
+//! Selects the queue for each message of `produce`.
 //!
-//! Always true: the queues are those of the route at the start, so a message group keeps its queue while brokers come and go.
+//! Invariant: the queue list is fixed at the start, so a message group keeps its queue while brokers come and go.
 
 use anyhow::ensure;
 use protocol::body::{MessageQueue, TopicRouteData};
@@ -10,13 +10,13 @@ use protocol::{perm, properties, topic};
 
 use super::input::OutgoingMessage;
 
-/// So many lines in a row go to one queue where nothing else decides: they make a batch, and a short input keeps its order.
+/// How many consecutive unkeyed lines go to one queue, so that they form a batch and a short input keeps its order.
 const STICKY_LINES: usize = 32;
 
 pub(super) struct QueueSelector {
     /// Sorted by broker name and id.
     queues: Vec<MessageQueue>,
-    /// Their indexes in the order of their turns, which alternates between broker names.
+    /// Indexes into `queues`, in an order that alternates between broker names.
     round_robin: Vec<usize>,
     /// Counts the messages that may go to any queue.
     unkeyed_count: usize,
@@ -67,8 +67,8 @@ impl QueueSelector {
         &self.queues[index]
     }
 
-    /// A message group has the queue that the gRPC endpoint gives it. An exported queue stays together, because ordered producers of
-    /// the remoting protocol name no group.
+    /// Maps a message group to the same queue as the gRPC endpoint does. Messages exported from one queue stay
+    /// together, because ordered remoting producers set no group.
     pub fn select(&mut self, message: &OutgoingMessage) -> QueueTarget {
         let group = properties::get(&message.properties, properties::SHARDING_KEY);
         let queue = match (group, &message.origin) {

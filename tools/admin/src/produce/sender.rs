@@ -1,7 +1,7 @@
-//! Sends the messages of `produce` in batches, to all queues at once.
+//! Sends the messages of `produce` in batches, to all queues concurrently.
 //!
-//! Always true: a queue has one request in flight, so retries keep the order. A message that a broker may refuse, because it is the
-//! first or larger than all that were accepted, is the only one in flight.
+//! Invariants: a queue has at most one request in flight, so retries keep the order. The first message, and any larger
+//! than all accepted so far, is sent alone, because a broker may reject it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use crate::topic_brokers::{NEW_TOPIC_QUEUES, RetryTimer, TopicBrokers};
 
 /// The producer group of tools.
 const GROUP: &str = "TOOLS_PRODUCER";
-/// The most bytes of bodies and properties in one batch.
+/// The limit on bodies plus properties in one batch.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// How many queues have a request in flight.
 const SEND_CONCURRENCY: usize = 32;
@@ -71,7 +71,7 @@ impl<'a> BatchSender<'a> {
         self.send_concurrently(concurrent).await
     }
 
-    /// After a failure the requests in flight are awaited, so that their outcome is known.
+    /// Sends to all queues. After a failure, still awaits the requests in flight to learn their outcome.
     async fn send_concurrently(&self, messages: Vec<OutgoingMessage>) -> anyhow::Result<()> {
         let mut queues = BTreeMap::<QueueTarget, Vec<OutgoingMessage>>::new();
         for message in messages {
@@ -116,7 +116,8 @@ impl<'a> BatchSender<'a> {
         if topic::is_retry(self.brokers.topic) { 1 } else { messages.iter().take_while(fits).count().max(1) }
     }
 
-    /// Sends one request until it is acknowledged. After an unknown outcome it stays with its broker name, which recognises the retry.
+    /// Retries a request until it is acknowledged. After an unknown outcome it stays with the same broker name, which
+    /// can deduplicate it.
     async fn deliver(&self, mut target: QueueTarget, batch: &[OutgoingMessage]) -> Result<(), AdminError> {
         let lines = || batch.iter().map(|message| message.line);
         let (timer, mut is_unknown) = (RetryTimer::start(), false);
@@ -142,7 +143,7 @@ impl<'a> BatchSender<'a> {
         }
     }
 
-    /// Returns whether the stored messages got as far as the broker promises.
+    /// Sends once. Returns `false` if the batch is stored, but its flush or replication is unconfirmed.
     async fn attempt(
         &self,
         queue: &MessageQueue,
@@ -185,7 +186,7 @@ fn request(queue: &MessageQueue, batch: &[OutgoingMessage]) -> Result<RemotingCo
         batch: Some(batch.len() > 1),
         broker_name: Some(queue.broker_name.as_str().into()),
     };
-    // Of a static topic this tool knows the physical queues, not the logical ones.
+    // For a static topic, these queue ids are physical, not logical.
     let request = |code, header| {
         RemotingCommand::request_with::<SendMessageRequestHeader>(code, &header).with_ext("lo", "false")
     };

@@ -1,4 +1,4 @@
-//! `applyResources`: makes a cluster as its files say, or prints the difference.
+//! `applyResources`: reconciles a cluster with resource files, or prints the difference.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let json = JsonObject::default().text("change", verb.name()).text("resource", resource);
         ctx.out.show(&format!("{difference}\n"), json.value("fields", fields).value("brokers", brokers))?;
     }
-    // Standard error is not buffered, and what it says is about these lines.
+    // Flush first, so that warnings on unbuffered standard error follow the lines they refer to.
     ctx.out.flush()?;
     let count = plan.differences.len();
     if ctx.args.has("dryRun") {
@@ -93,7 +93,7 @@ async fn plan(ctx: &CommandContext<'_>, resources: ResourceFiles) -> anyhow::Res
         changes.push(ResourceChange::User(ResourceSpec::new(name, WriteMode::Put, fields)));
     }
     changes.extend(deletions);
-    // A broker may refuse the next request after the signer has changed.
+    // Change the signing user last: a broker may reject its requests afterwards.
     changes.sort_by_key(
         |change| matches!(change, ResourceChange::User(spec) if Some(&*spec.name) == session.user()),
     );
@@ -111,7 +111,7 @@ async fn plan(ctx: &CommandContext<'_>, resources: ResourceFiles) -> anyhow::Res
     Ok(plan)
 }
 
-/// An entry without `userType` is a normal user. That is probably not meant for a super user without rules, or for the signer.
+/// Warns if omitting `userType` demotes a super user that has no rules in the file, or that signs the requests.
 fn demotion_warning(
     name: &str,
     fields: &UserFields,
@@ -130,7 +130,8 @@ fn demotion_warning(
     cluster_state.brokers.iter().any(is_unintended).then(|| PlanWarning::blocking(text))
 }
 
-/// Names the former password of a user, unless this run replaces it. It is no difference, so a check does not fail for it.
+/// Warns of a user's former password, unless this run replaces it. It does not count as a difference, so a dry run
+/// still passes.
 fn former_password_warnings(
     name: &str,
     fields: &UserFields,
@@ -174,7 +175,7 @@ fn end_dry_run(ctx: CommandContext<'_>, plan: &ChangePlan) -> anyhow::Result<()>
     }
     let missed = Vec::from_iter(plan.missed.iter().map(MissedBroker::to_string));
     ensure!(missed.is_empty(), "the files were not compared with {}", missed.join(", "));
-    // The files do not concern the other absent names.
+    // The remaining absent broker names are unaffected by the files.
     ctx.session.absent_brokers.take();
     if plan.differences.is_empty() {
         writeln!(ctx.out, "The cluster is as the files say.")?;

@@ -1,4 +1,4 @@
-//! `exportResources`: prints what applications have on a cluster, as `applyResources` reads it.
+//! `exportResources`: prints a cluster's non-system resources in the format of `applyResources`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +107,8 @@ fn section<'a, F: ResourceFields>(
     names.into_iter().map(entry).collect()
 }
 
-/// The fields that are the same at all broker names. `brokers` has the others, and says where a resource is that some names lack.
+/// Keeps the fields common to all broker names at the top level, and puts the rest into `brokers`, which also shows
+/// where a resource exists if not everywhere.
 fn merge_entries(mut by_broker: Vec<(String, ExportEntry)>, is_everywhere: bool) -> ExportEntry {
     let mut common = by_broker[0].1.clone();
     common.retain(|name, value| by_broker.iter().all(|(_, entry)| entry.get(name) == Some(value)));

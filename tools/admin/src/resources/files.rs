@@ -1,6 +1,6 @@
-//! Reads the files of `applyResources`, with the passwords that they name.
+//! Reads the files of `applyResources`, with the passwords that they refer to.
 //!
-//! Always true: an error names its file and line, and quotes no password.
+//! Invariant: an error names its file and line, and quotes no password.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -25,7 +25,7 @@ type Locations = HashMap<String, String>;
 /// A section of one document. A name without a value has no fields.
 type SectionEntries<F> = Option<HashMap<Spanned<String>, Option<F>>>;
 
-/// What all files say together.
+/// The merged contents of all files.
 #[derive(Debug, Default)]
 pub(super) struct ResourceFiles {
     pub topics: Section<TopicFields>,
@@ -77,7 +77,7 @@ impl ResourceFiles {
     }
 }
 
-/// Adds the entries of a document to their section, after `complete` has added what they refer to.
+/// Adds a document's entries to their section, after `complete` has resolved their references.
 fn add<F: Default>(
     section: &mut Section<F>,
     locations: &mut Locations,
@@ -102,7 +102,7 @@ fn add<F: Default>(
     Ok(())
 }
 
-/// A `passwordFile` is relative to the file that names it.
+/// Resolves `passwordEnv` or `passwordFile`. The path is relative to the file that names it.
 fn read_password(fields: &mut UserFields, file: &Path) -> anyhow::Result<()> {
     let text = match (&fields.password_env, &fields.password_file) {
         (Some(_), Some(_)) => bail!("give either passwordEnv or passwordFile"),
@@ -130,7 +130,7 @@ fn read_text(source: std::io::Result<impl Read>) -> anyhow::Result<String> {
     Ok(text.into_owned())
 }
 
-/// Hidden names are left out, such as `.git`, and `..data` in a volume of Kubernetes.
+/// The YAML files under a path. Skips hidden names, such as `.git` or a Kubernetes volume's `..data`.
 fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);

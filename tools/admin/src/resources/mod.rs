@@ -1,6 +1,6 @@
-//! `exportResources` and `applyResources`: the topics, consumer groups, users and rules of a cluster as YAML files.
+//! `exportResources` and `applyResources`: a cluster's topics, consumer groups, users and rules as YAML files.
 //!
-//! Always true: an export holds no password, and applying it changes nothing.
+//! Invariants: an export contains no password, and applying it changes nothing.
 
 pub(crate) mod apply;
 pub(crate) mod export;

@@ -1,6 +1,6 @@
-//! Finds what the brokers have and the files do not list. Pure.
+//! Finds the resources that `--prune` deletes: those that the files do not list. No I/O.
 //!
-//! Always true: the system's own resources are spared, and so is every kind for which no file has a section.
+//! Invariant: it spares system resources, and every kind for which no file has a section.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) fn deletions(
         unlisted(&resources.topics, cluster_state.topic_names())
             .map(|name| ResourceChange::DeleteTopic { name }),
     );
-    // The users of brokers, name servers and operators are super users.
+    // Spare super users: brokers, name servers and operators use them.
     let is_super = |name: &str| {
         cluster_state
             .brokers

@@ -1,6 +1,6 @@
-//! Parses the YAML of resource files within fixed limits. Pure.
+//! Parses the YAML of resource files within fixed limits.
 //!
-//! Always true: an error names its line, and quotes no text that may be a password.
+//! Invariant: an error names its line, and quotes no text that may be a password.
 
 use daemon::suggestion;
 use serde::de::DeserializeOwned;
@@ -9,20 +9,20 @@ use serde_saphyr::{
     DuplicateKeyPolicy, Error, ExternalMessageSource, MergeKeyPolicy, MessageFormatter, UserMessageFormatter,
 };
 
-/// The most text of one file, also with its aliases expanded.
+/// The size limit of a file, before and after alias expansion.
 pub(super) const TEXT_MIB_MAX: usize = 32;
 /// The limit of nesting. A rule of one broker name is at the seventh level.
 const DEPTH_MAX: usize = 32;
-/// The most keys, values and brackets that the aliases of one file repeat.
+/// The limit on parser events that one file's aliases replay.
 const ALIAS_EVENTS_MAX: usize = 1_000_000;
-/// The most characters of a wrong value that an error quotes.
+/// How much of an invalid value an error quotes.
 const QUOTED_CHARS_MAX: usize = 40;
 
 /// The documents of a text, without the empty ones.
 pub(super) fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, String> {
     // The size of the text limits these counts.
     let unlimited = usize::MAX;
-    // This preset reads `yes`, `007` and `1_000` as texts, which exports do not quote.
+    // This preset reads `yes`, `007` and `1_000` as strings, which exports leave unquoted.
     let options = serde_saphyr::serde_yaml! {
         duplicate_keys: DuplicateKeyPolicy::Error,
         merge_keys: MergeKeyPolicy::Merge,
@@ -101,7 +101,7 @@ fn reason(error: &Error, token: &ErrorToken<'_>) -> String {
     }
 }
 
-/// A key is quoted only if a colon follows it. Otherwise it may be a password, or contain one.
+/// The message for an unknown key. Quotes it only if a colon follows, since it may otherwise be a password.
 fn unknown_key(key: &str, expected: &[&str], token: &ErrorToken<'_>) -> String {
     if let Some(space) = key.chars().find(|ch| ch.is_whitespace() && !ch.is_ascii()) {
         let number = u32::from(space);

@@ -1,4 +1,4 @@
-//! The position of `tail` in one queue, and the records that it has pulled and not printed.
+//! The position of `tail` in one queue, with its buffer of unprinted records.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::{offsets, warn};
 
 /// How long a broker may hold a pull. A session waits twice as long for a response.
 const LONG_POLL_TIMEOUT_MS: i64 = 5_000;
-/// The messages that one pull asks for. Brokers return fewer where their limits say so.
+/// The messages requested per pull. Brokers may return fewer.
 pub(super) const PULL_BATCH_MAX: i64 = 256;
 /// The pause after a long poll that brought nothing, in case the broker did not hold it.
 const EMPTY_POLL_DELAY: Duration = Duration::from_millis(50);
 
-/// A stored message. Its body is expanded only when it is printed.
+/// A stored message, decompressed only when it is printed.
 pub(super) struct PulledRecord {
     pub offset: i64,
     pub store_time: i64,
@@ -46,12 +46,12 @@ impl<'a> TailCursor<'a> {
         Self { brokers, queue, expression, next_offset: 0, end_offset: 0, records: VecDeque::new() }
     }
 
-    /// The queue as operators write it.
+    /// The queue as `topic/broker/id`.
     pub fn name(&self) -> String {
         format!("{}/{}/{}", self.queue.topic, self.queue.broker_name, self.queue.queue_id)
     }
 
-    /// The store time of the next message before `end`.
+    /// The store time of the next message before `end_offset`.
     pub async fn next_store_time(&mut self) -> anyhow::Result<Option<i64>> {
         while self.records.is_empty() && self.next_offset < self.end_offset {
             self.pull_before(self.end_offset).await?;
@@ -137,7 +137,7 @@ impl<'a> TailCursor<'a> {
         }
     }
 
-    /// Keeps the records of a response. Brokers compare only the hashes of tags.
+    /// Buffers the records of a response. Rechecks the tags, because brokers compare only their hashes.
     fn buffer_records(&mut self, body: &Bytes) -> Result<(), AdminError> {
         let is_subscribed =
             |tag: &str| self.expression.split("||").any(|subscribed| subscribed.trim() == tag);

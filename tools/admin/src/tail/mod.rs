@@ -1,7 +1,7 @@
-//! `tail`: prints the messages of a topic, and follows it. Trireme's own.
+//! `tail`: prints the messages of a topic, and follows it. Trireme only.
 //!
-//! Always true: the messages of a queue come in their order, each once, and no group's offset is committed. Those that are stored when
-//! the command begins are merged by store time. The command fails or warns before it leaves a message out.
+//! Invariants: each queue's messages are printed in order and once, and no offset is committed. Messages already stored
+//! at the start are merged by store time. No message is skipped without a warning or error.
 
 mod cursor;
 mod printer;
@@ -51,7 +51,6 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// How many queues are asked at once.
 const REQUEST_CONCURRENCY: usize = 32;
 /// How often a running `tail` looks for new queues.
 const ROUTE_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
@@ -71,7 +70,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         if args.has("e") {
             warn_of_slaves(&brokers, args.value("b")).await;
         }
-        // An export fails at its end instead.
+        // With `-e`, an absent broker name fails the command at its end instead.
         if !args.has("e") && !args.has("b") {
             ctx.session.absent_brokers.warn_if_any();
         }
@@ -113,7 +112,8 @@ fn warn_of_unreadable_queues(brokers: &TopicBrokers<'_>) {
     }
 }
 
-/// A slave serves its own copy while its master is down. A Raft follower instead forwards the reads that it cannot serve in full.
+/// Warns of reads from a slave, whose copy may be incomplete. A Raft follower instead forwards the reads that it cannot
+/// serve in full.
 async fn warn_of_slaves(brokers: &TopicBrokers<'_>, only: Option<&str>) {
     let all = brokers.route().broker_datas.clone();
     for broker in all.iter().filter(|broker| only.is_none_or(|name| name == broker.broker_name)) {
@@ -130,7 +130,7 @@ async fn warn_of_slaves(brokers: &TopicBrokers<'_>, only: Option<&str>) {
     }
 }
 
-/// Prints the messages up to each queue's end at the start, oldest first.
+/// Prints the messages that were already stored at the start, oldest first.
 async fn print_stored(
     cursors: &mut [TailCursor<'_>],
     printer: &mut MessagePrinter<'_>,

@@ -19,7 +19,7 @@ pub(super) struct MessagePrinter<'a> {
     is_verbose: bool,
     /// How many more messages to print; `None` without a limit.
     remaining: Option<u64>,
-    /// Whether the warning about bodies that are not one line of text is still to be given.
+    /// Whether to warn, once, of a body that is not one line of text.
     should_warn: bool,
 }
 

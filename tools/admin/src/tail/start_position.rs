@@ -1,4 +1,4 @@
-//! Where `tail` begins in each queue.
+//! Where `tail` starts in each queue.
 
 use std::collections::BinaryHeap;
 
@@ -38,7 +38,7 @@ impl StartPosition {
         })
     }
 
-    /// The start in a queue that appears after the command began. It may be an old one whose broker was down.
+    /// The start position for a queue that appears later, which may be an old queue whose broker was down.
     pub fn for_new_queue(self, started_at: i64) -> Self {
         if matches!(self, Self::End | Self::Last(_)) { Self::Time(started_at) } else { self }
     }

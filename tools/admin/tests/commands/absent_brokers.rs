@@ -1,18 +1,18 @@
-//! No command passes over a broker name in silence.
+//! No command silently skips a broker name that is down.
 
 use crate::cli_fixture::{CliFixture, eventually};
 use crate::denials::{classify_run, command_lines};
 
-/// These ask no broker.
+/// The commands that contact no broker.
 const WITHOUT_BROKERS: &str = "completion deleteKvConfig getNamesrvConfig initCluster stageFiles updateKvConfig \
                                updateNamesrvConfig updateOrderConf";
-/// These need one broker, or measure sends to those that are up.
+/// The commands that need only one broker, or measure sends to the running ones.
 const WITH_ONE_BROKER: &str = "checkMsgSendRT sendMessage";
-/// Only a command whose name begins like this may succeed: it shows a state, finds one message, or sends.
+/// Only commands with these prefixes may succeed while a broker is down: they show state, find one message, or send.
 const MAY_SUCCEED_PREFIXES: &str = "allocateMQ brokerStatus cluster consumer get haStatus list produce queryCq queryMsgById raftStatus \
                        statsAll tieredStatus topic";
 
-/// The names `a` and `gone`, which is down. The topic `local` is only on the first, and `remote` only on the second.
+/// Starts the brokers `a` and `gone`, and stops `gone`. The topic `local` is only on `a`, and `remote` only on `gone`.
 fn start() -> CliFixture {
     let mut cli = CliFixture::start(&["a", "gone"], &[]);
     ["orders", "traces", "%RETRY%billing"].iter().for_each(|topic| cli.create_topic(topic, 1));
@@ -111,7 +111,7 @@ fn after_a_restart_of_the_name_server_an_absent_name_matters_only_for_what_it_ha
 
 #[test]
 fn a_setup_script_succeeds_on_a_broker_that_has_replaced_one_of_another_name() {
-    // The second pair is the host names of two containers.
+    // The second pair looks like the host names of two containers.
     for (former, new, is_reported) in [("first", "second", true), ("c3d4e5f6a1b2", "d4e5f6a1b2c3", false)] {
         let script = ["updateTopic orders", "updateSubGroup billing"];
         let mut cli = CliFixture::start(&[former], &[]);

@@ -1,4 +1,4 @@
-//! What an operator does with accounts of RocketMQ 4, against a broker.
+//! The commands for RocketMQ 4's ACL accounts, run against a broker.
 
 use admin::session::Session;
 use auth::Credentials;
@@ -11,7 +11,7 @@ use protocol::header::{
 use protocol::{RemotingCommand, RequestCode};
 use tempfile::TempDir;
 
-/// A broker whose clients on this machine need no account.
+/// Starts a broker that admits local clients without an account.
 async fn start(directory: &TempDir, extra: &[(&str, &str)]) -> Broker {
     let accounts = directory.path().join("plain_acl.yml");
     std::fs::write(&accounts, "globalWhiteRemoteAddresses:\n- 127.0.0.1\n").unwrap();
@@ -27,9 +27,9 @@ async fn start(directory: &TempDir, extra: &[(&str, &str)]) -> Broker {
     Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap()
 }
 
-/// What mqadmin prints to standard output, and whether it succeeded.
+/// Returns whether mqadmin succeeded, and its standard output.
 async fn mqadmin(line: String) -> (bool, String) {
-    // The program has a runtime of its own.
+    // `admin::run` starts its own Tokio runtime.
     let run = move || {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let mut out = Vec::new();
@@ -60,7 +60,7 @@ async fn an_account_exists_with_its_permissions_after_the_command_that_creates_i
         file_text()
     );
 
-    // A broker that kept an unknown permission would deny what the operator meant to allow.
+    // If the broker stored an unknown permission, it would deny what the operator meant to allow.
     assert!(!mqadmin(format!("updateAclConfig {target} -a shop-one -s 12345678 -t TopicA=PUBSUB")).await.0);
     assert!(!file_text().contains("PUBSUB"), "{}", file_text());
 
@@ -76,7 +76,7 @@ async fn an_account_exists_with_its_permissions_after_the_command_that_creates_i
         succeeded && printed.lines().nth(1).is_some_and(|line| line.contains("plain_acl.yml  2 ")),
         "{printed}"
     );
-    // The command's first name in RocketMQ 4.9.
+    // The command's original name in RocketMQ 4.9.
     let (succeeded, printed) = mqadmin(format!("deleteAccessConfig {target} -a shop-one")).await;
     assert!(succeeded && printed.ends_with("account's accesskey is:shop-one\n"), "{printed}");
     assert!(!file_text().contains("shop-one") && file_text().contains("10.0.0.*"), "{}", file_text());
@@ -87,7 +87,7 @@ async fn an_account_exists_with_its_permissions_after_the_command_that_creates_i
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_with_users_names_the_commands_that_serve_them() {
     let directory = TempDir::new().unwrap();
-    // The broker made its first users of the accounts. A later change of the accounts would succeed and change no user.
+    // The broker migrates the accounts to users once, so a later change of an account would have no effect.
     let keys = [
         ("authenticationEnabled", "true"),
         ("migrateAuthFromV1Enabled", "true"),

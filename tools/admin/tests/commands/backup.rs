@@ -15,13 +15,13 @@ use crate::cli_fixture::{CliFixture, eventually, numbered_lines};
 /// Segments that expire at once, and frequent checkpoints.
 const BUSY_SETTINGS: &[(&str, &str)] = &[("fileReservedTime", "0"), ("flushIntervalConsumeQueue", "10")];
 
-/// The end of a topic's only queue.
+/// The max offset of a topic's only queue.
 fn queue_end(cli: &CliFixture, topic: &str) -> i64 {
     let status = cli.succeed(&format!("topicStatus -t {topic}"), b"");
     status.lines().nth(1).unwrap().split_whitespace().nth(3).unwrap().parse().unwrap()
 }
 
-/// The response code of a consumer's pull, and the offset at which it is told to continue.
+/// Pulls at `offset`, and returns the response code and the next offset.
 fn pull(cli: &CliFixture, offset: i64) -> (Option<ResponseCode>, i64) {
     let header = PullMessageRequestHeader {
         consumer_group: "billing".into(),
@@ -40,7 +40,7 @@ fn pull(cli: &CliFixture, offset: i64) -> (Option<ResponseCode>, i64) {
     (response.response_code(), response.header::<PullMessageResponseHeader>().unwrap().next_begin_offset)
 }
 
-/// Backs a broker up while it takes sends and deletes segments, and restores it.
+/// Backs a broker up while it accepts sends and deletes segments, and restores it.
 fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
     let settings = &[BUSY_SETTINGS, settings].concat();
     let mut cli = CliFixture::start(&["a"], settings);
@@ -69,7 +69,7 @@ fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
     // Only the test deletes segments from here on.
     let settings = &[settings, &[("fileReservedTime", "72")][..]].concat();
     restore_manually(&mut cli, "busy", settings);
-    // The backup can hold a deletion that was decided and not yet carried out. It must not happen during the read.
+    // The backup can contain a pending segment deletion. Run it first, so that it cannot race with the read.
     cli.succeed("deleteExpiredCommitLog", b"");
     let offsets = cli.succeed("tail -t load -e --json", b"");
     let offset = |line: &str| {
@@ -89,7 +89,7 @@ fn back_up_and_restore(kind: &str, settings: &[(&str, &str)]) {
     eventually("the topics have routes", || cli.run("topicStatus -t kept", b"").code == 0);
     cli.succeed("produce -t kept", numbered_lines(100..200).as_bytes());
     assert_eq!(cli.succeed("tail -t kept -e", b""), numbered_lines(0..200));
-    // This consumer had read 50 messages that the backup lacks.
+    // This consumer had read 50 messages that are not in the backup.
     assert_eq!(pull(&cli, 150), (Some(ResponseCode::PullOffsetMoved), 100));
 }
 
@@ -154,7 +154,7 @@ fn a_restore_deletes_nothing_before_all_checks_have_passed_and_continues_after_a
         eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
     };
     expect(&mut cli, "old\nnew\n");
-    // What a kill leaves after the first write.
+    // Simulate a restore that was killed right after it wrote its marker.
     std::fs::write(marker, log.to_str().unwrap()).unwrap();
     assert!(restore(&cli, "--backup good", &[]));
     expect(&mut cli, "old\n");
@@ -219,7 +219,7 @@ fn a_store_is_discarded_only_for_that_of_a_restored_master() {
     assert!(!restore(&cli, "--rejoin", &slave) && log.exists(), "the master began empty");
 
     cli.stop_broker();
-    // The link goes with the store, before the backup is copied.
+    // The restore deletes this link with the store, before it copies the backup.
     std::os::unix::fs::symlink("../good", cli.directory.path().join("a/backups")).unwrap();
     eventually("the backup is restored", || restore(&cli, "--backup a/backups --replace", &[]));
     cli.start_broker("a", &[]);
@@ -267,7 +267,8 @@ fn a_backup_of_a_cluster_fails_for_a_broker_name_that_is_down_and_copies_the_oth
     assert_completed_once(&cli, "partial", "a");
 }
 
-/// A repeated backup of `a` and `b` keeps one of them, and says how old that is. The next one is refused.
+/// Asserts that repeating a partial backup of `a` and `b` reuses the copy of `retained` and prints its time, and that a
+/// further run is refused.
 fn assert_completed_once(cli: &CliFixture, directory: &str, retained: &str) {
     let (line, path) = (format!("backup -d {directory}"), cli.directory.path().join(directory));
     let description = std::fs::read(path.join(retained).join("backup.json")).unwrap();
@@ -419,7 +420,7 @@ fn a_restore_without_a_file_keeps_the_longer_one_of_two_retentions() {
             };
             expect(&mut cli, settings);
             cli.stop_broker();
-            // The log has it, for the replicas whose files were not changed.
+            // The retention is in the Raft log, so it also applies to replicas with an unchanged configuration.
             expect(&mut cli, raft);
         }
     });

@@ -12,7 +12,7 @@ use crate::cli_fixture::{CliFixture, eventually};
 
 const FIRST_SEGMENT: &str = "commitlog/00000000000000000000";
 
-/// Sends a little more than a segment of this letter, and returns the lines.
+/// Sends slightly more than a segment of lines made of `letter`, and returns them.
 pub fn fill_segment(cli: &CliFixture, letter: &str) -> String {
     // Larger bodies would be compressed.
     let lines = format!("{}\n", letter.repeat(4_000)).repeat(2_200);
@@ -27,7 +27,7 @@ fn back_up(cli: &CliFixture, options: &str) -> PathBuf {
     cli.directory.path().join(shown["directory"].as_str().unwrap())
 }
 
-/// How many names the first segment of a backup or store has.
+/// The number of hard links to the first segment of a backup or store.
 fn link_count(directory: &Path) -> u64 {
     fs::metadata(directory.join(FIRST_SEGMENT)).unwrap().nlink()
 }
@@ -157,7 +157,7 @@ fn only_the_commands_own_older_backups_of_the_same_broker_are_deleted() {
         fs::rename(back_up(&cli, "-b a -d all --keep 9").parent().unwrap(), all.join(name)).unwrap();
         retained.push(all.join(name).join("a"));
     }
-    // A broker has started on this one.
+    // The lock file shows that a broker was started on this backup.
     fs::write(all.join("20200103T000000Z/a/lock"), "").unwrap();
     let oldest = back_up(&cli, "-b a -d all --keep 2");
     retained.push(back_up(&cli, "-b a -d all --keep 2"));
@@ -170,7 +170,7 @@ fn only_the_commands_own_older_backups_of_the_same_broker_are_deleted() {
     assert!(retained.iter().all(|backup| is_intact(backup)));
 }
 
-/// The backups in the runs of the directory `all` that have this name, oldest first.
+/// The backups called `name` in the per-run directories under `all`, oldest first.
 fn backups_in_runs(cli: &CliFixture, name: &str) -> Vec<PathBuf> {
     let runs = fs::read_dir(cli.directory.path().join("all")).unwrap();
     let mut backups =
@@ -234,7 +234,7 @@ fn a_name_that_another_machine_has_locked_is_left_to_that_machine() {
     let all = cli.directory.path().join("all");
     cli.create_topic("kept", 1);
     let monday = back_up(&cli, "-d all --keep 1");
-    // A share passes on the lock of this file, and not that of the directory.
+    // A network share propagates the lock on this file, but not a lock on the directory.
     let lock = RealDisk.lock(&all.join(".backup-a.lock")).unwrap();
     fs::create_dir_all(all.join("a.partial/running")).unwrap();
     let refused = cli.run("backup -d all --keep 1", b"");

@@ -1,4 +1,4 @@
-//! A command changes what it was asked to, whole, and nothing else.
+//! A command applies the requested change completely, and changes nothing else.
 
 use crate::cli_fixture::{CliFixture, eventually};
 

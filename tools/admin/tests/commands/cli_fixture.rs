@@ -1,4 +1,4 @@
-//! A cluster in this process, and `mqadmin` as a process of its own, with its standard streams.
+//! An in-process cluster, with `mqadmin` run as a child process to capture its standard streams.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -21,7 +21,6 @@ pub struct CliFixture {
     pub directory: TempDir,
 }
 
-/// How a command ended.
 #[derive(Debug)]
 pub struct CommandOutput {
     pub code: i32,
@@ -52,7 +51,7 @@ pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 impl CliFixture {
-    /// A name server, and a broker for each name, with these settings.
+    /// Starts a name server, and one broker with `settings` for each name.
     pub fn start(names: &[&str], settings: &[(&str, &str)]) -> Self {
         let mut cli = Self::with_name_server(&[]);
         names.iter().for_each(|name| cli.start_broker(name, settings));
@@ -76,14 +75,14 @@ impl CliFixture {
         }
     }
 
-    /// Stops all brokers, and restarts the name server on its disk. It gets another port.
+    /// Stops all brokers, and restarts the name server with the same disk on a new port.
     pub fn restart_name_server(&mut self) {
         while !self.brokers.is_empty() {
             self.stop_broker();
         }
         let (config, disk) = (&self.name_server_config, &self.name_server_disk);
         self.runtime.block_on(async {
-            // The field needs a value while the first one stops.
+            // The field needs a value while the old name server stops.
             let placeholder = start_name_server(config, &Arc::new(MemDisk::new()));
             std::mem::replace(&mut self.name_server, placeholder).stop().await;
             std::mem::replace(&mut self.name_server, start_name_server(config, disk)).stop().await;
@@ -164,7 +163,7 @@ impl CliFixture {
 }
 
 impl Drop for CliFixture {
-    /// A broker whose directory vanishes ends the process.
+    /// Stops the brokers first: a broker aborts the process if its directory disappears.
     fn drop(&mut self) {
         while !self.brokers.is_empty() {
             self.stop_broker();
@@ -172,7 +171,7 @@ impl Drop for CliFixture {
     }
 }
 
-/// The lines of these numbers.
+/// One line for each number in `range`.
 pub fn numbered_lines(range: std::ops::Range<u32>) -> String {
     range.map(|number| format!("{number}\n")).collect()
 }

@@ -1,4 +1,4 @@
-//! A change that harms a client or a message needs `--force`, and a harmless one does not.
+//! A change with an impact on a client or a message needs `--force`; a harmless one does not.
 
 use std::time::Duration;
 
@@ -261,7 +261,7 @@ fn deleting_a_group_or_topic_needs_force_while_rocketmqs_pop_retry_topic_has_a_m
         cli.create_topic(topic, 1);
     }
     cli.succeed("updateSubGroup billing", b"");
-    // A broker takes a send to a retry topic only while a consumer group has that name.
+    // A broker accepts a send to a retry topic only while the matching consumer group exists.
     cli.succeed("updateSubGroup billing_orders", b"");
     cli.store_message("%RETRY%billing_orders", 0);
     cli.succeed("deleteSubGroup -b a -g billing_orders -r false --force", b"");

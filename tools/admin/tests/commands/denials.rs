@@ -48,7 +48,8 @@ fn every_command_names_the_denial_of_a_tool_without_credentials() {
     assert!(mismatches.is_empty(), "{mismatches}");
 }
 
-/// The rows of `denials.txt`, which has a line for every command. Writes the files that they read.
+/// Returns the expected outcome and command line of each row of `denials.txt`, which must cover every command. Writes
+/// the commands' input files.
 pub fn command_lines(cli: &CliFixture) -> Vec<(&'static str, String)> {
     let directory = cli.directory.path();
     std::fs::write(directory.join("topics.json"), r#"[{"topicName":"more"}]"#).unwrap();
@@ -64,7 +65,7 @@ pub fn command_lines(cli: &CliFixture) -> Vec<(&'static str, String)> {
     rows.into_iter().map(|(expected, line)| (expected, line.replace("$ID", &id))).collect()
 }
 
-/// Whether a command names a cause, in the words of `denials.txt`, and what it has printed.
+/// Runs a command, and returns its outcome in the terms of `denials.txt` (whether it reports `cause`) and its output.
 pub fn classify_run(cli: &CliFixture, line: &str, is_endless: bool, cause: &str) -> (&'static str, String) {
     if is_endless {
         let mut child = cli.spawn(line);

@@ -97,7 +97,7 @@ impl Workstation {
         names.map(|name| (name.clone(), self.read(&name))).collect()
     }
 
-    /// Lays the certificates of another cluster out in `own`, as `--certificates` takes them.
+    /// Copies another cluster's certificates to `own`, in the layout that `--certificates` expects.
     fn copy_certificates_from(&self, other: &Self) -> PathBuf {
         let own = self.0.path().join("own");
         fs::create_dir_all(&own).unwrap();
@@ -111,8 +111,8 @@ impl Workstation {
         own
     }
 
-    /// Each archive has the directory `virtual-ip`. Those up to 0.8.0 have `load-balancer` too, and that of 0.8.0 has two with open tasks.
-    /// Their keys and passwords protect nothing.
+    /// Unpacks a directory that an earlier release generated. Each archive has `virtual-ip`, those up to 0.8.0 also
+    /// `load-balancer`, and 0.8.0 two more with open tasks. Their keys and passwords are only test data.
     fn from_release(release: &str, directory: &str) -> Self {
         let workstation = Self::empty();
         let home = workstation.0.path();
@@ -375,7 +375,7 @@ fn mqadmin_finds_its_name_servers_user_and_certificate_authority_without_a_login
     let change = || workstation.run("updateKvConfig -s space -k key -v value");
     eventually("the signed request succeeds", || change().code == 0);
 
-    // A mistyped ROCKETMQ_HOME gets none of those files. That of an archive does.
+    // With a mistyped ROCKETMQ_HOME, `~/.trireme` is not read. With that of an unpacked archive, it is.
     let line = format!("updateKvConfig -n {address} -s space -k key -v value");
     let from_archive = || workstation.run_with(&[("ROCKETMQ_HOME", "archive")], &line);
     assert_eq!(from_archive().code, 1);
@@ -395,7 +395,7 @@ fn mqadmin_finds_its_name_servers_user_and_certificate_authority_without_a_login
     fs::write(home.join(".trireme/conf/tools.yml"), "accessKey: stranger\nsecretKey: 12345678\n").unwrap();
     eventually("the credentials are blamed", || change().stderr.contains(".trireme/conf/tools.yml"));
 
-    // The working directory goes first, and borrows no credentials.
+    // The working directory's `conf` takes precedence, and does not inherit the credentials in `~/.trireme`.
     fs::create_dir(home.join("conf")).unwrap();
     fs::write(home.join("conf/mqadmin.properties"), own).unwrap();
     fs::copy(workstation.path("secrets/ca.pem"), home.join("conf/ca.pem")).unwrap();

@@ -1,4 +1,5 @@
-//! The script `apply` keeps its order and its progress. `testing/trials/try-handbook` runs it on machines.
+//! The `apply` script runs its steps in order and resumes where it stopped. `testing/trials/try-handbook` runs it on
+//! real hosts.
 
 use std::fs;
 use std::process::Command;
@@ -6,13 +7,13 @@ use std::process::Command;
 use super::{HOSTS, Workstation, assert_in_order};
 use crate::cli_fixture::CommandOutput;
 
-/// Records each call with its commands. Those that match `$FAILING` end with `$STATUS`.
+/// A stub `ssh` that records each call with its commands. Calls that match `$FAILING` exit with `$STATUS`.
 const SSH_STUB: &str = r#"ssh() {
     read -r -d '' text; cat > /dev/null; echo "$* $text" >> ../calls; [[ "$* $text" != *$FAILING* ]] || return "${STATUS:-1}"
 }; export -f ssh"#;
 
 impl Workstation {
-    /// Returns the calls of `ssh` too.
+    /// Runs `apply`, and returns its output and its `ssh` calls.
     pub(super) fn apply(&self, options: &str, failing: Option<&str>) -> (CommandOutput, String) {
         self.apply_with_status(options, failing, 1)
     }
@@ -94,10 +95,10 @@ fn an_upgrade_checks_all_machines_first_and_stops_at_the_first_that_fails() {
         (output.code, Vec::from_iter(upgraded).join(" "))
     };
     assert_eq!(upgrade(Some("mq2/package --check"), 1), (1, String::new()));
-    // A lost machine has been replaced under its name, and does not vote yet.
+    // A lost machine was replaced under the same host name, and is not a voter yet.
     assert_eq!(upgrade(Some("mq2 *waitForReplica --others"), 1), (1, String::new()));
     assert_eq!(upgrade(Some("rm mq1/package"), 1), (1, "mq0 mq1".to_owned()));
-    // The broker of mq1 has not come back, so no other one could restart.
+    // The broker on mq1 is still down, so mq1 goes first: no other broker could restart safely.
     assert_eq!(upgrade(Some("mq1/package --check"), 4), (0, "mq1 mq0 mq2".to_owned()));
     assert_eq!(upgrade(None, 1), (0, "mq0 mq1 mq2".to_owned()));
 }

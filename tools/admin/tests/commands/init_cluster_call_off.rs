@@ -1,4 +1,5 @@
-//! The steps lead from the applied plan to the wanted one, so a run that was never applied leaves no trace.
+//! Calling a change off. The steps lead from the applied plan to the desired one, so a run that was never applied
+//! leaves no trace.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +20,7 @@ impl Workstation {
         self.init(options).stdout.split_once("\n\n").unwrap().1.to_owned()
     }
 
-    /// Leaves out what is random, or counts runs and versions.
+    /// The generated files, with those blanked that are random or count runs and versions.
     fn stable_files(&self) -> BTreeMap<String, String> {
         let mut files = self.files();
         let changing = ["server.pem", "server.key", ".history", "apply", ".tasks", "cluster.properties"];
@@ -29,7 +30,7 @@ impl Workstation {
         files
     }
 
-    /// Lets `apply` fail at the last machine's installation.
+    /// Runs `apply`, and makes the installation on the last machine fail.
     fn apply_partially(&self) {
         let (output, _) = self.apply("--yes --done 1", Some("~/mq2/install"));
         assert!(output.stderr.contains("failed on mq2: "), "{output:?}");
@@ -53,7 +54,7 @@ fn a_change_that_has_not_started_is_called_off_and_named() {
     ] {
         for options in former.into_iter().chain(["--call-off"]) {
             changes.iter().for_each(|change| assert_ne!(workstation.steps(change), renewal));
-            // A check that fails changes no machine.
+            // An `apply` that fails its checks changes no machine.
             assert_eq!(workstation.apply("--yes", Some("--check")).0.code, 1);
             let printed = workstation.init(options).stdout;
             assert!(

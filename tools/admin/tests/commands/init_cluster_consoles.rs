@@ -1,4 +1,5 @@
-//! Every machine runs a console, and all consoles have the users of the directory. `testing/trials/try-handbook` starts them.
+//! Every machine runs a console, and all consoles get the users from the cluster directory.
+//! `testing/trials/try-handbook` starts them.
 
 use std::fs;
 
@@ -7,7 +8,7 @@ use super::{HOSTS, Workstation, assert_in_order};
 const USERS: &str = "secrets/console-users.properties";
 const MACHINES: [&str; 3] = ["mq0", "mq1", "mq2"];
 
-/// Each machine is a directory beside `cluster`. Of all commands, only the merge of the script `install` runs there.
+/// A stub `ssh`. Each machine is a directory next to `cluster`, where only the merge step of `install` runs.
 const SSH_STUB: &str = r#"ssh() {
     read -r -d '' text; cat > /dev/null
     [[ $text =~ (mq.)/install( --console-users| --check|$) ]] || return 0

@@ -49,7 +49,7 @@ fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_s
     }
 }
 
-/// The text without the lines that releases up to 0.9.0 have generated, and that the defaults replace.
+/// Removes the settings that releases up to 0.9.0 generated, and that have become defaults.
 fn without_former_settings(text: &str) -> String {
     let former = [
         "flushDiskType=SYNC_FLUSH",
@@ -218,7 +218,7 @@ fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group()
         &workstation.init("--remove-group broker-d").stdout,
         &["broker-d --check", "On a, b, c", "disable"],
     );
-    // From here on, the removals have begun.
+    // After this `apply`, the removals count as started.
     assert_eq!(workstation.apply("--yes --files-only", None).0.code, 0);
     workstation.init("--groups 3");
     for (host, letter, port) in [("mq0", 'c', "10931"), ("d", 'e', "10951"), ("mq0", 'f', "10961")] {
@@ -229,7 +229,7 @@ fn a_removed_group_leaves_the_others_their_ports_and_its_store_to_no_new_group()
     workstation.init("--remove-group broker-f");
     workstation.assert_refused("--remove-group broker-c", "last Raft group");
     workstation.assert_refused("--remove-group broker-x", "no Raft group");
-    // The machine refuses to found the group on other machines.
+    // The machine refuses to bootstrap a group that was bootstrapped on other machines.
     workstation.init("--broker-names broker-c,broker-d");
     assert!(workstation.read("mq0/start").contains("\nbroker-d "));
     workstation.init("--broker-names broker-c");

@@ -1,11 +1,11 @@
-//! A machine merges its directory by key, and refuses an old copy of it.
+//! `stageFiles` merges a machine's configuration key by key, and refuses a stale copy of the cluster directory.
 
 use std::fs;
 use std::process::Command;
 
 use super::{BROKER_A, HOSTS, Workstation, paths_in};
 
-/// The files of mq0 lie beside the directory `cluster`.
+/// The root file system of mq0 is `machine`, next to `cluster`.
 const INSTALLED: &str = "../machine/etc/trireme/broker-a.conf";
 const INSTALL_MARKER: &str = "../machine/etc/default/trireme-installed";
 
@@ -268,7 +268,7 @@ fn the_balancer_refuses_a_port_only_if_another_program_keeps_haproxy_from_it() {
         (10911, "[::]", "nginx", false),
         (443, "0.0.0.0", "nginx", false),
     ] {
-        // The check changes nothing, so these functions can stand for root, the packages and the machine's sockets.
+        // The check is read-only, so stubs can replace root, the packages and the machine's sockets.
         let line = format!(
             r#"id() {{ echo 0; }}; hash() {{ :; }}; getent() {{ false; }}; haproxy() {{ :; }}
             ss() {{ [[ $2 != *:{port} ]] || echo 'LISTEN 0 128 {address}:{port} {address}:* users:(("{program}",pid=7,fd=3))'; }}

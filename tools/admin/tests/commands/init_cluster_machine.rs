@@ -1,4 +1,5 @@
-//! The scripts `start` and `upgrade` refuse what would harm a Raft group. `testing/trials/try-handbook` runs them on machines.
+//! The `start` and `upgrade` scripts refuse to endanger a Raft group. `testing/trials/try-handbook` runs them on real
+//! hosts.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,7 +11,7 @@ use std::thread;
 use super::{BROKER_A, HOSTS, Workstation};
 
 impl Workstation {
-    /// Runs the text of a script after these functions, which stand for the machine. Returns its success and its output.
+    /// Runs `script` after the shell `functions` that stub the machine. Returns its success and its output.
     pub(super) fn run_script(&self, functions: &str, script: &str, words: &[&str]) -> (bool, String) {
         let mut bash = Command::new("bash");
         bash.args(["-c", &format!("exec 2>&1; {functions}\n{script}"), "script"]).args(words);
@@ -18,7 +19,8 @@ impl Workstation {
         (output.status.success(), String::from_utf8(output.stdout).unwrap())
     }
 
-    /// The script `start` of a machine whose store has a log or none, and whose peers answer a probe with this status.
+    /// The `start` script, adapted to a store with or without a log, and to a mock peer that responds to probes with
+    /// `status`.
     fn start_script(&self, has_log: bool, status: u16) -> String {
         fs::create_dir_all(self.path("../broker-a/commitlog")).unwrap();
         if has_log {
@@ -47,8 +49,8 @@ impl Workstation {
         self.shell("tar -czf archive trireme");
     }
 
-    /// Checks the archive on a machine with the `installed` release, whose broker runs or is stopped. `replicas` has the Raft group
-    /// and the group version of each replica that responds. Returns the refusal.
+    /// Checks the archive on a machine that has the `installed` release. `replicas` lists the Raft group and group
+    /// version of each responding replica. The error is the script's output.
     fn check_upgrade(&self, installed: &str, runs: bool, replicas: &[(&str, u32)]) -> Result<(), String> {
         let status = |(group, version): &(&str, u32)| {
             format!(
@@ -56,7 +58,7 @@ impl Workstation {
             )
         };
         fs::write(self.path("../status"), String::from_iter(replicas.iter().map(status))).unwrap();
-        // The command fails when one replica does not respond.
+        // The stub `mqadmin` fails, as the real one does when any replica is unreachable.
         let functions = format!(
             "readlink() {{ echo /opt/trireme/bin/mqbroker; }}; systemctl() {{ [ $1 != is-active ] || {runs}; }}; ./start() {{ :; }}
             mqbroker() {{ echo mqbroker {installed}; }}; mqadmin() {{ cat status; false; }}"
@@ -69,7 +71,7 @@ impl Workstation {
 
 #[test]
 fn an_empty_replica_starts_only_if_its_raft_group_is_new_or_serves() {
-    // The script has no time for a second attempt.
+    // The stub `sleep` makes the script time out after one attempt.
     let functions = r#"systemctl() { [ "$1" != is-active ] && echo "$*"; }; sleep() { SECONDS=99; }"#;
     for (has_run, has_log, status, starts) in [
         (false, false, 503, true),
@@ -184,7 +186,7 @@ fn no_files_are_installed_for_programs_before_release_0_11() {
     }
 }
 
-/// An upgrade starts the brokers that are down, without the script `start`.
+/// An upgrade starts stopped brokers itself, without the `start` script.
 #[test]
 fn an_upgrade_starts_no_empty_replica_of_a_raft_group_that_has_run_and_is_down() {
     let functions = "readlink() { echo /opt/trireme/bin/mqbroker; }; systemctl() { :; }; mqbroker() { echo mqbroker 0.11.0; }
@@ -231,7 +233,8 @@ fn an_empty_replica_looks_for_its_raft_group_at_an_edited_port() {
 }
 
 impl Workstation {
-    /// Installs the files of `mq0` in the directory `machine`, and then gives the brokers this password in `cluster`.
+    /// Installs the files of `mq0` in `machine`, then sets the brokers' password in `cluster`. Returns the former
+    /// password.
     fn change_brokers_password(&self, password: &str) -> String {
         self.shell("mkdir -p machine/run machine/var/lib/trireme-install");
         self.shell("cp -r cluster/mq0/etc machine && touch machine/etc/default/trireme-installed");
@@ -244,7 +247,7 @@ impl Workstation {
         former
     }
 
-    /// Runs a round on that machine. `mqadmin` fails if its first word is `failing`.
+    /// Runs one round of the password rotation. The `mqadmin` command named by `failing` fails.
     fn run_round(&self, round: &str, failing: &str) -> (bool, String) {
         let functions = format!(
             r#"systemctl() {{ :; }}; sleep() {{ SECONDS=999; }}; dirname() {{ echo cluster/mq0; }}
@@ -286,7 +289,7 @@ fn each_round_of_the_brokers_password_restarts_a_machine_once() {
     for (number, (round, passwords)) in rounds.iter().enumerate() {
         let (succeeded, printed) = workstation.run_round(round, "");
         assert!(succeeded && printed.contains("restarted"), "{round}: {printed}");
-        // A later run of initCluster makes apply begin again.
+        // Earlier rounds must be no-ops, because another initCluster makes `apply` start over.
         for (earlier, _) in &rounds[..=number] {
             assert_eq!(workstation.run_round(earlier, ""), (true, String::new()), "{earlier} after {round}");
         }

@@ -1,10 +1,11 @@
-//! The script `install` records the settings that a running broker lacks, and `restart` brings them into force.
+//! The `install` script records the settings that a running broker has not applied, and `restart` applies them.
 
 use std::fs;
 
 use super::{BROKER_A, HOSTS, Workstation, assert_in_order};
 
-/// The broker has the process id in the file `pid`. `log` has the commands with which its Raft group rewrites its file at startup.
+/// The file `pid` holds the broker's process id. The script `log` simulates how the Raft log rewrites the broker's
+/// configuration at startup.
 const MACHINE_STUBS: &str = r#"
     systemctl() { case $1 in show) cat pid ;; restart) echo restarted; echo $(($(cat pid) + 1)) > pid; . ./log ;; esac; }
     mqbroker() { cat "$2"; }; mqadmin() { echo "mqadmin $*" >&2; [[ $* != *--others* || ! -e needed ]]; }
@@ -17,7 +18,7 @@ impl Workstation {
         workstation
     }
 
-    /// Installs the files of the directory as they are.
+    /// Installs the cluster directory's files without merging.
     fn put_files(&self) {
         self.shell("mkdir -p staged/machine; cp -R cluster/mq0/etc staged/machine");
         let install = self.read("mq0/install").replace("/run/", "machine/run/").replace("'/%P", "'./%P");
@@ -78,7 +79,7 @@ fn a_broker_keeps_running_if_it_has_the_setting_already_or_its_raft_group_needs_
     workstation.shell("touch needed");
     let (succeeded, printed) = workstation.restart(&[]);
     assert!(!succeeded && !printed.contains("restarted"), "{printed}");
-    // The operator has restarted it.
+    // The operator has restarted the broker manually.
     workstation.shell("rm needed; echo 70 > pid");
     assert!(!workstation.restarts(&[]));
 }
@@ -145,7 +146,7 @@ fn a_restart_fails_if_no_name_server_lists_the_broker_any_more() {
             "{MACHINE_STUBS}; sleep() {{ SECONDS=999; }}; mqadmin() {{ [ ! -e listed ] || echo 'a 0 mq0:10911'; }}"
         );
         let restart = || workstation.run_script(&functions, &workstation.restart_script(), &[]);
-        // A repeat must not continue with the next machine either.
+        // A rerun must fail too, so that `apply` does not continue with the next machine.
         for (succeeded, printed) in [restart(), restart()] {
             assert_eq!(
                 (succeeded, printed.contains("Correct namesrvAddr")),

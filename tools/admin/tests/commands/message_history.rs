@@ -1,4 +1,4 @@
-//! A message's story and its redelivery, on two brokers with push consumers and consumers that pop.
+//! Message history and redelivery, on two brokers with push and POP consumers.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -22,7 +22,7 @@ use trireme_client::{
     MessageQueue, Producer, ProducerConfig, PushConsumer, SendResult,
 };
 
-/// Longer than any step takes, unless it hangs.
+/// A timeout that only a hung step reaches.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Brokers `a` and `b` with topic `T`. The tests send to queue 0 of `b`.
@@ -35,14 +35,12 @@ struct TestCluster {
     directory: TempDir,
 }
 
-/// A message that was popped.
 struct PoppedMessage {
     body: String,
     offset: i64,
     receipt: String,
 }
 
-/// The request that creates the topic `T`.
 fn create_topic() -> RemotingCommand {
     let header = CreateTopicRequestHeader {
         topic: "T".into(),
@@ -200,7 +198,7 @@ impl TestCluster {
         assert_eq!(self.call(RemotingCommand::request_with(RequestCode::AckMessage, &header)).await.code, 0);
     }
 
-    /// Returns a message for its next attempt at once.
+    /// Makes a message visible again at once, for its next attempt.
     async fn nack(&self, group: &str, popped: &PoppedMessage) {
         let header = ChangeInvisibleTimeRequestHeader {
             consumer_group: group.into(),
@@ -266,7 +264,7 @@ async fn each_push_group_has_its_own_state_and_a_poison_message_is_not_consumed(
             .to_string()
             .contains("group slow: retrying (attempt 2): attempt 1 failed; the next is due in ")
     );
-    // Every copy leads to the same story.
+    // The id of any copy leads to the same history.
     for record in &history.records {
         let from_copy = message_history::by_id(&cluster.session, None, &record.offset_id).await.unwrap();
         assert_eq!((&from_copy.records, from_copy.groups.len()), (&history.records, 6), "{}", record.role);
@@ -346,7 +344,7 @@ async fn a_popped_message_is_followed_through_its_attempts_and_redelivered_alone
     cluster.await_state(&sent[0], "G", ConsumptionState::Consumed, None).await;
     assert!(cluster.pop("fifo", SQL, true).await.is_empty());
 
-    // A redelivery survives a restart, and the messages after it stay done.
+    // A redelivery survives a restart, and later messages stay acknowledged.
     cluster.redeliver(&sent[2], "G").await.unwrap();
     cluster.brokers.pop().unwrap().stop().await.unwrap();
     cluster
@@ -446,7 +444,7 @@ impl TestCluster {
         );
     }
 
-    /// Sends what a consumer's client sends when a message has used up its attempts.
+    /// Sends the request with which a client dead-letters a message that has used up its attempts.
     async fn dead_letter(&self, sent: &SendResult, group: &str) {
         let position = OffsetMessageId::parse(&sent.offset_message_ids[0]).unwrap().physical_offset;
         let request = RemotingCommand::request(RequestCode::ConsumerSendMsgBack)

@@ -1,4 +1,4 @@
-//! Messages are found wherever their brokers are now. Each broker here has one message, at the beginning of its log.
+//! Messages are found even after their broker's address has changed. Each mock broker has one message, at log offset 0.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use protocol::message_id::OffsetMessageId;
 use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 use remoting::{Connection, Handler, Server, ServerConfig};
 
-/// Answers requests with a function.
+/// Responds to requests with a function.
 struct FnHandler<F>(F);
 
 impl<F> Handler for FnHandler<F>
@@ -31,7 +31,7 @@ fn server(respond: impl Fn(&RemotingCommand) -> RemotingCommand + Send + Sync + 
     Server::bind(config, &Network::Tcp, Arc::new(FnHandler(respond))).unwrap()
 }
 
-/// A broker that has one message, stored under this address.
+/// A mock broker with one message that records `store_host`.
 fn broker(store_host: &str, key: &str) -> Server {
     let host: SocketAddr = store_host.parse().unwrap();
     let properties = format!("UNIQ_KEY\u{1}{key}\u{2}");
@@ -48,12 +48,11 @@ fn broker(store_host: &str, key: &str) -> Server {
     })
 }
 
-/// A broker that has nothing.
 fn empty_broker() -> Server {
     server(|_| RemotingCommand::response(ResponseCode::SystemError).with_remark("can not find message"))
 }
 
-/// A name server that lists each of these addresses as a broker of its own.
+/// A mock name server that lists each address under a separate broker name.
 fn name_server(addresses: Vec<String>) -> Server {
     let brokers: Vec<BrokerData> = (0..)
         .zip(addresses)

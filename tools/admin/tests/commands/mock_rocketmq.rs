@@ -1,6 +1,6 @@
-//! A stand-in for a broker of RocketMQ, with the responses of 4.9.7 and 5.5.0. `testing/trials/try-return` has the real ones.
+//! A mock RocketMQ broker with the responses of 4.9.7 and 5.5.0. `testing/trials/try-return` uses the real ones.
 //!
-//! It is the broker `r`, and also a name server that lists it beside the Trireme broker `a`.
+//! The mock is the broker `r`, and also a name server that lists `r` and the Trireme broker `a`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::cli_fixture::{CliFixture, CommandOutput};
 
 pub const REVIVE_TOPIC: &str = "rmq_sys_REVIVE_LOG_DefaultCluster";
-/// The time before which it has delivered all timers.
+/// The mock's timer checkpoint: all earlier timers are delivered.
 pub const TIMER_NOW: i64 = 1_000_000;
 
 #[derive(Default)]
@@ -37,10 +37,10 @@ pub struct MockState {
     pub revive_log: Vec<&'static str>,
     /// The properties of the records in the timer topic. The position of a record is its offset.
     pub timer_log: Vec<String>,
-    /// How long each request for units of the timer topic takes.
+    /// The latency of each read of the timer topic's consume queue.
     pub timer_read_time: Duration,
     pub consumers: BTreeMap<String, ConsumerConnection>,
-    /// The members of groups that connect when the broker is closed.
+    /// Consumers that connect only once the broker is closed to producers.
     pub late_consumers: BTreeMap<String, ConsumerConnection>,
     /// The `topic@group` whose offset rises by one after each request for the offsets.
     pub consuming: Option<String>,
@@ -105,7 +105,7 @@ impl MockRocketMq {
         cluster.cluster_addr_table.entry("DefaultCluster".to_owned()).or_default().insert(name.to_owned());
     }
 
-    /// Runs mqadmin with this name server.
+    /// Runs mqadmin with the mock as its name server.
     pub fn run(&self, cli: &CliFixture, line: &str) -> CommandOutput {
         cli.run(&format!("{line} -n {}", self.address()), b"")
     }
@@ -121,7 +121,7 @@ impl Handler for MockHandler {
             let mut state = self.0.lock().unwrap();
             let response = state.respond(&request);
             let is_unknown = matches!(response, Err(ResponseCode::RequestCodeNotSupported));
-            // Up to that release, RocketMQ does not respond to an unknown request.
+            // Up to 4.9.0, RocketMQ does not respond to an unknown request.
             if !is_unknown || state.status["brokerVersionDesc"] != "V4_9_0" {
                 connection.send(response.unwrap_or_else(RemotingCommand::response).answers(&request));
             }
@@ -184,7 +184,7 @@ impl MockState {
             RequestCode::QueryConsumeQueue if name == topic::TIMER => {
                 let offset: usize = field("index").parse().unwrap();
                 std::thread::sleep(self.timer_read_time);
-                // The other records are POP's.
+                // Records beyond `timer_log` are POP checkpoints.
                 let tag = if offset < self.timer_log.len() { "reminder" } else { "ck" };
                 let unit = json!({"physicOffset": offset, "tagsCode": protocol::tags::tags_code(tag)});
                 with_json(json!({"queueData": [unit]}))
@@ -198,7 +198,7 @@ impl MockState {
                 success.with_body(record.freeze())
             }
             RequestCode::QueryConsumeQueue => {
-                // A response ends with a file of the queue.
+                // Return one unit: a real response also stops early, at the end of a consume queue file.
                 let tag = self.revive_log[field("index").parse::<usize>().unwrap()];
                 with_json(json!({"queueData": [{"tagsCode": protocol::tags::tags_code(tag)}]}))
             }

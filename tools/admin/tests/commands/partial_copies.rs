@@ -1,4 +1,4 @@
-//! No backup or export silently lacks the messages that its source lacks.
+//! A backup or export never silently omits messages that its source replica is missing.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn a_backup_of_an_incomplete_replica_fails_and_names_a_complete_one_and_an_expor
         ];
         StartParams::new(Config::parse(&cli.config("a", &settings)).unwrap().0)
     });
-    // Only a disk in memory can be full. The command needs no more than the lock of that store.
+    // Only an in-memory disk can be made full. Of the real store, the command needs only the lock file.
     let disk = MemDisk::new();
     starts[2].disk = Arc::new(disk.clone());
     let root = cli.directory.path().join("n2");

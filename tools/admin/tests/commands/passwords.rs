@@ -1,4 +1,4 @@
-//! Passwords change without an outage, and nothing that is in use is taken away by mistake.
+//! Passwords rotate without an outage, and no password or user in use is revoked by mistake.
 
 use serde_json::json;
 
@@ -12,7 +12,7 @@ const USERS: [(&str, &str); 3] = [
 ];
 
 impl CliFixture {
-    /// Masters of these names with the user `shop`, whose password is `old-secret`. `mqadmin` signs as `admin`.
+    /// Starts masters that have the user `shop` with the password `old-secret`. `mqadmin` signs as `admin`.
     fn with_shop(names: &[&str]) -> Self {
         let mut cli = Self::with_name_server(&USERS);
         names.iter().for_each(|name| cli.start_broker(name, &USERS));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cli_fixture::{CliFixture, eventually, numbered_lines};
 
-/// What the application set in each exported message, by message group and in order.
+/// The application's fields of each exported message, by message group and in order.
 fn by_group(export: &str) -> BTreeMap<String, Vec<Value>> {
     let mut groups = BTreeMap::<String, Vec<Value>>::new();
     for line in export.lines() {
@@ -68,7 +68,7 @@ fn a_bad_line_ends_the_import_after_the_lines_before_it() {
     let good: String =
         (0..300).map(|number| format!("{{\"body\":\"{number}\",\"messageGroup\":\"{number}\"}}\n")).collect();
     let long = |bytes| format!("{{\"body\":\"{}\"}}", "x".repeat(bytes));
-    // The last one is refused by the broker.
+    // Only the third bad line reaches the broker, which refuses it.
     for (topic, bad) in
         [("malformed", "{\"body\":".to_owned()), ("long", long(5 << 20)), ("refused", long(2_000))]
     {

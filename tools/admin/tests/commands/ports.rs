@@ -5,11 +5,11 @@ use std::sync::Mutex;
 
 pub use launcher::is_free;
 
-/// A port below the range from which the system takes ports for outgoing connections: any connection could take one in that range
-/// while its server is down. It is also below the ports that `mqlocal --free-ports` takes, and below the servers' defaults.
+/// Reserves a port below the ephemeral range, where any outgoing connection could take it while its server is down. It
+/// is also below the ports of `mqlocal --free-ports` and the servers' defaults.
 ///
-/// A broker also listens on the ports two below and one above. The UDP port of the same number, which this process keeps, says to
-/// tests in other processes that all four are taken.
+/// A broker also listens two ports below and one above. This process holds the UDP port with the same number, to show
+/// other test processes that all four are reserved.
 pub fn free_port() -> u16 {
     static TAKEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
     let take = |port: u16| {

@@ -5,7 +5,7 @@ use protocol::{RemotingCommand, RequestCode};
 
 use crate::cli_fixture::{CliFixture, eventually};
 
-/// A request to a broker, by the order of their starts. The fields are `name=value`, separated by blanks.
+/// Sends a request to `cli.brokers[broker]`. `fields` are `name=value` pairs, separated by spaces.
 fn exchange(cli: &CliFixture, broker: usize, code: RequestCode, fields: &str) -> RemotingCommand {
     let fields = fields.split(' ').map(|field| field.split_once('=').unwrap());
     let request =
@@ -111,7 +111,7 @@ fn a_drain_waits_for_every_kind_of_message_and_names_what_is_lost() {
         "{drain:?}"
     );
     assert!(!is_writable(&cli, 0) && is_writable(&cli, 1));
-    // A consumer that fails during the drain must not be refused.
+    // A consumer's send-back must still be accepted during the drain.
     send_back(18);
     eventually("its retry counts", || {
         cli.succeed("drainBroker a --dryRun", b"").contains("2 delayed messages")

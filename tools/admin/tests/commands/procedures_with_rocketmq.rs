@@ -127,7 +127,7 @@ fn a_drain_of_rocketmq_waits_for_each_kind_of_message_and_for_what_it_cannot_kno
             state.queues.insert(("orders".to_owned(), 1), 5..7);
         }),
         ("1 message of topic %RETRY%billing for group billing", |state| store(state, "%RETRY%billing", 0..1)),
-        // The status does not have this level yet.
+        // The broker's status does not report this delay level yet.
         ("1 delayed message", |state| _ = state.queues.insert((topic::SCHEDULE.to_owned(), 2), 0..1)),
         ("up to 2 open transactions", |state| store(state, topic::TRANSACTION_HALF, 0..2)),
         ("not yet put into their queues", |state| {
@@ -186,7 +186,7 @@ fn a_broker_of_rocketmq_stays_open_until_an_offline_group_with_a_lag_consumes() 
     store(&mut rocketmq.state(), "orders", 0..7);
     let output = rocketmq.run(&cli, "drainBroker -b r -t 0");
     assert!(output.code == 1 && output.stderr.contains("stays open") && rocketmq.is_open(), "{output:?}");
-    // Its consumers are behind a proxy, and have a backlog.
+    // The group consumes its backlog through a proxy, so the broker lists no connection.
     store(&mut rocketmq.state(), "orders", 0..1_000);
     rocketmq.state().consuming = Some("orders@billing".to_owned());
     let output = rocketmq.run(&cli, "drainBroker -b r -t 0");

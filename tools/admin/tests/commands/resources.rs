@@ -9,7 +9,7 @@ use trireme_client::Credentials;
 use crate::cli_fixture::{CliFixture, CommandOutput, eventually};
 use crate::denials::{USERS, sign_as};
 
-/// Every kind of resource, as commands make it on the broker names `a` and `b`.
+/// Commands that create every kind of resource on the broker names `a` and `b`.
 const EVERY_KIND: [&str; 15] = [
     "updateTopic orders -r 4 -w 4 -a +message.type=FIFO,+dedup.window=60",
     "updateTopic 2024 -r 2 -w 1 -p 4 -u true",
@@ -56,7 +56,7 @@ impl CliFixture {
         self.succeed("exportResources", b"")
     }
 
-    /// The export with the passwords that an empty cluster needs.
+    /// Adds to an export the password files that an empty cluster needs.
     fn with_passwords(&self, export: &str) -> String {
         ["shop", "former"].iter().fold(export.to_owned(), |text, user| {
             self.write(&format!("{user}.password"), format!("{user}-secret\n"));
@@ -267,7 +267,7 @@ fn a_repeat_writes_the_order_configuration_that_a_name_server_has_refused() {
     cli.succeed("updateTopic sorted -r 8 -w 2 -o true", b"");
     let order = || cli.succeed("updateOrderConf -t sorted -m get", b"");
     let file = "topics:\n  sorted: {queues: 4}\n";
-    // The name server knows only the users of its own file.
+    // The name server knows only the users in its own configuration, so it denies `on-call`.
     sign_as(&cli, "on-call");
     let first = cli.apply(file, "");
     assert!(first.code == 1 && first.stderr.contains("not complete on the name server"), "{first:?}");
@@ -364,7 +364,7 @@ fn a_file_ends_a_deny_only_with_force_and_an_allow_without() {
     assert_eq!(cli.apply(&only_allow, "--force").code, 0);
     assert!(!cli.export().contains("Deny"));
 
-    // A user without any Allow gains nothing by the end of a Deny.
+    // Removing a Deny grants nothing to a user without any Allow.
     for (file, options) in
         [("users:\n  shop: {rules: []}\n", ""), ("users:\n  admin: {userType: Super}\n", "--prune")]
     {
@@ -427,7 +427,7 @@ fn a_stale_file_does_not_bring_back_a_password_that_an_operator_has_replaced() {
         cli.apply("users:\n  shop: {passwordFile: password}\n", options)
     };
     assert_eq!(apply("leaked", "").code, 0);
-    // The request of the console.
+    // Replace the password with the request that the console sends.
     let user =
         UserInfo { username: "shop".to_owned(), password: Some(Secret::new("new")), ..UserInfo::default() };
     let add = RemotingCommand::request(RequestCode::AddPassword)

@@ -9,7 +9,6 @@ use crate::backup::{restore, with_single_replica};
 use crate::backup_series::{corrupt, fill_segment};
 use crate::cli_fixture::{CliFixture, eventually};
 
-/// The names in a directory.
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
@@ -20,7 +19,7 @@ fn stop(cli: &mut CliFixture) {
     eventually("the broker is not listed", || cli.run("topicStatus kept", b"").code != 0);
 }
 
-/// Starts the broker, and returns its messages.
+/// Starts the broker, reads all its messages, and stops it.
 fn served_messages(cli: &mut CliFixture, settings: &[(&str, &str)]) -> String {
     cli.start_broker("a", settings);
     eventually("it serves", || cli.run("topicStatus kept", b"").code == 0);
@@ -85,7 +84,7 @@ fn a_restored_replica_does_not_build_on_corruption_that_came_after_the_restore()
         let mut cli = CliFixture::start(&["a"], raft);
         cli.create_topic("kept", 1);
         fill_segment(&cli, "x");
-        // A shutdown saves the tables, so that the start rebuilds the queues from all of the first segment.
+        // A shutdown persists the metadata, so that a start rebuilds the queues from the whole first segment.
         stop(&mut cli);
         cli.start_broker("a", raft);
         cli.succeed("backup -d good", b"");

@@ -1,4 +1,4 @@
-//! How many requests the commands make for long lists, and how many of them wait for each other.
+//! How many requests the commands send for long lists, and how many of them run concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,10 +28,10 @@ struct MockState {
     address: String,
     /// The number of requests, by code.
     requests: BTreeMap<i32, usize>,
-    /// The responses with routes wait until there are so many.
+    /// Route responses are held back until this many are pending.
     route_batch_size: usize,
     held: Vec<RemotingCommand>,
-    /// So many requests for offsets are refused as busy.
+    /// The number of `GetConsumeStats` requests still to refuse as busy.
     busy_responses: usize,
 }
 
@@ -96,7 +96,7 @@ impl MockState {
     }
 }
 
-/// As many messages as a pull asks for.
+/// A response with as many messages as the pull requests.
 fn pull_response(request: &RemotingCommand) -> RemotingCommand {
     let number = |name: &str| request.ext_fields.get(name).unwrap().parse::<usize>().unwrap();
     let (host, mut records) = (([127, 0, 0, 1], 1).into(), BytesMut::new());

@@ -1,4 +1,4 @@
-//! Calls of the Rust client that the mock broker of its own tests cannot judge.
+//! Calls of the Rust client that its own mock broker cannot verify.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Likely mistakes are named on standard error, and change neither the output nor the exit code.
+//! Likely mistakes cause a warning on standard error, and change neither the output nor the exit code.
 
 use crate::cli_fixture::CliFixture;
 

@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 
 const WIDTH: f64 = 400.0;
 const HEIGHT: f64 = 240.0;
-/// Room for the labels of the axes.
+/// The margins for the axis labels.
 const LEFT: f64 = 46.0;
 const RIGHT: f64 = 20.0;
 const TOP: f64 = 8.0;
 const BOTTOM: f64 = 34.0;
-/// A line has at most about twice as many points.
+/// Lines are downsampled to this many columns, with two points each.
 const COLUMNS: usize = 400;
 
 /// How values are laid out on an axis.
@@ -19,18 +19,16 @@ pub(super) enum Scale {
     Linear,
     /// By their logarithm.
     Log,
-    /// Shares of all messages: 90 %, 99 % and 99.9 % are equally far apart.
+    /// Percentiles, with 90 %, 99 % and 99.9 % equally far apart.
     Quantile,
 }
 
-/// One line.
 #[derive(Debug, Clone)]
 pub(super) struct Line {
     pub(super) name: String,
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// A chart.
 #[derive(Debug, Clone)]
 pub(super) struct Chart {
     pub(super) title: &'static str,
@@ -39,7 +37,6 @@ pub(super) struct Chart {
     pub(super) lines: Vec<Line>,
 }
 
-/// One axis: what is shown, where, and the labels.
 struct Axis {
     scale: Scale,
     from: f64,
@@ -62,7 +59,7 @@ impl Axis {
                 let smallest = values.filter(|value| *value > 0.0).fold(f64::INFINITY, f64::min).min(largest);
                 let first = if smallest > 0.0 { smallest.log10().floor() as i32 } else { 0 };
                 let last = if largest > 0.0 { largest.log10().ceil() as i32 } else { 1 }.max(first + 1);
-                // Few powers of ten leave room for steps between them.
+                // With few decades there is space for intermediate ticks.
                 let steps: &[f64] = if last - first <= 2 { &[1.0, 2.0, 5.0] } else { &[1.0] };
                 let all =
                     (first..=last).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)));
@@ -102,7 +99,7 @@ fn project(scale: Scale, value: f64) -> f64 {
     }
 }
 
-/// The next larger of 1, 2 and 5 times a power of ten.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn step(least: f64) -> f64 {
     let power = 10_f64.powf(least.log10().floor());
     [1.0, 2.0, 5.0, 10.0]
@@ -112,7 +109,7 @@ fn step(least: f64) -> f64 {
         .unwrap_or(least)
 }
 
-/// Fewer points with the same outline: the least and the greatest of each column.
+/// Keeps the minimum and maximum of each column, which preserves peaks.
 fn downsample(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let size = points.len().div_ceil(COLUMNS).max(1);
     if size <= 2 {
@@ -160,7 +157,7 @@ impl Chart {
         let (middle, under) = ((LEFT + WIDTH - RIGHT) / 2.0, HEIGHT - 5.0);
         let _ = writeln!(svg, r#"<text x="{middle}" y="{under}" text-anchor="middle">{}</text>"#, self.x.0);
         for (number, line) in self.lines.iter().enumerate() {
-            // A logarithmic axis has no zero, which stands for a second without messages.
+            // A log axis cannot show zero, which means a second without messages.
             let is_shown = |point: &(f64, f64)| self.y.1 != Scale::Log || point.1 > 0.0;
             let points = downsample(&line.points.iter().copied().filter(is_shown).collect::<Vec<_>>());
             let points = points.iter().map(|(x, y)| format!("{:.1},{:.1}", right(*x), down(*y)));

@@ -1,12 +1,12 @@
-//! Latencies as a histogram, and its form in a file: each value with its count. Percentiles can be computed from it again, also those of
-//! several runs together.
+//! Latency histograms and their JSON form. The file keeps every bucket, so that any percentile can be recomputed, also
+//! across runs.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// The histogram counts longer latencies as this one: an hour, in microseconds.
+/// Longer latencies are clamped to this: an hour, in microseconds.
 const MAX_US: u64 = 3_600_000_000;
-/// Decimal digits to which latencies are exact.
+/// The histogram's significant digits.
 const DIGITS: u8 = 3;
 
 /// An empty histogram of microseconds. Its memory is bounded, and so is its error: 0.1 %.
@@ -19,7 +19,7 @@ pub(crate) fn new_histogram() -> Histogram<u64> {
 #[serde(from = "File", into = "File")]
 pub(crate) struct Latency(pub(crate) Histogram<u64>);
 
-/// The percentiles stand there for readers that want no more.
+/// The JSON form. The percentiles are redundant, for the convenience of other tools.
 #[derive(Serialize, Deserialize)]
 struct File {
     mean_us: f64,

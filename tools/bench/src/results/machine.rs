@@ -1,4 +1,4 @@
-//! The machine that made the load. Figures of different machines compare badly.
+//! Describes the machine that generated the load, since results from different machines are not comparable.
 
 use std::fs::read_to_string;
 
@@ -14,7 +14,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// This machine. What the system does not say stays empty.
+    /// Detects this machine. Unavailable values stay empty.
     pub(crate) fn detect() -> Self {
         let read = |path: &str| read_to_string(path).unwrap_or_default();
         let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32);

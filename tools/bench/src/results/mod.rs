@@ -1,4 +1,4 @@
-//! What a run measured: as a value, as a file, as text and as a page. All of them show the same; the file is enough to make the others again.
+//! The results of a run, and their output as JSON, text and HTML. The JSON file suffices to regenerate the others.
 
 mod chart;
 mod latency;
@@ -20,11 +20,11 @@ pub(crate) use machine::Machine;
 pub(crate) use page::page;
 pub(crate) use text::describe;
 
-/// The format of the file. It grows when a reader of the older one would misunderstand a file.
+/// The version of the JSON format. Increment it when an older reader would misinterpret a file.
 pub(crate) const FORMAT: u32 = 1;
-/// A rate is reached when this share of it was acknowledged within the measured time.
+/// The target rate counts as reached if this fraction of it was acknowledged.
 const REACHED_RATIO: f64 = 0.99;
-/// A generator whose threads work for this share of the time may be what limits the rate.
+/// Above this CPU utilization, the generator may be the bottleneck.
 const SATURATED_RATIO: f64 = 0.9;
 
 /// The results of one run.
@@ -40,7 +40,7 @@ pub(crate) struct RunResults {
     pub(crate) machine: Machine,
     /// The options of the run, by name.
     pub(crate) settings: BTreeMap<String, Value>,
-    /// The brokers that had the load.
+    /// The names of the brokers under load.
     pub(crate) brokers: Vec<String>,
     /// The measured time.
     pub(crate) seconds: f64,
@@ -48,22 +48,22 @@ pub(crate) struct RunResults {
     pub(crate) acknowledged_per_second: f64,
     /// Messages that consumers received within the measured time, a second.
     pub(crate) received_per_second: f64,
-    /// Of the messages that were due within the measured time.
+    /// Counts of the messages that were scheduled within the measured time.
     pub(crate) counts: MessageCounts,
-    /// Answers other than success.
+    /// The responses other than success.
     pub(crate) refusals: Vec<RefusalCount>,
-    /// The longest time in which a broker acknowledged nothing, in microseconds.
+    /// The longest time in which a broker responded to no send, in microseconds.
     pub(crate) longest_silence_us: u64,
-    /// From the time at which a message was due to its acknowledgement.
+    /// The latency from a message's scheduled send time to its acknowledgement.
     pub(crate) send: Latency,
-    /// From the time at which a message was due to its consumer.
+    /// The latency from a message's scheduled send time to its receipt by a consumer.
     pub(crate) end_to_end: Option<Latency>,
-    /// At a fixed rate: from the time at which a request was due until this program woke up for it. Both latencies include that.
+    /// At a fixed rate: how late this program woke up for each request. Both latencies include that delay.
     #[serde(default)]
     pub(crate) late: Option<Latency>,
-    /// The measured seconds in their order.
+    /// The statistics of each measured second.
     pub(crate) series: Vec<SecondStats>,
-    /// The given processes.
+    /// The monitored server processes.
     pub(crate) processes: Vec<ProcessUsage>,
     /// This program itself.
     pub(crate) generator: ProcessUsage,
@@ -76,20 +76,19 @@ pub(crate) struct MessageCounts {
     pub(crate) sent: u64,
     /// Received by a consumer.
     pub(crate) received: u64,
-    /// Refused for good.
+    /// Refused, and not retried.
     pub(crate) refused: u64,
-    /// Sent, and without an answer at the end.
+    /// Sent, and still without a response at the end.
     pub(crate) unanswered: u64,
-    /// Due, and never sent: the producers were busy with those before.
+    /// Scheduled but never sent, because the producers were backed up.
     pub(crate) never_sent: u64,
-    /// Sent again after a refusal or a lost connection.
+    /// Retried after a refusal or a lost connection.
     pub(crate) repeated: u64,
     /// Connections that were lost.
     pub(crate) lost_connections: u64,
 }
 
 impl MessageCounts {
-    /// Adds others.
     pub(crate) fn add(&mut self, other: &Self) {
         self.sent += other.sent;
         self.received += other.received;
@@ -101,27 +100,25 @@ impl MessageCounts {
     }
 }
 
-/// Answers with the same response code.
+/// The refusals with one response code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RefusalCount {
-    /// The response code.
     pub(crate) code: i32,
-    /// How many.
     pub(crate) count: u64,
-    /// The text of the first.
+    /// The remark of the first such response.
     pub(crate) remark: String,
 }
 
 /// One second of the measurement. The last one of a run that was interrupted is shorter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SecondStats {
-    /// Its end, in seconds since the begin of the measurement.
+    /// The end of this second, in seconds since the start of the measurement.
     pub(crate) at: f64,
     pub(crate) acknowledged_per_second: f64,
     pub(crate) received_per_second: f64,
-    /// Of the messages that were acknowledged in it.
+    /// The latency of the messages acknowledged in this second.
     pub(crate) send: LatencySummary,
-    /// Of the messages that were received in it.
+    /// The latency of the messages received in this second.
     pub(crate) end_to_end: LatencySummary,
 }
 
@@ -138,13 +135,13 @@ pub(crate) struct LatencySummary {
 pub(crate) struct ProcessUsage {
     pub(crate) pid: u32,
     pub(crate) name: String,
-    /// Of all its threads, in user space and in the kernel.
+    /// User and system time of all threads.
     pub(crate) cpu_seconds: f64,
     /// Resident at the end.
     pub(crate) memory_bytes: u64,
 }
 
-/// Prints the results in these files, and writes a page if one is wanted.
+/// Prints the results in these files, and optionally writes an HTML page.
 pub(crate) fn report(files: &[PathBuf], html: Option<&Path>) -> anyhow::Result<()> {
     let read = |file: &PathBuf| Ok((name_of(file), RunResults::read(file)?));
     let runs = files.iter().map(read).collect::<anyhow::Result<Vec<NamedRun>>>()?;
@@ -158,7 +155,7 @@ pub(crate) fn report(files: &[PathBuf], html: Option<&Path>) -> anyhow::Result<(
     Ok(())
 }
 
-/// A run is called as its file, without the ending.
+/// A run is named after its file's stem.
 fn name_of(file: &Path) -> String {
     file.file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -188,7 +185,7 @@ impl RunResults {
         std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
     }
 
-    /// The rate that was asked for.
+    /// The target rate, if any.
     pub(crate) fn rate(&self) -> Option<f64> {
         self.settings.get("rate")?.as_f64()
     }
@@ -204,7 +201,7 @@ impl RunResults {
         self.acknowledged_per_second * self.seconds / cpu.max(0.01)
     }
 
-    /// What a reader has to know before he believes the figures, as sentences.
+    /// Warnings about conditions that make the results unreliable.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(rate) = self.rate()

@@ -1,4 +1,4 @@
-//! The results as one HTML page that needs nothing else: no script, no font and no picture from another place.
+//! Renders results as a self-contained HTML page, without scripts or external resources.
 
 use std::fmt::Write as _;
 
@@ -81,7 +81,7 @@ fn table(runs: &[NamedRun], html: &mut String) {
     html.push_str("</table></div>\n");
 }
 
-/// With one run the lines are its figures; with several each run has a line.
+/// A single run gets a line per metric; several runs get one line each.
 fn charts(runs: &[NamedRun]) -> Vec<Chart> {
     type Metric<'a> = &'a dyn Fn(&SecondStats) -> f64;
     let over_time = |title, unit, scale, metrics: &[(&str, Metric<'_>)]| {
@@ -136,7 +136,7 @@ fn quantile_chart(runs: &[NamedRun]) -> Chart {
     }
 }
 
-/// The latency at each share, in steps that halve towards all messages, down to a single one.
+/// The latency at quantiles that approach 1 geometrically, up to the slowest message.
 fn quantile_points(latency: &Latency) -> Vec<(f64, f64)> {
     const STEPS: u32 = 8;
     let count = latency.0.len().max(1) as f64;

@@ -1,4 +1,4 @@
-//! One made-up run in all forms.
+//! Tests of every output format, with a synthetic run.
 
 use super::*;
 

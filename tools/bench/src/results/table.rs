@@ -9,7 +9,7 @@ use super::{Latency, RunResults};
 /// A run and its name.
 pub(crate) type NamedRun = (String, RunResults);
 
-/// One figure of all runs.
+/// One metric across all runs.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Row {
     pub(super) name: String,
@@ -30,7 +30,7 @@ impl Row {
     }
 }
 
-/// The figures that can be compared.
+/// The metrics that can be compared.
 pub(super) fn rows(runs: &[NamedRun]) -> Vec<Row> {
     let row = |name: &str, decimals, metric: &dyn Fn(&RunResults) -> Option<f64>| Row {
         name: name.to_owned(),
@@ -70,7 +70,7 @@ pub(super) fn rows(runs: &[NamedRun]) -> Vec<Row> {
     rows
 }
 
-/// The settings in which the runs differ, with the value of each run. The rate is among the figures.
+/// The settings in which the runs differ, with each run's value. The rate is listed with the metrics instead.
 pub(super) fn differences(runs: &[NamedRun]) -> Vec<(String, Vec<String>)> {
     let names: BTreeSet<&String> =
         runs.iter().flat_map(|(_, results)| results.settings.keys()).filter(|name| *name != "rate").collect();

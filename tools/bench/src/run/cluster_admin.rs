@@ -1,4 +1,4 @@
-//! The cluster under load: its brokers, the topics and queues that the run uses, and what it has to remove at the end.
+//! Discovers the brokers under load, creates the run's topics and groups, and removes them at the end.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use protocol::header::{
 use protocol::{Header, RemotingCommand, RequestCode, ResponseCode, perm};
 use trireme_client::{Admin, Client, ClientConfig, ClientError, MASTER_ID, MessageQueue};
 
-/// So many topics are made or removed at once: a broker writes them together.
+/// How many topics are created or removed concurrently, so that a broker can batch their writes.
 const ADMIN_CONCURRENCY: usize = 64;
 
 /// A queue under load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Queue {
-    /// The topic's place in the list of topics.
+    /// The index in the list of topics.
     pub(crate) topic: usize,
     /// The queue's id.
     pub(crate) id: u32,
@@ -35,12 +35,12 @@ pub(crate) struct Broker {
     pub(crate) queues: Vec<Queue>,
 }
 
-/// Where the brokers are.
+/// How to find the brokers.
 #[derive(Debug, Clone)]
 pub(crate) enum Discovery {
     /// One address.
     Broker(String),
-    /// Name servers know it.
+    /// Through name servers.
     NameServers {
         /// `host:port;host:port`
         addresses: String,
@@ -49,13 +49,13 @@ pub(crate) enum Discovery {
     },
 }
 
-/// Requests to the cluster beside the load.
+/// Sends the run's administrative requests.
 #[derive(Debug)]
 pub(crate) struct ClusterAdmin {
     client: Client,
     admin: Admin,
     discovery: Discovery,
-    /// Topics and groups that the run made, with the broker that has them.
+    /// The topics and groups that the run created, each with its broker's address.
     created: Mutex<Vec<(CreatedResource, String)>>,
 }
 
@@ -78,7 +78,8 @@ impl ClusterAdmin {
         Ok(Self { admin: Admin::new(&client), client, discovery, created: Mutex::default() })
     }
 
-    /// Finds the queues of these topics at all brokers. A topic that no broker has is made at each with so many queues.
+    /// Finds the queues of these topics on all brokers. A topic that no broker has is created on each, with `queues`
+    /// queues.
     pub(crate) async fn prepare(&self, topics: &[String], queues: u16) -> anyhow::Result<Vec<Broker>> {
         let masters = self.masters().await?;
         let prepared = topics
@@ -115,7 +116,7 @@ impl ClusterAdmin {
         }
         let config = TopicConfig::new(topic, queues.into(), queues.into(), perm::READ | perm::WRITE);
         for address in masters {
-            // Noted first: when another topic fails, this request is given up and may still succeed.
+            // Record it first: if another topic fails, this request is cancelled but may still succeed.
             self.created.lock().push((CreatedResource::Topic(topic.to_owned()), address.clone()));
             let context = || format!("making topic {topic} at {address}");
             self.admin.create_topic_at(address, &config).await.with_context(context)?;
@@ -125,7 +126,7 @@ impl ClusterAdmin {
         Ok(found)
     }
 
-    /// Makes a consumer group that begins behind what the queues have now.
+    /// Creates a consumer group that starts at the current end of each queue.
     pub(crate) async fn create_group(
         &self,
         group: &str,
@@ -161,7 +162,7 @@ impl ClusterAdmin {
         self.client.routes().master(broker).with_context(|| format!("{broker} has no master"))
     }
 
-    /// Removes the groups that the run made, and its topics unless they are kept. Returns what could not be removed.
+    /// Removes the groups that the run created, and its topics unless `keeps_topics`. Returns the failures.
     pub(crate) async fn clean_up(&self, keeps_topics: bool) -> Vec<String> {
         let mut created = std::mem::take(&mut *self.created.lock());
         created.retain(|(resource, _)| !(keeps_topics && matches!(resource, CreatedResource::Topic(_))));

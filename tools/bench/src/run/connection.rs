@@ -1,4 +1,5 @@
-//! One connection to a broker, as producers and consumers use it: a single place to wait for whatever happens next.
+//! A buffered broker connection for producers and consumers, with one call that waits for a write, a read or a
+//! deadline.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,12 +9,10 @@ use bytes::BytesMut;
 use net::{Network, ReadHalf, WriteHalf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The longest time to connect, and the longest time without a sign of the broker's machine.
+/// The connect timeout, also used as `TCP_USER_TIMEOUT`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Room for what one read brings.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A connection, with what was read and what is still to be written.
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// The address that it was opened to.
@@ -24,14 +23,13 @@ pub(crate) struct Connection {
     writer: WriteHalf,
 }
 
-/// What happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionEvent {
     /// The kernel took bytes from `out`.
     Written,
     /// Bytes came into `input`.
     Read,
-    /// It is time.
+    /// The deadline has passed.
     Timeout,
 }
 
@@ -47,10 +45,11 @@ impl Connection {
         Ok(Self { address, input, out, reader, writer })
     }
 
-    /// Waits until bytes were written or read, or until a moment.
+    /// Waits until bytes were written or read, or `until` has passed.
     pub(crate) async fn next_event(&mut self, until: Instant) -> io::Result<ConnectionEvent> {
         for buffer in [&mut self.input, &mut self.out].into_iter().filter(|buffer| buffer.is_empty()) {
-            // Thousands of connections that move on through their buffers all touch new pages at the same moment, and hold up the load.
+            // Rewind the buffer: otherwise thousands of connections would fault in new pages at the same moment and
+            // stall the load.
             let _ = buffer.try_reclaim(READ_BYTES);
         }
         if self.input.capacity() - self.input.len() < READ_BYTES / 4 {

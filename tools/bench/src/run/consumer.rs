@@ -1,5 +1,5 @@
-//! One connection that receives. For each of its sources a request is always under way: a long-polling pull for each queue, or a long-polling
-//! pop for each topic. Popped messages are acknowledged one by one.
+//! A consumer connection. It keeps one long poll in flight per source: a pull for each queue, or a pop for each topic.
+//! Popped messages are acknowledged one by one.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,9 +20,9 @@ use crate::receipts::for_each_popped;
 const HOLD_MS: i64 = 15_000;
 /// How long a popped message is hidden from other consumers.
 const INVISIBLE_MS: i64 = 60_000;
-/// How long a source rests after a refusal.
+/// How long a source pauses after a refusal.
 const REFUSAL_BACKOFF_US: u64 = 20_000;
-/// The number of acknowledgements: no source has it.
+/// The opaque of all acks. Other requests use their source's index.
 const ACK_OPAQUE: i32 = i32::MAX;
 
 /// Where messages come from.
@@ -34,19 +34,18 @@ pub(crate) enum MessageSource {
     Pop { topic: usize },
 }
 
-/// A consumer.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     ctx: WorkerContext,
     group: String,
     batch: i32,
-    /// With the time until which each rests.
+    /// Each source with the time until which it is paused, or 0.
     sources: Vec<(MessageSource, u64)>,
     key: PropertyFinder,
 }
 
 impl Consumer {
-    /// A consumer of these sources, which asks for `batch` messages at once.
+    /// A consumer of these sources, which requests `batch` messages at a time.
     pub(crate) fn new(ctx: WorkerContext, group: String, batch: i32, sources: Vec<MessageSource>) -> Self {
         let sources = sources.into_iter().map(|source| (source, 0)).collect();
         Self { ctx, group, batch, sources, key: PropertyFinder::new(UNIQ_KEY) }
@@ -86,7 +85,7 @@ impl Consumer {
         }
     }
 
-    /// Asks a source for messages.
+    /// Sends a pull or a pop for source `number`.
     fn send_request(&mut self, number: usize, out: &mut BytesMut) -> anyhow::Result<()> {
         let load = &self.ctx.load;
         let (source, paused_until) = &mut self.sources[number];
@@ -142,7 +141,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Counts the messages of one answer, and asks again.
+    /// Counts the messages of one response, and sends the next request.
     fn handle_response(
         &mut self,
         response: RemotingCommand,
@@ -189,7 +188,8 @@ impl Consumer {
         self.send_request(number, out)
     }
 
-    /// Counts a message, if this run sent it. Its latency ends now, and begins when it was due or, with a delay, when that was over.
+    /// Counts a message, if this run sent it. Its latency runs from its scheduled send time, plus any delivery delay,
+    /// until `now`.
     fn count(&self, message: &MessageView<'_>, now: u64, counters: &mut Counters) {
         let stamp = self.key.find(message.properties).and_then(MessageStamp::read);
         let Some(stamp) = stamp.filter(|stamp| stamp.run == self.ctx.load.run) else { return };

@@ -1,4 +1,4 @@
-//! What the connections of one thread count, until the run takes it from them each second.
+//! Per-thread counters, which the observer collects every second.
 
 use std::collections::BTreeMap;
 
@@ -9,28 +9,28 @@ use super::schedule::Schedule;
 use super::timeline::Timeline;
 use crate::results::{MessageCounts, new_histogram};
 
-/// What was counted within some time.
+/// The counts of one interval.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    /// Messages acknowledged, whenever they were due.
+    /// Messages acknowledged, including those scheduled outside the measurement.
     pub(crate) acknowledged: u64,
-    /// Messages that came to consumers, whenever they were due.
+    /// Messages received, including those scheduled outside the measurement.
     pub(crate) received: u64,
-    /// Of the messages that are measured.
+    /// Counts of the messages scheduled within the measurement.
     pub(crate) counts: MessageCounts,
-    /// From the time at which a measured message was due to its acknowledgement.
+    /// The latency from scheduled send time to acknowledgement.
     pub(crate) send: Histogram<u64>,
-    /// From the time at which a measured message was due to its consumer.
+    /// The latency from scheduled send time to receipt.
     pub(crate) end_to_end: Histogram<u64>,
-    /// Answers other than success, by response code.
+    /// The responses other than success, by code.
     pub(crate) refusals: BTreeMap<i32, Refusal>,
 }
 
-/// Answers with one response code.
+/// The refusals with one response code.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) count: u64,
-    /// The text of the first.
+    /// The remark of the first such response.
     pub(crate) remark: String,
 }
 
@@ -48,7 +48,7 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Counts an answer other than success.
+    /// Counts a response other than success.
     pub(crate) fn record_refusal(&mut self, response: &RemotingCommand) {
         let refusal = self.refusals.entry(response.code).or_default();
         if refusal.count == 0 {
@@ -57,8 +57,8 @@ impl Counters {
         refusal.count += 1;
     }
 
-    /// Counts the requests of a producer that has ended: those without an answer by their due times, and those that it never sent. They
-    /// have waited until now at least. Without them the worst latencies would be missing.
+    /// Counts a finished producer's unacknowledged and unsent requests, with the time that they have waited so far.
+    /// Omitting them would hide the worst latencies.
     pub(crate) fn count_outstanding(
         &mut self,
         timeline: &Timeline,
@@ -79,7 +79,6 @@ impl Counters {
         }
     }
 
-    /// Adds what another one counted.
     pub(crate) fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
         self.received += other.received;

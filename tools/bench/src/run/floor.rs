@@ -1,6 +1,7 @@
-//! `mqbench floor`: the latency that this machine's disk and network stack allow three synced replicas.
+//! `mqbench floor`: the lowest latency that this machine's disk and network stack allow for three synced replicas.
 //!
-//! The requests of `mqbench run` go at the same times to the processes of [`crate::bare`], and the results have the same form.
+//! It sends the requests of `mqbench run`, on the same schedule, to the processes of [`crate::bare`], and reports in
+//! the same format.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,7 @@ use super::timeline::Timeline;
 use crate::gap_tracker::AckGapTracker;
 use crate::results::{Latency, RunResults, describe};
 
-/// Bounds the memory at a rate that the disk does not reach.
+/// Bounds memory when the disk cannot sustain the rate.
 const IN_FLIGHT: usize = 4096;
 
 /// What to send.
@@ -75,7 +76,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 /// Starts one process, and returns its address.
 async fn start(directory: &Path, followers: &[String]) -> anyhow::Result<(Child, String)> {
     let mut command = Command::new(std::env::current_exe()?);
-    // The binary of a package runs the program that it is called as.
+    // The packaged multi-call binary selects its program by `argv[0]`.
     command.arg0("mqbench").args(["bare", "--directory"]).arg(directory);
     command.args(followers.iter().map(|address| format!("--follower={address}")));
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
@@ -142,7 +143,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// Returns the producer's connection, whose end would end the leader.
+    /// Returns the producer's connection, because closing it would stop the leader.
     async fn run(mut self, mut producer: Connection, mut consumer: Connection) -> Connection {
         let is_lost = self.serve(&mut producer, &mut consumer).await.is_err();
         let (timeline, mut counters) = (&self.timeline, self.counters.lock());
@@ -208,7 +209,7 @@ impl Clients {
     }
 }
 
-/// Messages of one size in a stream of bytes.
+/// Tracks fixed-size messages in a byte stream.
 struct InFlightMessages {
     /// When each was due, the oldest first.
     due: VecDeque<u64>,

@@ -16,15 +16,15 @@ use super::template::{RequestShape, SendTemplate};
 use super::timeline::Timeline;
 use crate::gap_tracker::AckGapTracker;
 
-/// How long after the end answers and messages are waited for.
+/// How long to wait for outstanding responses and messages after the end.
 pub(crate) const WAIT_MAX_US: u64 = 10_000_000;
-/// The pauses before attempts to connect; the last one repeats. A broker may accept connections only to close them.
+/// The backoff before each reconnect; the last value repeats. Even the first attempt waits, since a broker may accept
+/// only to close.
 const RECONNECT_BACKOFF_MS: [u64; 5] = [1, 5, 20, 50, 100];
 
-/// The load, and where it goes.
 #[derive(Debug)]
 pub(crate) struct LoadContext {
-    /// Tells this run's messages from all others.
+    /// A random id that distinguishes this run's messages.
     pub(crate) run: u32,
     pub(crate) shape: RequestShape,
     pub(crate) topics: Vec<String>,
@@ -39,12 +39,12 @@ pub(crate) struct LoadContext {
 #[derive(Debug)]
 pub(crate) struct TargetBroker {
     pub(crate) broker: Broker,
-    /// Beats with each answer to a send.
+    /// Updated by every response to a send, including refusals.
     pub(crate) gaps: AckGapTracker,
 }
 
 impl LoadContext {
-    /// Encodes a request, signed if the cluster knows users.
+    /// Encodes a request, signed if there are credentials.
     pub(crate) fn encode(&self, mut request: RemotingCommand, out: &mut BytesMut) {
         if let Some(credentials) = &self.credentials {
             credentials.sign(&mut request);
@@ -52,7 +52,7 @@ impl LoadContext {
         frame::encode(&request, out);
     }
 
-    /// Connects to the master of a broker, which may be another machine than before. Gives up some time after the end.
+    /// Connects to the broker name's current master. Gives up [`WAIT_MAX_US`] after the end.
     pub(crate) async fn reconnect(&self, target: &TargetBroker, timeline: &Timeline) -> Option<Connection> {
         let topic = &self.topics[target.broker.queues.first()?.topic];
         for attempt in 0.. {

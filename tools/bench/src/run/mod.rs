@@ -1,7 +1,7 @@
-//! `mqbench run`: load for any RocketMQ-compatible cluster, at a fixed rate or as much as it takes, with producers and consumers together.
+//! `mqbench run`: produces and consumes on any RocketMQ-compatible cluster, at a fixed rate or as fast as possible.
 //!
-//! [`options`] is the command line. [`producer`] and [`consumer`] are connections of raw frames, which cost less CPU time than the broker
-//! needs for the same messages. They count into a [`counters`] that [`observer`] takes from them each second. [`crate::results`] has the outcome.
+//! [`options`] is the command line. [`producer`] and [`consumer`] work with raw frames, so that they use less CPU than
+//! the broker. They update [`counters`], which [`observer`] collects every second. [`crate::results`] has the outcome.
 
 mod cluster_admin;
 mod connection;
@@ -48,7 +48,7 @@ use template::SendTemplate;
 use threads::LoadThreads;
 pub use timeline::Timeline;
 
-/// Runs the load, prints the results, and writes the files that are wanted.
+/// Runs the load, prints the results, and writes the requested files.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let credentials = options.credentials()?;
     let config =
@@ -59,6 +59,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         // Standard error may be closed; the results matter more.
         let _ = writeln!(std::io::stderr(), "not removed: {left}");
     }
+    // Fail only after the clean-up, so that a failed run also removes its topics.
     let results = results?;
     print!("{}", describe(&results));
     if let Some(file) = &options.json {
@@ -88,6 +89,7 @@ async fn measure(
 
     let threads = LoadThreads::start(options.threads)?;
     let (producers, consumers) = (spread(options.producers, &found), spread(options.consumers, &found));
+    // Connect before the clock starts, so that connection setup is not measured.
     let mut connections = connect(&threads, &load, &found, producers.iter().chain(&consumers)).await?;
     let timeline = Arc::new(Timeline::new(Instant::now(), options.warmup, options.seconds));
     let target =
@@ -130,7 +132,7 @@ async fn measure(
     for producer in sending {
         producer.await.context("a producer panicked")?;
     }
-    // A broker may have been silent until the end.
+    // Count a gap that lasts until the end.
     targets.iter().for_each(|target| target.gaps.record_ack(timeline.end()));
     let mut late = new_histogram();
     for pacers in pacing {
@@ -168,7 +170,7 @@ fn build_load(
     })
 }
 
-/// The place of a connection: its broker, and which of that broker's connections of the same kind it is.
+/// Assigns connection `number` to a broker, where it is the `nth` of `total` connections of its kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Assignment {
     number: usize,
@@ -177,7 +179,7 @@ struct Assignment {
     total: usize,
 }
 
-/// Spreads connections over the brokers. If there are any, each broker has one.
+/// Spreads connections over the brokers. Unless `connections` is 0, each broker gets at least one.
 fn spread(connections: u16, brokers: &[Broker]) -> Vec<Assignment> {
     let count = if connections == 0 { 0 } else { usize::from(connections).max(brokers.len()) };
     let assignment = |number| {
@@ -209,8 +211,8 @@ async fn connect(
     Ok(connections)
 }
 
-/// When the requests of one producer are due. All brokers have the same rate, and so have all producers of a broker; their requests are
-/// due one after the other, not together.
+/// One producer's schedule. The rate is split evenly among brokers, then among each broker's producers. Start times are
+/// staggered.
 fn schedule(
     rate: Option<u64>,
     batch: u32,

@@ -1,4 +1,4 @@
-//! Takes what the connections counted, each second: the totals, the series, and the lines that show the progress.
+//! Collects the counters every second into the totals, the time series and the progress lines.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ use super::unix_micros;
 use crate::results::{FORMAT, Latency, LatencySummary, Machine, RefusalCount, RunResults, SecondStats};
 
 const SECOND: u64 = 1_000_000;
-/// How often is looked, after the end, whether the last messages have come.
+/// How often to check for the last messages after the end.
 const POLL_INTERVAL_US: u64 = 20_000;
 
 /// What a run has counted so far.
@@ -27,13 +27,12 @@ pub(super) struct Observer {
     timeline: Arc<Timeline>,
     /// One for each thread.
     thread_counters: Vec<Arc<Mutex<Counters>>>,
-    /// Changes places with a tally, so that its thread waits for no sum.
+    /// Swapped with a thread's counters, so that the thread never waits for the summing.
     spare: Counters,
-    /// All that was counted.
     total: Counters,
-    /// Within the measured time, whenever it was due.
+    /// Messages acknowledged within the measured time, whenever they were scheduled.
     acknowledged: u64,
-    /// Within the measured time, whenever it was due.
+    /// Messages received within the measured time, whenever they were scheduled.
     received: u64,
     series: Vec<SecondStats>,
     collected_at: u64,
@@ -83,7 +82,7 @@ impl Observer {
                 processes.iter_mut().for_each(|processes| processes.read());
             }
             has_ended = now >= end;
-            // Asked before the tallies are taken: those of producers that are done lack nothing then.
+            // Check before collecting, so that the counters of finished producers are complete.
             let is_sent = has_ended && producers.iter().all(JoinHandle::is_finished);
             self.collect(now);
             let counts = &self.total.counts;
@@ -94,7 +93,7 @@ impl Observer {
         }
     }
 
-    /// The results, without what only the caller knows: settings, brokers, silences and the lateness of sends.
+    /// The results, except for what the caller fills in: settings, brokers, the longest gap, and timer lateness.
     pub(super) fn into_results(
         self,
         processes: ProcessMonitor,

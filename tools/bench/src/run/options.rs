@@ -14,7 +14,7 @@ use trireme_client::ClientTls;
 use super::cluster_admin::Discovery;
 use super::template::RequestShape;
 
-/// What `mqbench run --help` ends with.
+/// The epilogue of `mqbench run --help`.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   The latency of 10,000 messages a second, as consumers see it:
@@ -131,7 +131,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// The options that say what the load was, by name. Secrets are not among them.
+    /// The options that describe the load, by name, without secrets.
     pub(super) fn settings(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let mut settings: BTreeMap<String, Value> = serde_json::from_value(serde_json::to_value(self)?)?;
         settings.retain(|_, value| !value.is_null());
@@ -165,7 +165,6 @@ impl Options {
         self.tls.then(ClientTls::trusting_everybody)
     }
 
-    /// What each request has.
     pub(super) fn shape(&self) -> RequestShape {
         RequestShape {
             size: self.size,

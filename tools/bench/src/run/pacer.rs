@@ -1,7 +1,8 @@
 //! Wakes each producer when its next request is due.
 //!
-//! Tokio's timers ring at whole milliseconds, which is more than a send takes. A timer of the kernel that the thread polls beside its
-//! sockets is some tens of microseconds late. One serves all producers of a thread, so that a producer needs only its socket.
+//! Tokio's timers have millisecond resolution, which is longer than a send takes. A kernel timer, polled with the
+//! sockets, is only tens of microseconds late. One timer serves all producers of a thread, so that a producer needs no
+//! descriptor but its socket.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,19 +18,20 @@ use super::timeline::Timeline;
 use crate::platform::Timer;
 use crate::results::new_histogram;
 
-/// The bells of one thread's producers.
+/// The schedules and wakeups of one thread's producers.
 #[derive(Debug, Default)]
 pub struct Pacer(Vec<(Schedule, Arc<Notify>)>);
 
 impl Pacer {
-    /// A bell that rings at the times of this schedule, and a last time when no request is due any more.
+    /// Returns a wakeup that is notified at each time of `schedule`, and once more when no request remains.
     pub fn add(&mut self, schedule: &Schedule) -> Arc<Notify> {
         let wakeup = Arc::new(Notify::new());
         self.0.push((schedule.clone(), Arc::clone(&wakeup)));
         wakeup
     }
 
-    /// Rings until the end, on the thread of the producers. Returns how late it has rung within the measured time.
+    /// Wakes the producers until the end; run it on their thread. Returns how late the wakeups were within the measured
+    /// time.
     pub async fn run(self, timeline: Arc<Timeline>) -> io::Result<Histogram<u64>> {
         let (mut timer, mut late) = (Timer::new()?, new_histogram());
         let first_due = |(number, (schedule, _)): (usize, &(Schedule, _))| {

@@ -1,18 +1,18 @@
-//! CPU time and memory of processes during the measurement. One that ends meanwhile keeps its last figures, since the run may be about its end.
+//! Monitors the CPU time and memory of processes. One that exits keeps its last values, since the run may be testing a
+//! failover.
 
 use std::time::Duration;
 
 use crate::cpu;
 use crate::results::ProcessUsage;
 
-/// Processes that are watched.
 #[derive(Debug)]
 pub(super) struct ProcessMonitor(Vec<WatchedProcess>);
 
 #[derive(Debug)]
 struct WatchedProcess {
     process: ProcessUsage,
-    /// CPU time at the begin of the measurement.
+    /// CPU time at the start of the measurement.
     before: Duration,
 }
 
@@ -26,14 +26,14 @@ impl ProcessMonitor {
         pids.iter().map(watch).collect::<anyhow::Result<_>>().map(Self)
     }
 
-    /// The measurement begins.
+    /// Records the CPU baseline.
     pub(super) fn start_measurement(&mut self) {
         for watched in &mut self.0 {
             watched.before = cpu::used(&[watched.process.pid]).unwrap_or(watched.before);
         }
     }
 
-    /// Reads the figures up to now.
+    /// Samples all processes.
     pub(super) fn read(&mut self) {
         for WatchedProcess { process, before } in &mut self.0 {
             if let (Ok(used), Ok(memory)) = (cpu::used(&[process.pid]), cpu::resident_bytes(process.pid)) {
@@ -43,7 +43,7 @@ impl ProcessMonitor {
         }
     }
 
-    /// The figures that were read last.
+    /// The last samples.
     pub(super) fn into_usage(self) -> Vec<ProcessUsage> {
         self.0.into_iter().map(|watched| watched.process).collect()
     }

@@ -1,5 +1,5 @@
-//! One connection that sends. All kinds of load are steps of the same loop: a request takes a free slot, and the slot is free again when the
-//! message is done. That is when the kernel has its bytes (one-way), when it is acknowledged, or when its commit is (transactions).
+//! A producer connection. Each request takes a slot, which is freed when the message completes: when the kernel has its
+//! bytes (one-way), when it is acknowledged, or when its commit is (transactions).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::frames::take_reply;
 
 /// How long a producer sends nothing after a refusal.
 const REFUSAL_BACKOFF_US: u64 = 10_000;
-/// How often a message is sent again whose refusal does not say whether it was stored. Source: RocketMQ `retryTimesWhenSendFailed`.
+/// The most retries of a send with an unknown outcome. Source: RocketMQ `retryTimesWhenSendFailed`.
 const RETRIES_MAX: u8 = 2;
 
-/// One request under way.
+/// One request in flight.
 #[derive(Debug, Clone, Copy, Default)]
 struct Slot {
     is_used: bool,
@@ -31,21 +31,20 @@ struct Slot {
     due: u64,
     /// The sequence of its first message.
     sequence: u32,
-    /// Decides on its queue.
+    /// Selects the queue.
     rotation: usize,
-    /// Whether the next answer is to a half message.
+    /// Whether the next response is for a half message.
     awaits_half: bool,
-    /// How often it was sent again after a refusal that leaves open whether it was stored.
+    /// The retries after an unknown outcome.
     retries: u8,
 }
 
-/// A producer.
 #[derive(Debug)]
 pub(crate) struct Producer {
     ctx: WorkerContext,
     number: u16,
     schedule: Schedule,
-    /// Rings when a request is due.
+    /// Notified when a request is due.
     wakeup: Arc<Notify>,
     slots: Vec<Slot>,
     free: Vec<u32>,
@@ -53,16 +52,17 @@ pub(crate) struct Producer {
     retry_queue: VecDeque<u32>,
     /// One-way requests that the kernel does not have yet.
     unwritten: Vec<u32>,
-    /// Nothing is sent before.
+    /// Nothing is sent before this time.
     paused_until: u64,
-    /// Whether another broker may lead by now.
+    /// Whether the master may have changed.
     needs_master_check: bool,
     sequence: u32,
     rotation: usize,
 }
 
 impl Producer {
-    /// A producer with this place in the run. It begins at the queue of its `turn`, so that several spread over all queues.
+    /// Creates producer `number`. It starts at the queue that `rotation` selects, so that producers spread over all
+    /// queues.
     pub(crate) fn new(
         ctx: WorkerContext,
         number: u16,
@@ -87,8 +87,8 @@ impl Producer {
         }
     }
 
-    /// Sends until the end, and waits for the last answers. Returns the connection, which has to stay open until all producers are done:
-    /// closing thousands of them would delay the last messages of the others.
+    /// Sends until the end, and waits for the last responses. Returns the connection, which has to stay open until all
+    /// producers are done: closing thousands of them would delay the last messages of the others.
     pub(crate) async fn run(mut self, mut connection: Connection) -> Connection {
         while self.serve(&mut connection).await.is_err() {
             self.on_connection_lost();
@@ -123,7 +123,7 @@ impl Producer {
         }
     }
 
-    /// A broker that does not lead any more keeps its connections, and refuses.
+    /// Fails if the master has changed. A former leader keeps its connections open, and refuses sends.
     async fn check_master(&mut self, address: &str) -> anyhow::Result<()> {
         self.needs_master_check = false;
         let broker = &self.ctx.target.broker;
@@ -138,6 +138,7 @@ impl Producer {
         if now < self.paused_until {
             return Ok(());
         }
+        // A retry keeps its slot and due time, so its latency includes the failed attempts.
         while let Some(number) = self.retry_queue.pop_front() {
             self.write(number, out)?;
         }
@@ -172,7 +173,7 @@ impl Producer {
         Ok(())
     }
 
-    /// When there is something to do even if nothing comes and no request becomes due; `None` when all is done.
+    /// The next deadline apart from I/O and the pacer; `None` when the producer is done.
     fn next_wake(&self, now: u64) -> Option<u64> {
         let end = self.ctx.timeline.end();
         let is_idle = self.free.len() == self.slots.len();
@@ -182,7 +183,7 @@ impl Producer {
         Some(if now < self.paused_until { self.paused_until } else { end + WAIT_MAX_US })
     }
 
-    /// The kernel has all one-way requests.
+    /// Completes the one-way requests, once all are written.
     fn on_written(&mut self) {
         if self.unwritten.is_empty() {
             return;
@@ -242,7 +243,7 @@ impl Producer {
             matches!(response.response_code(), Some(ResponseCode::SystemBusy | ResponseCode::FlowControl));
         let error = ClientError::Refused { peer: String::new(), code: response.code, remark: None };
         let slot = &mut self.slots[number as usize];
-        // A broker name that is drained denies sends, and the repeat goes to another one.
+        // A drained broker name denies sends, which a client would retry elsewhere.
         let failure = if error.is_denial() { Failure::Unknown } else { Failure::of(&error) };
         let should_retry = match failure {
             Failure::NotDone => true,
@@ -253,6 +254,7 @@ impl Producer {
             slot.retries += u8::from(failure == Failure::Unknown);
             counters.counts.repeated += count;
             self.paused_until = now + REFUSAL_BACKOFF_US;
+            // A busy broker is still the master; any other refusal may mean a failover.
             self.needs_master_check |= !is_busy;
             self.retry_queue.push_back(number);
         } else {
@@ -268,7 +270,7 @@ impl Producer {
         self.free.push(number);
     }
 
-    /// Everything under way is sent again over the next connection.
+    /// Queues all in-flight requests for a retry on the next connection.
     fn on_connection_lost(&mut self) {
         self.unwritten.clear();
         let used = (0_u32..).zip(&self.slots).filter(|(_, slot)| slot.is_used);

@@ -1,12 +1,11 @@
-//! When requests are due. Times are microseconds of the run's clock, and arguments.
+//! The schedule of a producer's requests. Times are microseconds on the run's clock, supplied by the caller.
 //!
-//! At a fixed rate a request is due at its time, whatever became of those before it. A producer that waits for answers sends the next ones
-//! late, and their latency begins when they were due. Counted from the send, the waits of all that could not be sent meanwhile would be
-//! missing: coordinated omission.
+//! At a fixed rate, each request is due at its time regardless of earlier ones, and its latency counts from then.
+//! Counting from the actual send would hide the time that requests waited behind a slow broker (coordinated omission).
 
-/// How long after the end a request may still be sent that was due before it.
+/// The grace period after the end for sending overdue requests.
 const LATE_MAX: u64 = 1_000_000;
-/// Requests that were never sent are listed in at most so many steps.
+/// The most buckets into which unsent requests are grouped.
 const STEPS_MAX: u64 = 1_000;
 
 /// The due times of one producer.
@@ -50,13 +49,13 @@ impl Schedule {
         Some(due)
     }
 
-    /// When the next request is due, if that is a time at all.
+    /// When the next request is due; `None` if unpaced, or if none is due before `end`.
     pub fn next_due(&self, end: u64) -> Option<u64> {
         let pace = self.pace.as_ref()?;
         Some(pace.due(pace.taken)).filter(|due| *due < end)
     }
 
-    /// The first time after `now` at which a request is due, whichever have been taken.
+    /// The first due time after `now`, regardless of which requests were taken.
     pub fn due_after(&self, now: u64) -> Option<u64> {
         let pace = self.pace.as_ref()?;
         let near = ((now as f64 - pace.first) / pace.interval) as u64;
@@ -71,7 +70,7 @@ impl Schedule {
         }
     }
 
-    /// The requests that were due before the end and never taken, as due times with a number of requests.
+    /// The requests that were due before `end` and never taken, as (due time, count) buckets.
     pub fn never_taken(&self, end: u64) -> Vec<(u64, u64)> {
         let Some(pace) = &self.pace else { return Vec::new() };
         let all = ((end as f64 - pace.first) / pace.interval).ceil().max(0.0) as u64;
@@ -94,7 +93,7 @@ mod tests {
         assert_eq!(schedule.take_due(49, END), None);
         assert_eq!(schedule.take_due(50, END), Some(50));
         assert_eq!((schedule.take_due(50, END), schedule.next_due(END)), (None, Some(150)));
-        // The broker did not answer for a while.
+        // The broker has stalled for a while.
         let late: Vec<_> = std::iter::from_fn(|| schedule.take_due(460, END)).collect();
         assert_eq!(late, [150, 250, 350, 450]);
         assert_eq!([0, 50, 460].map(|now| schedule.due_after(now)), [50, 150, 550].map(Some));

@@ -1,7 +1,7 @@
-//! The unique key of a message: which run sent it, and when it was due.
+//! Encodes the run and the scheduled send time in a message's unique key.
 //!
-//! A consumer computes the end-to-end latency from it. The property costs no room in the body, survives batches, transactions and delays,
-//! and stays the same when a message is sent again.
+//! A consumer computes the end-to-end latency from it. The key takes no space in the body, and survives batches,
+//! transactions, delays and retries.
 
 use data_encoding::HEXUPPER;
 
@@ -17,7 +17,7 @@ pub(crate) struct MessageStamp {
     pub(crate) producer: u16,
     /// When the message was due, in microseconds of the run's clock; 48 bits are nine years.
     pub(crate) due: u64,
-    /// Tells messages apart that were due together.
+    /// Distinguishes messages with the same due time.
     pub(crate) sequence: u32,
 }
 
@@ -33,7 +33,7 @@ impl MessageStamp {
         digits
     }
 
-    /// Reads a key; `None` for one that no run made.
+    /// Parses a key; `None` if it is not 32 hex digits.
     pub(crate) fn read(key: &str) -> Option<Self> {
         let bits = u128::from_str_radix(key, 16).ok().filter(|_| key.len() == DIGITS)?;
         Some(Self {

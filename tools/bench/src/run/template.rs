@@ -1,6 +1,6 @@
-//! Send requests of every kind, encoded once for each topic and stamped for each request.
+//! Send requests, encoded once per topic and patched for each send.
 //!
-//! Encoding a request costs more than everything else that a producer does here; a stamp overwrites a few digits.
+//! Encoding a request would cost more than everything else that a producer does; patching overwrites a few digits.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use protocol::{Header, RemotingCommand, RequestCode, frame, sys_flag};
 use super::stamp::{DIGITS, MessageStamp};
 use crate::frames::{GROUP, OPAQUE_FIRST, write_decimal};
 
-/// The key of a template. No letter of a body is among its digits.
+/// The placeholder key. It cannot occur in a body, which has only letters.
 const KEY: &str = "00000000000000000000000000000000";
 const _: () = assert!(KEY.len() == DIGITS);
-/// A queue id with as many digits as the largest.
+/// A placeholder as wide as the largest queue id.
 const QUEUE: i32 = 99_999;
 const QUEUE_DIGITS: usize = 5;
 const OPAQUE_DIGITS: usize = 10;
 
-/// What one request has.
+/// The parameters of each send request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestShape {
     /// Message body size, in bytes.
     pub(crate) size: usize,
     /// Messages in a request.
     pub(crate) batch: u32,
-    /// Whether the broker answers nothing.
+    /// Whether the request gets no response.
     pub(crate) is_one_way: bool,
     /// Whether each message is a transaction.
     pub(crate) is_half: bool,
@@ -112,7 +112,7 @@ impl SendTemplate {
         self.bytes.len()
     }
 
-    /// Appends a request. The messages of a batch have the stamp's sequence and those after it.
+    /// Appends a request. The messages of a batch get consecutive sequences, starting with the stamp's.
     pub(crate) fn write(&self, number: u32, queue: u32, mut stamp: MessageStamp, out: &mut BytesMut) {
         let at = out.len();
         out.extend_from_slice(&self.bytes);
@@ -125,7 +125,7 @@ impl SendTemplate {
         }
     }
 
-    /// The same, signed.
+    /// Like [`Self::write`], but signs the request.
     pub(crate) fn write_signed(
         &self,
         number: u32,
@@ -144,7 +144,7 @@ impl SendTemplate {
     }
 }
 
-/// A body that compresses badly, as those of applications do: links and file systems may compress what they carry.
+/// A pseudo-random body, so that compression in links or file systems does not skew the results.
 fn letters(count: usize) -> Vec<u8> {
     let mut state = 1_u64;
     let letter = |_| {

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Running threads. Dropped, they end with everything on them.
+/// Dropping this stops the threads and cancels their tasks.
 #[derive(Debug)]
 pub(super) struct LoadThreads(Vec<Thread>);
 
@@ -18,7 +18,6 @@ struct Thread {
 }
 
 impl LoadThreads {
-    /// Starts so many.
     pub(super) fn start(count: u16) -> io::Result<Self> {
         let start = |number| {
             let runtime = Builder::new_current_thread().enable_all().build()?;

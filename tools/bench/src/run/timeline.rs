@@ -1,9 +1,9 @@
-//! The run's clock: microseconds since the load began, and which of them are measured.
+//! The run's clock: microseconds since the load started, and the measured window.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Begin and end of the measurement on the run's clock.
+/// The start and end of the measurement on the run's clock.
 #[derive(Debug)]
 pub struct Timeline {
     origin: Instant,
@@ -23,12 +23,12 @@ impl Timeline {
         self.origin.elapsed().as_micros() as u64
     }
 
-    /// The moment of a time.
+    /// Converts a time on the run's clock to an `Instant`.
     pub fn instant(&self, at: u64) -> Instant {
         self.origin + Duration::from_micros(at)
     }
 
-    /// The begin of the measurement.
+    /// The start of the measurement.
     pub fn start(&self) -> u64 {
         self.start
     }
@@ -38,7 +38,7 @@ impl Timeline {
         self.end.load(Relaxed)
     }
 
-    /// Ends the measurement now, if it lasts longer.
+    /// Ends the measurement early.
     pub fn end_now(&self) {
         self.end.fetch_min(self.now(), Relaxed);
     }

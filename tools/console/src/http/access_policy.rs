@@ -1,9 +1,10 @@
-//! The rules for which requests the console serves. Pure but for the users' sessions.
+//! Decides which HTTP requests the console serves, and as which user.
 //!
-//! Two attacks come through an operator's own browser. A page of another site may send requests to the console. Therefore the console
-//! refuses requests that a browser sends for another site, and a change must be JSON and have a header that such a page cannot set. Or
-//! another site may point its own host name at the console's address to read the answers. Therefore the console only serves host names that
-//! it knows. An IP address as host is always fine, because no site can redirect it.
+//! It blocks two attacks that come through an operator's own browser:
+//! - Cross-site request forgery. Cross-site API requests are refused, and a change must be JSON and have a header that
+//!   another site's page cannot set.
+//! - DNS rebinding, in which another site points its host name at the console to read responses. Only known host names
+//!   are served. An IP address is always accepted, because it cannot be rebound.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -16,7 +17,7 @@ use crate::error::ConsoleError;
 use crate::http::audit;
 use crate::http::users::{ConsoleUser, Users};
 
-/// The cookie that holds a session's token, before its port.
+/// The name of the session cookie, without the port suffix.
 const COOKIE_NAME: &str = "mqconsole";
 /// The header that the console's pages add to each change.
 const CSRF_HEADER: &str = "x-mqconsole";
@@ -24,13 +25,13 @@ const CSRF_HEADER: &str = "x-mqconsole";
 /// The header in which a browser names the origin of a request.
 const FETCH_SITE: &str = "sec-fetch-site";
 
-/// The rules of one console.
+/// The users, the allowed host names and the role limit of a console.
 #[derive(Debug)]
 pub(crate) struct AccessPolicy {
     users: Option<Users>,
     proxy: Option<SignOnProxy>,
     hosts: Vec<String>,
-    /// No user has a higher role.
+    /// The cap on every user's role.
     role_max: ConsoleRole,
     is_https_only: bool,
 }
@@ -39,13 +40,13 @@ pub(crate) struct AccessPolicy {
 #[derive(Debug)]
 pub(crate) struct SignOnProxy {
     pub header: HeaderName,
-    /// From any other address the header counts for nothing.
+    /// The header is ignored in requests from any other address.
     pub addresses: TrustedProxies,
 }
 
 impl SignOnProxy {
-    /// The name that the proxy has put into a request. Several headers give a name that no user has: a proxy that appends its header
-    /// passes on the browser's too.
+    /// The user name in the proxy's header. Repeated headers are joined into a name that no user has, because a proxy
+    /// that appends its header also forwards a forged one.
     fn name(&self, headers: &HeaderMap, client: IpAddr) -> Option<String> {
         let values = headers.get_all(&self.header).iter();
         let names = Vec::from_iter(values.map(|value| String::from_utf8_lossy(value.as_bytes())));
@@ -54,27 +55,27 @@ impl SignOnProxy {
 }
 
 impl AccessPolicy {
-    /// Rules for these users, or for anyone without `users`. `hosts` are the console's host names.
+    /// Without `users`, no sign-in is required. `hosts` are the console's host names.
     pub fn new(users: Option<Users>, hosts: Vec<String>, read_only: bool) -> Self {
         let role_max = if read_only { ConsoleRole::Reader } else { ConsoleRole::Operator };
         Self { users, proxy: None, hosts, role_max, is_https_only: false }
     }
 
-    /// The same rules, for a console that may be behind a sign-on proxy.
+    /// Sets the trusted sign-on proxy.
     pub fn with_proxy(self, proxy: Option<SignOnProxy>) -> Self {
         Self { proxy, ..self }
     }
 
-    /// The same rules, for a console that browsers reach only with `https`.
+    /// Sets whether browsers must use `https`.
     pub fn with_https_only(self, is_https_only: bool) -> Self {
         Self { is_https_only, ..self }
     }
 
-    /// The cookie with a session's token; an empty token deletes the cookie. The browser sends it only to this console, and no script can
-    /// read it.
+    /// The `Set-Cookie` value for a session token; an empty token deletes the cookie. Scripts and other sites cannot
+    /// use the cookie.
     pub fn cookie(&self, headers: &HeaderMap, token: &str) -> String {
         let age = if token.is_empty() { "; Max-Age=0" } else { "" };
-        // Otherwise the browser would send the cookie unencrypted when a link to the console's port begins with http.
+        // Without `Secure`, following an `http` link to the console's port would send the cookie unencrypted.
         let secure = if self.is_https_only { "; Secure" } else { "" };
         format!("{}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{age}", cookie_name(headers))
     }
@@ -98,7 +99,8 @@ impl AccessPolicy {
         }
     }
 
-    /// The user who sent the request. Without a file of users, anyone is a user without a name.
+    /// The user who sent the request. Without a users file, everyone is an anonymous user with the highest allowed
+    /// role.
     pub fn user(
         &self,
         headers: &HeaderMap,
@@ -119,7 +121,8 @@ impl AccessPolicy {
         Ok(ConsoleUser { role: user.role.min(self.role_max), ..user })
     }
 
-    /// Refuses requests from pages of other sites, reads too. Browsers name the site from which a request comes. Tools do not, and pass.
+    /// Refuses cross-site requests, including reads. Non-browser clients send neither `Origin` nor `Sec-Fetch-Site`,
+    /// and are accepted.
     pub fn check_site(headers: &HeaderMap) -> Result<(), ConsoleError> {
         let host = header_text(headers, HOST.as_str()).unwrap_or_default();
         let origin = headers.get(ORIGIN).map(|_| header_text(headers, ORIGIN.as_str()).unwrap_or_default());
@@ -156,7 +159,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
         .map(|(_, value)| value)
 }
 
-/// A browser shares cookies among the ports of a host, so the name has the port that the browser uses.
+/// Browsers share cookies among the ports of a host, so the name includes the port.
 fn cookie_name(headers: &HeaderMap) -> String {
     let port =
         header_text(headers, HOST.as_str()).and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
@@ -167,7 +170,7 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The `name`, `1.2.3.4` or `::1` in a host that may have a port and brackets.
+/// Strips the port and the IPv6 brackets from a `Host` value.
 fn host_name(host: &str) -> &str {
     if let Some(rest) = host.strip_prefix('[') {
         return rest.split(']').next().unwrap_or_default();

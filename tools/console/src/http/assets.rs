@@ -1,4 +1,4 @@
-//! The files of the pages, built into the binary.
+//! The static files of the web UI, embedded in the binary.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -59,7 +59,7 @@ files! {
     "pages/user.js" SCRIPT,
 }
 
-/// The file at a path; `known` is the tag of the one that the browser has.
+/// The response for the static file at `path`; 304 if `client_etag` matches.
 pub(crate) fn file(path: &str, client_etag: Option<&str>) -> Option<HttpResponse> {
     let path = if path == "/" { "/index.html" } else { path };
     let (_, kind, body) = FILES.iter().find(|(name, _, _)| *name == path)?;

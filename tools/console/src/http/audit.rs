@@ -1,7 +1,8 @@
 //! The audit log: who has signed in, and who has read or changed what.
 //!
-//! Always true: a request is logged before it is served, because a client can end it by closing its connection. A user's text is quoted and
-//! cannot push the subject of a request out of its line. No line has a password, or the content of a message that is sent.
+//! Invariant: a request is logged before it is served, because a client can cancel it by disconnecting. User input is
+//! quoted, and cannot push the request's subject out of the log line. No line contains a password or a sent message's
+//! content.
 
 use std::net::IpAddr;
 
@@ -32,15 +33,15 @@ pub(super) fn signed_out(user: &str, client: IpAddr) {
     tracing::info!(target: CONSOLE_AUDIT, user, %client, "signed out");
 }
 
-/// `change` says what an edit of the file of users has done with one of them.
+/// Logs that an edit of the users file has added, changed or removed a user.
 pub(super) fn user_edited(user: &str, change: &'static str, role: ConsoleRole) {
     tracing::info!(target: CONSOLE_AUDIT, user, ?role, "console user {change}");
 }
 
-/// Any host can cause these lines, so they have the log's usual limit.
+/// Any host can trigger these lines, so they are rate-limited like ordinary logs.
 pub(super) fn sign_in_refused(user: &str, client: IpAddr, error: &ConsoleError) {
     if let ConsoleError::TooManyAttempts { .. } = error {
-        // A place of its own has its own limit, so that a flood of these lines hides no wrong password.
+        // Each call site has its own rate limit, so a flood of these lines hides no wrong password.
         tracing::warn!(target: "audit", user, %client, "sign-in refused after too many attempts");
     } else {
         tracing::warn!(target: "audit", user, %client, reason = error.to_string(), "sign-in refused");
@@ -67,7 +68,7 @@ pub(super) async fn change<T>(
     let outcome = work.await;
     match &outcome {
         Ok(_) => tracing::info!(target: CONSOLE_AUDIT, request, ?of, "change succeeded"),
-        // The parser's error may quote a value.
+        // Omit the parser's error, which may quote a secret value.
         Err(ConsoleError::MalformedBody(_)) => {
             tracing::warn!(target: CONSOLE_AUDIT, request, ?of, "change is malformed")
         }

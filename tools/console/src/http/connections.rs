@@ -1,7 +1,8 @@
-//! The connected browsers, and the choice of the one that is disconnected when there are too many.
+//! Limits the number and the memory of browser connections.
 //!
-//! Always true: at most [`CONNECTIONS_MAX`] are connected, and their requests and unread answers have at most [`BYTES_MAX`]. At the limit, the
-//! console closes the connection of the browser for which it has waited longest. It never closes one whose request it is working on.
+//! Invariant: at most [`CONNECTIONS_MAX`] connections are open, and their requests and unread responses take at most
+//! [`BYTES_MAX`]. At either limit, the connection that has been idle longest is evicted. One whose request is being
+//! processed never is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +14,11 @@ use tokio::sync::Notify;
 use crate::error::ConsoleError;
 use crate::http::response::HttpResponse;
 
-/// Browsers that are served at a time.
 pub(super) const CONNECTIONS_MAX: usize = 512;
-/// Bytes of all requests that arrive or are in progress, and of all unread answers.
+/// The memory budget for all requests in flight and all unread responses.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The connected browsers.
+/// Tracks the open connections, and evicts idle ones.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionLimiter {
     inner: Mutex<Inner>,
@@ -28,19 +28,19 @@ pub(super) struct ConnectionLimiter {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The browsers that have not been asked to leave.
+    /// The connections that have not been evicted.
     connections: BTreeMap<u64, ConnectionState>,
-    /// The number of connections, with those that are about to close.
+    /// The number of connections, including evicted ones that are still closing.
     count: usize,
-    /// Counts events. It numbers the browsers, and orders them by how long the console has waited for them.
+    /// A logical clock for connection ids and `idle_since`.
     sequence: u64,
 }
 
 #[derive(Debug)]
 struct ConnectionState {
-    /// The event since which the console waits for this browser; `None` while it works on a request of it.
+    /// The `sequence` at which the connection became idle; `None` while a request is being processed.
     idle_since: Option<u64>,
-    /// Bytes of its request, or of the answer that it has not read yet.
+    /// The bytes of its request and its unread response.
     bytes: usize,
     evict: Arc<Notify>,
 }
@@ -51,7 +51,7 @@ impl Inner {
         self.sequence
     }
 
-    /// Closes the connection for which the console has waited longest, among those that `may_go`.
+    /// Evicts the longest-idle connection that `is_evictable`. Returns whether there was one.
     fn evict_one(&mut self, is_evictable: impl Fn(u64, &ConnectionState) -> bool) -> bool {
         let idle = self.connections.iter().filter(|(id, state)| is_evictable(**id, state));
         let idle = idle.filter_map(|(id, state)| Some((state.idle_since?, *id)));
@@ -62,7 +62,7 @@ impl Inner {
         true
     }
 
-    /// Closes connections until there is room for `bytes` more of this browser. Returns whether there is.
+    /// Evicts other connections until `bytes` more fit into the budget. Returns whether they fit.
     fn evict_for(&mut self, id: u64, bytes: usize) -> bool {
         loop {
             let used: usize = self.connections.values().map(|state| state.bytes).sum();
@@ -77,8 +77,7 @@ impl Inner {
 }
 
 impl ConnectionLimiter {
-    /// Admits a browser. At the limit it first disconnects another one, and returns `None` if the console is working on requests of all of
-    /// them.
+    /// Admits a connection, at the limit after evicting an idle one. Returns `None` if all are busy.
     pub async fn admit(self: &Arc<Self>) -> Option<BrowserConnection> {
         loop {
             {
@@ -104,7 +103,7 @@ impl ConnectionLimiter {
     }
 }
 
-/// One browser; its place is free when this is dropped.
+/// An admitted connection. Dropping it frees its slot.
 #[derive(Debug)]
 pub(super) struct BrowserConnection {
     limiter: Arc<ConnectionLimiter>,
@@ -113,12 +112,12 @@ pub(super) struct BrowserConnection {
 }
 
 impl BrowserConnection {
-    /// Completes when the browser has to make room for another.
+    /// Completes when this connection is evicted.
     pub async fn evicted(&self) {
         self.evict.notified().await;
     }
 
-    /// While the returned value lives, the console counts as working on a request of this browser.
+    /// Protects this connection from eviction while the guard lives.
     pub fn mark_busy(&self) -> BusyGuard<'_> {
         if let Some(state) = self.limiter.inner.lock().connections.get_mut(&self.id) {
             state.idle_since = None;
@@ -136,8 +135,8 @@ impl BrowserConnection {
         }
     }
 
-    /// The same answer, whose bytes count until the browser has read it. There is always room for it, because the request may have changed
-    /// something.
+    /// Charges a response to the budget until the browser has read it. Never fails, even over budget, because the
+    /// request may have changed something.
     pub fn track_response(&self, response: HttpResponse) -> HttpResponse {
         let mut inner = self.limiter.inner.lock();
         inner.evict_for(self.id, response.body().len());
@@ -176,7 +175,7 @@ impl Drop for BusyGuard<'_> {
     }
 }
 
-/// Bytes that count until this is dropped.
+/// A share of the memory budget, released on drop.
 #[derive(Debug)]
 pub(super) struct MemoryReservation {
     limiter: Arc<ConnectionLimiter>,

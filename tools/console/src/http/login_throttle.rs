@@ -1,7 +1,8 @@
-//! Limits failed sign-ins per user name, over all connections. Pure: time is an argument.
+//! Rate-limits failed sign-ins per user name, across all connections.
 //!
-//! Always true: a name gets [`BURST`] wrong passwords, then one every [`REFILL_INTERVAL`]. Names that do not exist are limited in the same way, so
-//! that responses do not tell which exist. At most [`UNKNOWN_NAMES_MAX`] of those are remembered, and they never displace a user's name.
+//! Invariant: a name gets [`BURST`] wrong passwords, then one every [`REFILL_INTERVAL`]. Unknown names are limited in
+//! the same way, so that responses do not reveal which users exist. At most [`UNKNOWN_NAMES_MAX`] unknown names are
+//! tracked, and they never evict a real user's name.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -9,24 +10,24 @@ use std::time::{Duration, Instant};
 
 /// Wrong passwords in a row that need no wait.
 pub(super) const BURST: u32 = 5;
-/// The time in which a name gets one attempt back.
+/// A name regains one attempt per interval.
 pub(super) const REFILL_INTERVAL: Duration = Duration::from_secs(5);
-/// Remembered names that no user has: a few MiB.
+/// The most unknown names that are tracked; they take a few MiB.
 const UNKNOWN_NAMES_MAX: usize = 65_536;
 
-/// The recent failures of each name.
+/// A token bucket for each user name.
 #[derive(Debug, Default)]
 pub(super) struct LoginThrottle {
     /// Keys are hashes, so that a long name takes no more memory than a short one.
     hasher: RandomState,
-    /// When a name has all its attempts back.
+    /// When each name's bucket is full again.
     refilled_at: HashMap<u64, Instant>,
-    /// The names that no user has, in the order of that time.
+    /// The unknown names, ordered by `refilled_at` for eviction.
     unknown: BTreeSet<(Instant, u64)>,
 }
 
 impl LoginThrottle {
-    /// How long this name has to wait for its next attempt; `None` if it has one now.
+    /// How long this name must wait for its next attempt; `None` if it may try now.
     pub fn retry_after(&self, name: &str, now: Instant) -> Option<Duration> {
         let left = self.refilled_at.get(&self.hasher.hash_one(name))?.saturating_duration_since(now);
         Some(left.saturating_sub(REFILL_INTERVAL * (BURST - 1))).filter(|wait| !wait.is_zero())

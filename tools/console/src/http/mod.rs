@@ -1,4 +1,4 @@
-//! Requests of browsers: the server, the rules for requests, and the files of the pages.
+//! The HTTP layer: the server, access control, and the static files.
 
 mod access_policy;
 mod assets;

@@ -1,4 +1,4 @@
-//! The values of a request: `?topic=T&count=10`. Pure.
+//! Parses a URL query string such as `?topic=T&count=10`.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::error::ConsoleError;
 
-/// Names and values, decoded.
+/// The decoded query parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueryString(BTreeMap<String, String>);
 
@@ -27,17 +27,17 @@ impl QueryString {
         self.0.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect()
     }
 
-    /// A value; empty is the same as absent.
+    /// A parameter; an empty one counts as absent.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|text| !text.is_empty())
     }
 
-    /// A value that must be there.
+    /// A required parameter.
     pub fn require(&self, name: &'static str) -> Result<&str, ConsoleError> {
         self.text(name).ok_or(ConsoleError::InvalidParameter { name })
     }
 
-    /// A number, if it is there.
+    /// An optional numeric parameter.
     pub fn number<T: FromStr>(&self, name: &'static str) -> Result<Option<T>, ConsoleError> {
         let parse = |text: &str| text.parse().map_err(|_| ConsoleError::InvalidParameter { name });
         self.text(name).map(parse).transpose()

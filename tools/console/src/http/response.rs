@@ -1,4 +1,4 @@
-//! Answers: a status, headers that protect the console's users from other sites, a body.
+//! Builds HTTP responses, each with the security headers.
 
 use admin::change::PlanWarning;
 use bytes::Bytes;
@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use crate::error::ConsoleError;
 
-/// The answer to a request.
 pub(crate) type HttpResponse = Response<Bytes>;
 
 /// Pages run only the console's own scripts, cannot be framed, and send nothing to other servers.
@@ -37,7 +36,7 @@ fn build(status: StatusCode, content_type: &'static str, cache: &'static str, bo
     response
 }
 
-/// JSON; never kept by the browser.
+/// A JSON response that the browser must not cache.
 pub(crate) fn json(body: Vec<u8>) -> HttpResponse {
     build(StatusCode::OK, "application/json", "no-store", body.into())
 }
@@ -58,7 +57,7 @@ pub(crate) fn error(error: &ConsoleError) -> HttpResponse {
     build(error.status(), "application/json", "no-store", body.into())
 }
 
-/// A file of the pages. The browser caches it, and checks each time whether it has changed.
+/// A static file. The browser caches it, and revalidates it on each use.
 pub(crate) fn file(
     content_type: &'static str,
     etag: &str,
@@ -74,7 +73,7 @@ pub(crate) fn file(
     response
 }
 
-/// The same answer with a cookie.
+/// Adds a `Set-Cookie` header.
 pub(crate) fn with_cookie(mut response: HttpResponse, cookie: &str) -> HttpResponse {
     if let Ok(cookie) = HeaderValue::from_str(cookie) {
         response.headers_mut().insert(SET_COOKIE, cookie);

@@ -1,7 +1,7 @@
-//! The HTTP server.
+//! The HTTP server and its request routing.
 //!
-//! Always true: heads and bodies have limits in size and time, a browser that keeps the console waiting makes room for others, and only
-//! requests that the rules of [`AccessPolicy`] allow are answered.
+//! Invariant: headers and bodies have size and time limits, idle connections are evicted for new ones, and only
+//! requests that [`AccessPolicy`] allows are served.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -36,17 +36,17 @@ use crate::pages;
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The largest message that a broker takes by default, written as JSON.
+/// Fits a message of the brokers' default maximum size, encoded as JSON.
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// A name and a password, before a user is known.
+/// The body limit of a sign-in, which is read before authentication.
 const SIGN_IN_BYTES_MAX: usize = 4 << 10;
 /// The body of a refused change is read up to this size, for the audit log.
 const REFUSED_BYTES_MAX: usize = 64 << 10;
-/// The longest head, and what is read at a time.
+/// The read buffer size, which also limits the request headers.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The delay before the response to a refused sign-in.
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
-/// The time between two looks at the file of users. A change applies at the second look.
+/// How often the users file is polled. A change applies at the second poll that sees it.
 const USERS_RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A listening console; it stops with the [`Tasks`] that own it.
@@ -55,7 +55,7 @@ pub(crate) struct HttpServer {
     local: SocketAddr,
 }
 
-/// What the requests share.
+/// The state that all requests share.
 #[derive(Debug)]
 struct HttpHandler {
     console: Arc<Console>,
@@ -85,7 +85,7 @@ impl HttpServer {
         Ok(Self { local })
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
@@ -209,6 +209,7 @@ impl HttpHandler {
         browser: &BrowserConnection,
     ) -> Result<HttpResponse, ConsoleError> {
         if role < ConsoleRole::Operator {
+            // Read the body only so that the audit log names what was attempted.
             let body = read_body(request, REFUSED_BYTES_MAX, browser).await;
             audit::refused(
                 endpoint,
@@ -217,8 +218,10 @@ impl HttpHandler {
             return Err(ConsoleError::ReadOnly);
         }
         let (body, _reservation) = read_body(request, BODY_BYTES_MAX, browser).await?;
+        // Mark busy only after the body has arrived, so that a slow upload stays evictable.
         let _busy = browser.mark_busy();
-        // The pages would also take the fields as an array, in which the log could not tell a name from a password.
+        // Require an object. The endpoints would also accept an array, in which the audit log could not redact a
+        // password.
         let fields = pages::parse_json(&body)?;
         let change = Box::pin(pages::change(&self.console, endpoint, &body));
         Ok(response::json(audit::change(endpoint, &fields, change).await?))
@@ -235,7 +238,7 @@ impl HttpHandler {
             version: &'static str,
             /// When the console started: its charts and events begin there.
             started: i64,
-            /// Why the file of users is not in force.
+            /// Why the users file could not be reloaded.
             users_refusal: Option<String>,
         }
         let user = self.policy.user(request.headers(), client, Instant::now())?;

@@ -1,7 +1,8 @@
 //! The console's users and their sessions.
 //!
-//! Always true: a session's token is 128 random bits from the system, a session ends after half a day, and there are at most a thousand.
-//! Failed sign-ins end no session. A session has its user's present role, and ends when the user is removed or gets another password.
+//! Invariant: a session token is 128 random bits from the OS, a session lasts 12 hours, and there are at most 1,000.
+//! Failed sign-ins end no session. A session has its user's current role, and ends when the user is removed or the
+//! password changes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,9 +21,8 @@ use crate::http::audit;
 use crate::http::login_throttle::LoginThrottle;
 use crate::http::users_file::UsersFile;
 
-/// How long a session lasts.
 const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
-/// Sessions at the same time. One more ends the oldest of the user who has the most.
+/// At this limit, a sign-in evicts the oldest session of the user who has the most.
 const SESSIONS_MAX: usize = 1000;
 
 /// The user who has sent a request.
@@ -32,7 +32,7 @@ pub(crate) struct ConsoleUser {
     pub name: String,
     /// What the user may do.
     pub role: ConsoleRole,
-    /// Whether a sign-on proxy has named the user, who then has no session here.
+    /// Whether a sign-on proxy authenticated the user, who then has no session here.
     pub is_proxied: bool,
 }
 
@@ -40,19 +40,20 @@ pub(crate) struct ConsoleUser {
 #[derive(Debug)]
 pub(crate) struct Users {
     file: Mutex<UsersFile>,
-    /// One lock, so that parallel requests cannot share an attempt, and no session begins with a password that was just replaced.
+    /// A single lock, so that concurrent sign-ins cannot share an attempt, and no session starts with a password that
+    /// was just replaced.
     state: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     accounts: ConsoleAccounts,
-    /// The user and the beginning of each session, by token.
+    /// The user name and start time of each session, by token.
     sessions: BTreeMap<String, (String, Instant)>,
-    /// When the audit log last recorded that a sign-on proxy had named each user.
+    /// When the audit log last recorded each user's sign-in through the proxy.
     proxied: BTreeMap<String, Instant>,
     throttle: LoginThrottle,
-    /// Why the present content of the file is not in force.
+    /// Why the file's current content was rejected.
     reload_error: Option<String>,
 }
 
@@ -79,7 +80,7 @@ impl Users {
         Ok(Some(password))
     }
 
-    /// Looks at the file, and applies a change of it or logs why that is impossible.
+    /// Polls the users file, and applies a change or logs why it is invalid.
     pub fn reload(&self) {
         match self.file.lock().poll_change() {
             None => {}
@@ -94,7 +95,7 @@ impl Users {
         }
     }
 
-    /// Why the present content of the file is not in force, if it is not.
+    /// The error of the last reload, if it failed.
     pub fn reload_error(&self) -> Option<String> {
         self.state.lock().reload_error.clone()
     }
@@ -129,7 +130,7 @@ impl Users {
         })
     }
 
-    /// The user whom the sign-on proxy at this address has named. The first request in the time of a session counts as a sign-in.
+    /// Looks up a user named by the sign-on proxy. Audits a sign-in once per `SESSION_TTL`.
     pub fn proxied_user(&self, name: &str, proxy: IpAddr, now: Instant) -> Result<ConsoleUser, ConsoleError> {
         let mut state = self.state.lock();
         let unlisted = || ConsoleError::UnlistedUser { name: name.to_owned() };
@@ -182,7 +183,6 @@ impl Inner {
     }
 }
 
-/// Compares in a time that does not depend on where the difference is.
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differences = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     differences == 0 && one.len() == other.len()

@@ -1,6 +1,6 @@
-//! The file of the console's users, and its changes.
+//! Reads the users file, and detects changes to it.
 //!
-//! Always true: a file with an error is used in no part.
+//! Invariant: a file with an error is rejected as a whole.
 
 use std::path::{Path, PathBuf};
 
@@ -11,11 +11,10 @@ use crate::error::ConsoleError;
 /// The bytes of the file, or why it cannot be read.
 type FileContent = Result<Vec<u8>, String>;
 
-/// Follows the file.
 #[derive(Debug)]
 pub(super) struct UsersFile {
     path: PathBuf,
-    /// The content at the last look.
+    /// The content at the last poll.
     last_read: FileContent,
     /// The last content that was accepted or refused.
     last_parsed: FileContent,
@@ -30,8 +29,8 @@ impl UsersFile {
         Ok((file, accounts))
     }
 
-    /// Looks at the file, and returns each new content once. The content must be the same as at the previous look: a program may still be
-    /// writing it.
+    /// Rereads the file, and returns each new content once. It must be unchanged since the previous poll, because a
+    /// program may still be writing it.
     pub fn poll_change(&mut self) -> Option<Result<ConsoleAccounts, ConsoleError>> {
         let before = std::mem::replace(&mut self.last_read, read(&self.path));
         (self.last_read == before && self.last_read != self.last_parsed).then(|| {

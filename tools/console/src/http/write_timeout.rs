@@ -1,7 +1,7 @@
-//! A connection that fails when the browser does not read its answer in time.
+//! Fails a connection whose peer reads a response too slowly.
 //!
-//! Always true: a browser has [`WRITE_TIMEOUT`] to read an answer, and one second more for every 32 KiB of it. Then the connection closes, and
-//! its place is free for another browser.
+//! Invariant: a browser has [`WRITE_TIMEOUT`] to read a response, plus one second for every 32 KiB. Then the connection
+//! closes, which frees its slot.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,16 +11,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How long an answer may stay unread.
+/// How long a response may stay unread.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A slow browser gets more time, by the bytes that it has read.
+/// Reading this many bytes extends the deadline by one second.
 const BYTES_PER_SECOND_MIN: usize = 32 * 1024;
 
 /// A stream whose writes fail when the peer does not read them in time.
 #[derive(Debug)]
 pub(super) struct WriteTimeout<S> {
     stream: S,
-    /// The deadline of the answer; `None` while no write waits.
+    /// The deadline of the current response; `None` until a write blocks.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -78,12 +78,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         self.check_deadline(context, written)
     }
 
-    /// Always true, so that hyper does not copy an answer, and frees it as soon as the browser has read it.
+    /// Returns `true`, so that hyper does not copy a response, and frees it as soon as it is written.
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// Completes when everything has been written.
+    /// A completed flush ends the response, and clears its deadline.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.timer = None;

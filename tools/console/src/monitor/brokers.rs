@@ -1,4 +1,4 @@
-//! Polls the name servers and brokers, and keeps their events and their traffic over time.
+//! The poll loop for name servers and brokers, which also records their events and traffic history.
 
 use crate::console::Console;
 use crate::monitor::cluster::{BrokerView, ClusterView, CounterRates, ReplicaView, poll_cluster};
@@ -41,7 +41,7 @@ fn roles(view: &ClusterView) -> Vec<(&str, bool)> {
     responding.map(|replica| (replica.address.as_str(), replica.is_leader)).collect()
 }
 
-/// A rate of all processes of a broker name. It is unknown without the leader's, or without any.
+/// Sums a rate over the processes of a broker name. Unknown if the leader's rate is unknown, or all rates are.
 fn total_rate(broker: &BrokerView, rate: fn(&ReplicaView) -> Option<f32>) -> f32 {
     if broker.leader().is_some_and(|leader| rate(leader).is_none()) {
         return ChartPoint::UNKNOWN;

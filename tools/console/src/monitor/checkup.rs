@@ -1,4 +1,5 @@
-//! Runs the doctor's rules from time to time, for the headline, the pages and the metrics.
+//! Periodically runs the rules of `mqadmin doctor`, for the headline, the pages and the metrics. One run is a
+//! [`Checkup`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,23 +14,24 @@ use serde::Serialize;
 use crate::console::Console;
 use crate::monitor::{BrokerView, ClusterView, now_ms};
 
-/// A change of the replicas shortens the pause after a checkup by up to this factor. A replica that flaps must not remove the pause.
+/// A change of the replicas divides the pause after a checkup by at most this, so that a flapping replica cannot
+/// eliminate it.
 const CHANGE_SPEEDUP: u32 = 5;
 /// The least time between two checkups, unless the replicas change.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The pause is four times as long as a checkup, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A checkup that begins so long after a replica's last response knows whether that replica is missed, or was removed.
+/// A checkup that starts this long after a replica's last response can tell whether the replica is down or was removed.
 const LOSS_DETECTION_DELAY_MS: i64 = 30_000;
 /// The most findings on one page.
 const SHOWN_MAX: usize = 100;
-/// The most repetitions that are listed under one finding.
+/// The most duplicates that are listed under one finding.
 const REPEATS_MAX: usize = 50;
 
-/// One application of the rules.
+/// One run of the doctor's rules.
 #[derive(Debug)]
 pub(crate) struct Checkup {
-    /// When it began, in milliseconds since 1970.
+    /// The start time, in Unix milliseconds.
     pub at: i64,
     pub snapshot: ClusterSnapshot,
     /// The worst first.
@@ -39,21 +41,20 @@ pub(crate) struct Checkup {
 /// The findings of a page.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct PageFindings {
-    /// The worst of them.
+    /// The most severe findings, up to `SHOWN_MAX`.
     findings: Vec<MergedFinding>,
-    /// The number of the others.
     findings_omitted: usize,
-    /// When their checkup began; `None` while they are unknown.
+    /// When the checkup started; `None` if there is no current one.
     checked: Option<i64>,
 }
 
-/// A finding, and the same one at other brokers, replicas or queues.
+/// A finding with its duplicates at other brokers, replicas or queues.
 #[derive(Debug, Serialize)]
 struct MergedFinding {
     #[serde(flatten)]
     first: Finding,
     also: Vec<Finding>,
-    /// The number of all repetitions, also of those that `also` leaves out.
+    /// The number of duplicates, including those omitted from `also`.
     repeats: usize,
 }
 
@@ -72,15 +73,15 @@ impl Checkup {
         self.for_page(&self.findings, role)
     }
 
-    /// The state of the cluster in one sentence. It counts what the pages show: a repeated finding once.
-    /// The poll of the brokers misses a replica sooner than the doctor warns of it, and the cluster is not called healthy meanwhile.
+    /// The cluster's state in one sentence, counting duplicate findings once. The broker poll detects an unresponsive
+    /// replica before the doctor does, and the cluster is not called healthy in between.
     pub fn headline(&self, cluster: &ClusterView) -> String {
         let firsts: Vec<Finding> =
             merge_repeats(&self.findings).into_iter().map(|merged| merged.first).collect();
         let is_healthy = self.is_healthy();
         let mut unresponsive = 0;
         for broker in &cluster.brokers {
-            // A console that has just started has never seen the replicas of a lost name.
+            // A console that has just started has never seen the replicas of a lost broker name.
             let is_lost = self.snapshot.lost_brokers().any(|name| *name == broker.name);
             let missed = broker.replicas.iter().filter(|replica| !replica.is_alive || replica.is_late());
             unresponsive +=
@@ -93,12 +94,12 @@ impl Checkup {
         }
     }
 
-    /// Whether it has found no error and no warning.
+    /// Whether there is no error and no warning.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
     }
 
-    /// Whether it reports that a broker name has no leader or master, although one has responded to this poll.
+    /// Whether a finding says that a broker name has no leader or master, although one has responded in `cluster`.
     pub fn reports_stale_leader_loss(&self, cluster: &ClusterView) -> bool {
         let has_leader = |name: &String| {
             let broker = cluster.brokers.iter().find(|broker| broker.name == *name);
@@ -144,7 +145,7 @@ impl Checkup {
 }
 
 impl PageFindings {
-    /// Their errors and warnings.
+    /// The errors and warnings among these findings.
     pub fn notices(&self) -> Vec<Notice> {
         let notice = |finding: &Finding| {
             let group = finding.group.as_ref().map(|group| format!("group/{group}"));
@@ -157,13 +158,13 @@ impl PageFindings {
     }
 }
 
-/// A finding as a user with this role sees it. Evidence may quote the tags of messages, or a property for which a send was refused.
+/// Hides the evidence from observers, because it may quote message tags or properties.
 fn redact_for(finding: &Finding, role: ConsoleRole) -> Finding {
     let evidence = if role >= ConsoleRole::Reader { finding.evidence.clone() } else { Vec::new() };
     Finding { evidence, ..finding.clone() }
 }
 
-/// Joins the findings that differ only in their broker name, replica or queue, and in their numbers.
+/// Merges findings that differ only in their broker name, replica, queue or numbers.
 fn merge_repeats<'a>(all: impl IntoIterator<Item = &'a Finding>) -> Vec<MergedFinding> {
     let (mut groups, mut indexes) = (Vec::<MergedFinding>::new(), BTreeMap::new());
     for finding in all {
@@ -197,7 +198,7 @@ pub(crate) async fn run(console: &Console) {
         let snapshot = collect(&console.session, &options, last.as_ref().map(|last| &last.snapshot)).await;
         let findings = evaluate(&snapshot, &options);
         let pause = (started.elapsed() * 4).clamp(PAUSE_MIN, PAUSE_MAX);
-        // Its age counts from its beginning, and it is shown until the next one ends.
+        // A checkup's age counts from its start, and it is shown until the next one ends.
         monitor.checkup_cycle.set(started.elapsed() * 2 + pause);
         let checkup = Some(Arc::new(Checkup { at, snapshot, findings }));
         monitor.last_checkup.write().clone_from(&checkup);

@@ -1,7 +1,7 @@
-//! The lag and the members of every consumer group.
+//! Polls the lag and the members of every consumer group.
 //!
-//! Always true: requests take at most a fifth of the time, so that ten thousand groups take longer to poll, but load the brokers no more
-//! than a hundred do. The lag has a chart, so it is polled as often while no page is open.
+//! Invariant: polling takes at most a fifth of the time, so ten thousand groups take longer to poll than a hundred, but
+//! load the brokers no more. The lag is charted, so it is polled just as often while no page is open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -22,29 +22,29 @@ use crate::monitor::rate::WindowedRate;
 use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after};
 use crate::response_cache::{AGE_MAX_MS, LateBrokers, is_unavailable};
 
-/// The least time between two counts of members while no page is open. A count asks every replica about every group.
+/// The minimum time between member counts while no page is open. A count takes one request per master and group.
 const IDLE_COUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// One consumer group at its last poll.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct GroupView {
     pub name: String,
-    /// When, in milliseconds since 1970.
+    /// The poll time, in Unix milliseconds.
     pub at: i64,
     /// Messages that it has not consumed yet, retries included.
     pub lag: i64,
-    /// Messages consumed a second: how fast its committed offsets advance. The brokers' own rate counts what is fetched.
+    /// Messages consumed per second, from the committed offsets. The brokers' own rate counts fetches instead.
     pub rate: f64,
-    /// Connected members; `None` if no broker answered.
+    /// Connected members; `None` if no broker responded.
     pub members: Option<usize>,
     /// Each topic that it consumes.
     pub topics: Vec<TopicLag>,
-    /// The brokers that did not answer, with the time of the answers that count for them here.
+    /// The brokers that did not respond, with the time of the stale response used for each.
     pub late: LateBrokers,
 }
 
 impl GroupView {
-    /// A group of which no figure is known.
+    /// A view without any statistics.
     fn unknown(name: &str, at: i64) -> Self {
         Self { name: name.to_owned(), at, rate: ChartPoint::UNKNOWN.into(), ..Self::default() }
     }
@@ -55,13 +55,13 @@ impl GroupView {
 pub(crate) struct TopicLag {
     pub topic: String,
     pub lag: i64,
-    /// Messages consumed a second.
+    /// Messages consumed per second.
     pub rate: f64,
     /// Store time of the message consumed last; 0 when there is none.
     pub consumed_to: i64,
 }
 
-/// All groups. A state that is too old is returned without its numbers.
+/// The last poll results of all groups. A result that is too old is returned without its statistics.
 #[derive(Debug, Default)]
 pub(crate) struct PolledGroups {
     table: RwLock<BTreeMap<String, (GroupView, TimeSeries)>>,
@@ -85,7 +85,7 @@ impl PolledGroups {
         self.table.read().get(group).map(|(view, _)| self.current_view(view))
     }
 
-    /// The messages that all groups together consume a second, by topic.
+    /// Messages consumed per second by all groups, by topic.
     pub fn rates_by_topic(&self) -> BTreeMap<String, f64> {
         let (table, mut rates) = (self.table.read(), BTreeMap::new());
         let current = table.values().filter(|(view, _)| self.cycle.is_current(view.at));
@@ -95,7 +95,7 @@ impl PolledGroups {
         rates
     }
 
-    /// The last state of every group but RocketMQ's own.
+    /// The last state of every group except the system groups.
     pub fn all(&self) -> Vec<GroupView> {
         let table = self.table.read();
         table
@@ -105,7 +105,7 @@ impl PolledGroups {
             .collect()
     }
 
-    /// Whether the last poll has not counted the members. The first request of a page starts one that does.
+    /// Whether the last poll skipped counting members. A page's first request triggers a poll that counts them.
     pub fn has_stale_members(&self) -> bool {
         self.has_stale_members.load(Relaxed)
     }
@@ -143,13 +143,13 @@ pub(crate) async fn run(console: &Console) {
     }
 }
 
-/// What one poll leaves to the next.
+/// The state carried from one poll to the next.
 #[derive(Debug, Default)]
 struct GroupPoller {
-    /// The last answer of each broker about each group, so that a late answer takes nothing away from the sum.
+    /// By group: each broker's last response, so that a timeout does not lower the total.
     parts: Mutex<BTreeMap<String, StatsByBroker>>,
     sums: OffsetSums,
-    /// When the last poll began that counted the members.
+    /// The start of the last poll that counted members.
     counted_at: Option<Instant>,
 }
 
@@ -162,7 +162,7 @@ impl GroupPoller {
         self.poll_all(console, counts_members).await;
         groups.has_stale_members.store(!counts_members, Relaxed);
         let pause = pause_after(start);
-        // These polls are the longer ones, so they set the pace.
+        // Polls that count members take longer, so they determine when a result is too old.
         if counts_members {
             self.counted_at = Some(start);
             groups.cycle.set(start.elapsed() + pause);
@@ -209,10 +209,10 @@ struct TopicProgress {
     rate: WindowedRate,
 }
 
-/// The parts of a group, by broker name.
+/// One group's statistics, by broker name.
 type StatsByBroker = BTreeMap<String, BrokerGroupStats>;
 
-/// Asks every master for its part; `None` for one that did not answer.
+/// Fetches a group's statistics from every master; `None` for one that did not respond.
 async fn poll_group(
     console: &Console,
     group: &str,
@@ -236,7 +236,7 @@ async fn stats_at(console: &Console, address: &str, group: &str) -> Option<Consu
     match groups::stats_at(&console.session, address, group, None).await {
         Ok(stats) => Some(stats),
         Err(error) if is_unavailable(&error) => None,
-        // A broker without this group answers with an error.
+        // A broker without this group responds with an error.
         Err(_) => Some(ConsumeStats::default()),
     }
 }
@@ -261,8 +261,8 @@ fn summarize(stats: &ConsumeStats, members: Option<usize>, at: i64) -> BrokerGro
     BrokerGroupStats { at, members, topics }
 }
 
-/// The sum of all brokers' statistics of the group. `parts` has the last ones of each broker, and `holders` are the brokers that have the
-/// group. `None` if none of them has answered recently.
+/// Merges `responses` into `parts`, the last statistics of each broker, and sums them. Returns `None` if no broker has
+/// responded recently.
 fn view(
     group: &str,
     parts: &mut StatsByBroker,
@@ -270,7 +270,7 @@ fn view(
     hosting_brokers: &BTreeSet<String>,
     now: i64,
 ) -> Option<GroupView> {
-    // For a holder that has no master now, or was too late, the last answer counts until it is too old.
+    // If a broker timed out, or hosts the group but has no master, use its last response until that is too old.
     parts.retain(|broker, part| match responses.get(broker) {
         Some(Some(_)) => true,
         response => (response.is_some() || hosting_brokers.contains(broker)) && now - part.at <= AGE_MAX_MS,
@@ -348,7 +348,8 @@ mod tests {
         RemotingCommand::response(ResponseCode::Success).with_body(body)
     }
 
-    /// The numbers of requests for all offsets, for those of one group, and for members: in two idle polls, and one for a page.
+    /// Counts the requests for all offsets, for one group's offsets, and for members, in two idle polls and one with an
+    /// open page.
     async fn requests_of_three_polls(has_sums: bool) -> Vec<[usize; 3]> {
         let (address, codes) = (Arc::new(OnceLock::<String>::new()), Arc::new(Mutex::new(Vec::new())));
         let (own, recorded) = (Arc::clone(&address), Arc::clone(&codes));

@@ -1,8 +1,11 @@
-//! Polls the cluster, and keeps the statistics over time, so that pages can show their course.
+//! Polls the cluster in the background, and keeps time series for the charts.
+//! - `brokers` polls every broker, using `cluster`.
+//! - `groups` and `topics` poll each group and topic; `offset_sums` fetches all groups' offsets at once.
+//! - `series` and `rate` keep values over time.
+//! - `checkup` runs the doctor's rules.
+//! - `pacing` decides when a poll is due, and when its results are too old.
 //!
-//! `brokers` asks every broker through `cluster`, `groups` and `topics` ask about each of these in turn, and `sums` about all groups at once; `series` and
-//! `rate` keep values over time; `checkup` runs the doctor's rules; `age` says when a poll is due, and when its results are too old.
-//! Always true: a poll that takes long is followed by a longer pause, and polls become rare while no page is open. Pages get no
+//! Invariant: a slow poll is followed by a longer pause, and polls become rare while no page is open. Pages get no
 //! result that is too old.
 
 mod brokers;
@@ -37,15 +40,15 @@ use crate::error::ConsoleError;
 
 /// Time between two polls of the brokers while a page is open.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The age at which a poll of the brokers is too old. The next one is then overdue by seconds.
+/// The maximum age of a broker poll that pages may show.
 const CLUSTER_AGE_MAX_MS: i64 = 10_000;
-/// The age at which errors and warnings are too old. The checkups of an idle console are younger.
+/// The maximum age of errors and warnings that pages may show. Even an idle console checks more often.
 const WARNING_AGE_MAX_MS: i64 = 90_000;
-/// How long a page waits for polls whose results are too old.
+/// How long a page waits for stale results to be refreshed.
 const CATCH_UP_TIMEOUT_MS: i64 = 4_000;
 /// The least time between two polls of the same group or topic.
 const ROUND_PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The pause after a poll of all of them is so many times as long as the poll.
+/// The pause after polling all groups or topics, as a multiple of the poll's duration.
 const PAUSE_FACTOR: u32 = 4;
 
 /// The results of all polls.
@@ -53,7 +56,7 @@ const PAUSE_FACTOR: u32 = 4;
 pub(crate) struct ClusterMonitor {
     /// The brokers at the last poll.
     pub cluster: RwLock<Arc<ClusterView>>,
-    /// Their events.
+    /// Leader and reachability changes.
     pub events: Mutex<cluster::EventLog>,
     /// The rates of each broker name over time.
     pub traffic: Mutex<std::collections::BTreeMap<String, TimeSeries>>,
@@ -71,26 +74,26 @@ pub(crate) struct ClusterMonitor {
     activity: pacing::PageActivity,
     /// Signals new results of `brokers`, `checkup` and `groups`.
     polled: Notify,
-    /// The time of the last poll that found a new leader, or a process that had stopped or begun to respond.
+    /// The time of the last poll that found a change in leadership or reachability.
     changed_at: AtomicI64,
-    /// Ends the pause between two checkups after such a poll.
+    /// Cuts short the pause between checkups when `changed_at` is updated.
     changed: Notify,
 }
 
 impl ClusterMonitor {
-    /// Notes a request of an open page.
+    /// Records a request from an open page.
     pub fn record_request(&self, now: i64) {
         self.activity.record_request(now);
     }
 
-    /// Records that the poll of the time `at` has found the replicas changed, so that the findings are renewed soon.
+    /// Records that the poll at time `at` found the replicas changed, and triggers an early checkup.
     fn record_change(&self, at: i64) {
         self.changed_at.store(at, Relaxed);
         self.changed.notify_one();
     }
 
-    /// Waits a moment for the polls that a page has woken, and withdraws findings that are too old. Whatever an idle console has seen
-    /// is too old, so that a page that an alert has made an operator open never shows the time before that alert.
+    /// Waits briefly for the polls that a page has triggered, and withdraws stale findings. Results from before the
+    /// console became active count as stale, so that an operator who follows an alert never sees the state before it.
     pub async fn catch_up(&self) {
         let active_since = self.activity.active_since();
         let is_current = |checkup: &checkup::Checkup| {
@@ -111,7 +114,8 @@ impl ClusterMonitor {
             }
         };
         let _ = tokio::time::timeout(Duration::from_millis(CATCH_UP_TIMEOUT_MS.cast_unsigned()), wait).await;
-        // A server that hangs delays the next checkup. Its warning claims no health, and is shown with its age.
+        // A hung server delays the next checkup. Keep showing a stale warning, with its age, but never a stale
+        // "healthy".
         let is_warning =
             |checkup: &checkup::Checkup| !checkup.is_healthy() && now_ms() - checkup.at < WARNING_AGE_MAX_MS;
         let cluster = self.cluster.read().clone();
@@ -166,12 +170,12 @@ pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) {
     });
 }
 
-/// The pause after a poll of all groups or topics that began at `start`.
+/// The pause after a poll of all groups or topics that started at `start`.
 fn pause_after(start: Instant) -> Duration {
     ROUND_PAUSE_MIN.max(start.elapsed() * PAUSE_FACTOR)
 }
 
-/// Milliseconds since 1970.
+/// The Unix time in milliseconds.
 pub(crate) fn now_ms() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)

@@ -1,6 +1,6 @@
-//! The offsets of all consumer groups of a broker in one response, summed over the queues of each topic.
+//! Fetches the offsets of all consumer groups of a broker in one request, summed over each topic's queues.
 //!
-//! Always true: the sums only save requests. The poll of the groups asks for each group that they lack.
+//! This is only an optimization: the group poll queries each group that is missing here.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,12 +14,13 @@ use protocol::{RemotingCommand, RequestCode, trireme_fields};
 use crate::monitor::now_ms;
 use crate::response_cache::RESPONSE_TIMEOUT;
 
-/// In GET_BROKER_CONSUME_STATS: asks for the sums. RocketMQ lists every queue instead, and omits this field.
+/// The field of GET_BROKER_CONSUME_STATS that requests sums. RocketMQ lists every queue instead, and does not echo the
+/// field.
 pub(super) const QUEUE_SUMS: &str = "queueSums";
-/// The time for which a broker that has sent no sums is not asked for them.
+/// How long to skip a broker that returned no sums.
 const RETRY_BACKOFF: Duration = Duration::from_secs(600);
 
-/// The age up to which sums count. A poll lasts much longer while another broker hangs.
+/// The maximum age of usable sums. A poll can take much longer while another broker hangs.
 const AGE_MAX_MS: i64 = 5_000;
 
 /// The last sums of each master.
@@ -27,7 +28,7 @@ const AGE_MAX_MS: i64 = 5_000;
 pub(super) struct OffsetSums {
     /// By address: the time of the response, and the sums of each group.
     tables: BTreeMap<String, (i64, BTreeMap<String, ConsumeStats>)>,
-    /// By address: when the broker sent none.
+    /// By address: when the broker failed to return sums.
     failed: BTreeMap<String, Instant>,
 }
 

@@ -1,6 +1,6 @@
-//! When a poll is due, and for how long its results may be shown.
+//! Decides when a poll is due, and how long its results may be shown.
 //!
-//! Always true: polls are rare while no page is open, and the first request after that ends their pauses.
+//! Invariant: polls are rare while no page is open, and the first request after that wakes them.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::monitor::now_ms;
 
 /// The least time between two polls while no page is open.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// A page counts as open for so long after its last request.
+/// A page counts as open for this long after its last request.
 const ACTIVITY_TTL_MS: i64 = 60_000;
 /// The shortest pause. A rate over less time would be noise.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// How long the next results of a poll may be overdue before the last ones are too old.
+/// The grace period after a poll's next result is due, before the last one is too old.
 const OVERDUE_MS: i64 = 10_000;
 
 /// Whether a page is open, and since when.
@@ -46,12 +46,12 @@ impl PageActivity {
         now_ms() - self.last_request_ms.load(Relaxed) < ACTIVITY_TTL_MS
     }
 
-    /// The pause of a poll that has this one while a page is open.
+    /// The poll interval: `active_interval` while a page is open, otherwise at least `IDLE_POLL_INTERVAL`.
     pub fn interval(&self, active_interval: Duration) -> Duration {
         if self.is_active() { active_interval } else { active_interval.max(IDLE_POLL_INTERVAL) }
     }
 
-    /// Sleeps after a poll that began at `began`, for `period` or until a page opens.
+    /// Sleeps for `interval`, unless a page has opened since the poll `started`. Always sleeps at least `PAUSE_MIN`.
     pub async fn pause(&self, started: i64, interval: Duration) {
         let (activated, earliest) = (self.activated.notified(), Instant::now() + PAUSE_MIN);
         if self.active_since() <= started {

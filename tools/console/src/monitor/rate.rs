@@ -1,16 +1,16 @@
-//! How fast a sum of offsets grows. Pure.
+//! The growth rate of a sum of offsets, over a sliding window.
 
 use std::collections::VecDeque;
 
-/// A rate is taken over at least this time. Java's consumers commit every 5 s, so two polls in a row would show 0 or twice the rate.
+/// The minimum window. Java consumers commit every 5 s, so two consecutive polls would show 0 or twice the rate.
 const WINDOW_MS: i64 = 12_000;
 
-/// The last values of one sum, each with its time.
+/// Recent samples of one sum, as `(time, value)`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WindowedRate(VecDeque<(i64, i64)>);
 
 impl WindowedRate {
-    /// Notes the sum at a time. A sum that has fallen, as after a reset of offsets, begins a new measurement.
+    /// Adds a sample. A decrease, as after an offset reset, restarts the measurement.
     pub fn add(&mut self, at: i64, sum: i64) {
         if self.0.back().is_some_and(|(_, last)| sum < *last) {
             self.0.clear();
@@ -21,7 +21,7 @@ impl WindowedRate {
         }
     }
 
-    /// The growth in a second; `None` until there are two values.
+    /// The growth per second; `None` until there are two samples.
     #[expect(clippy::cast_precision_loss, reason = "a value for people")]
     pub fn per_second(&self) -> Option<f64> {
         let ((from, first), (to, last)) = (self.0.front()?, self.0.back()?);

@@ -1,25 +1,23 @@
-//! Statistics over time: the last quarter of an hour finely, the last day coarsely. Pure.
+//! Bounded time series for charts: every poll of the last 15 minutes ("fine"), and 5-minute averages of the last day
+//! ("coarse").
 //!
-//! Always true: a series has a limit, and equal points in a row take the memory of two. A coarse point is the average of its time.
+//! A run of equal fine points is stored as only its two ends.
 
 use std::collections::VecDeque;
 
 use serde::Serialize;
 
-/// Fine points kept at most.
 const FINE_MAX: usize = 450;
-/// How long a fine point is kept.
 const FINE_TTL_MS: i64 = 15 * 60_000;
-/// Time between two coarse points.
 const COARSE_INTERVAL_MS: i64 = 5 * 60_000;
 const COARSE_MAX: usize = 288;
 
-/// Two values at one time: messages in and out, or messages left and consumed.
+/// A time and two values, such as the in and out rates, or the lag and the consume rate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct ChartPoint(pub i64, pub f32, pub f32);
 
 impl ChartPoint {
-    /// A value that no poll has told. It is `null` in JSON, and a gap in a chart.
+    /// A value that was not measured. It is `null` in JSON, and a gap in a chart.
     pub const UNKNOWN: f32 = f32::NAN;
 
     fn has_same_values(&self, other: &Self) -> bool {
@@ -27,7 +25,7 @@ impl ChartPoint {
     }
 }
 
-/// The average of one value over the time in which it is known.
+/// A time-weighted average that skips unknown values.
 #[derive(Clone, Copy, Debug, Default)]
 struct Average {
     sum: f32,
@@ -53,12 +51,12 @@ impl Average {
 pub(crate) struct TimeSeries {
     fine: VecDeque<ChartPoint>,
     coarse: VecDeque<ChartPoint>,
-    /// Both values since the last coarse point.
+    /// The running averages since the last coarse point.
     averages: [Average; 2],
 }
 
 impl TimeSeries {
-    /// Adds a point, which stands for the time since the one before it. Times only grow.
+    /// Adds a point that covers the time since the previous one. Times must not decrease.
     pub fn add(&mut self, point: ChartPoint) {
         let ms = self.fine.back().map_or(1, |last| point.0 - last.0);
         self.averages[0].add(point.1, ms);
@@ -89,13 +87,13 @@ impl TimeSeries {
         self.fine.iter().copied().collect()
     }
 
-    /// The last day, and what came after its last coarse point.
+    /// The coarse points of the last day, followed by the newer fine points.
     pub fn day(&self) -> Vec<ChartPoint> {
         let since = self.coarse.back().map_or(0, |last| last.0);
         self.coarse.iter().chain(self.fine.iter().filter(|point| point.0 > since)).copied().collect()
     }
 
-    /// At most `count` fine points, evenly taken, the last one among them: enough for a line in a table.
+    /// At most `count` evenly spaced fine points, including the last one.
     pub fn sparkline(&self, count: usize) -> Vec<ChartPoint> {
         let step = self.fine.len().div_ceil(count.max(1)).max(1);
         let mut taken: Vec<ChartPoint> = self.fine.iter().rev().step_by(step).copied().collect();

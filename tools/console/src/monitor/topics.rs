@@ -1,6 +1,6 @@
-//! The messages and the traffic of every topic, for charts and for the order of lists.
+//! Polls the message count and the traffic of every topic, for charts and for sorting lists.
 //!
-//! Always true: requests take at most a fifth of the time, and one poll waits for a silent broker once.
+//! Invariant: polling takes at most a fifth of the time, and a poll skips a broker after its first timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -17,20 +17,20 @@ use crate::monitor::rate::WindowedRate;
 use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after};
 use crate::response_cache::is_unavailable;
 
-/// A topic at one broker, or at all of them.
+/// A topic's statistics at one broker, or summed over all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct TopicStatistics {
-    /// Messages in its queues.
+    /// The number of messages in the queues.
     #[serde(rename = "kept")]
     pub message_count: i64,
-    /// Messages stored a second; [`ChartPoint::UNKNOWN`] while a broker does not respond.
+    /// Messages stored per second; [`ChartPoint::UNKNOWN`] while a broker does not respond.
     pub rate: f64,
     /// When the last message was stored.
     pub last: i64,
 }
 
 impl TopicStatistics {
-    /// The statistics in one answer of a broker.
+    /// Sums one broker's response over its queues.
     pub fn from_table(stats: &TopicStatsTable) -> Self {
         let queues = || stats.offset_table.values();
         Self {
@@ -61,11 +61,11 @@ pub(crate) struct PolledTopics {
 struct PolledTopic {
     /// By broker name.
     parts: BTreeMap<String, BrokerTopicStats>,
-    /// Messages stored and consumed a second.
+    /// Messages stored and consumed per second.
     series: TimeSeries,
 }
 
-/// The last answer of one broker.
+/// A topic's last statistics from one broker.
 #[derive(Debug, Default)]
 struct BrokerTopicStats {
     at: i64,
@@ -74,7 +74,7 @@ struct BrokerTopicStats {
 }
 
 impl PolledTopic {
-    /// The sum of the answers whose time passes a test; `None` if there is none.
+    /// Sums the brokers' statistics whose time satisfies `counts`; `None` if there are none.
     fn statistics(&self, counts: impl Fn(i64) -> bool) -> Option<TopicStatistics> {
         self.parts
             .values()
@@ -86,7 +86,7 @@ impl PolledTopic {
     fn record(&mut self, broker: &str, stats: &TopicStatsTable, now: i64) {
         let BrokerTopicStats { at, statistics, rate } = self.parts.entry(broker.to_owned()).or_default();
         rate.add(now, stats.offset_table.values().map(|queue| queue.max_offset).sum());
-        // The broker's own rate is that of a minute, and RocketMQ 4 reports none.
+        // Prefer our rate: the broker's is a one-minute average, and RocketMQ 4 reports none.
         *statistics = TopicStatistics {
             rate: rate.per_second().unwrap_or(stats.topic_put_tps),
             ..TopicStatistics::from_table(stats)
@@ -101,7 +101,7 @@ impl PolledTopics {
         self.table.read().get(topic)?.statistics(|at| self.cycle.is_current(at))
     }
 
-    /// The messages that were stored and consumed a second, over time.
+    /// Messages stored and consumed per second, over time.
     pub fn series(&self, topic: &str) -> TimeSeries {
         self.table.read().get(topic).map(|polled| polled.series.clone()).unwrap_or_default()
     }
@@ -148,7 +148,7 @@ pub(crate) async fn run(console: &Console) {
     }
 }
 
-/// Asks the brokers that have a topic. One that does not answer keeps its messages, and its rate is unknown.
+/// Polls the brokers that host a topic. An unresponsive one keeps its message count, and its rate becomes unknown.
 async fn poll_topic(
     console: &Console,
     topic: &str,

@@ -1,4 +1,4 @@
-//! One broker name: its processes, its traffic, its events and its topics.
+//! The page of one broker name: its processes, traffic, events and topics.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) struct BrokerPage {
     #[serde(flatten)]
     findings: PageFindings,
     events: Vec<BrokerEvent>,
-    /// Messages a second in and out: the last quarter of an hour, and the last day.
+    /// Messages in and out per second, for the last 15 minutes.
     recent: Vec<ChartPoint>,
     day: Vec<ChartPoint>,
     tiered: Vec<TieredProcess>,

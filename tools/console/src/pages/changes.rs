@@ -1,6 +1,6 @@
 //! Applies a change of a topic, consumer group, user or permission, in the same way as `mqadmin`.
 //!
-//! Always true: each request makes a new plan from what the brokers have now. A plan with a warning that the user has not confirmed
+//! Invariant: each request builds a new plan from the brokers' current state. A plan with an unconfirmed warning
 //! changes nothing. A change that misses a broker name fails and names it.
 
 use admin::change::{ChangeError, ChangePlan, ChangeTargets, PlanWarning, ResourceChange};
@@ -12,9 +12,9 @@ use crate::error_causes::describe;
 use crate::pages::metadata_cache::MasterAddresses;
 use crate::pages::{all_brokers, creation};
 
-/// A confirmation covers up to so many times the messages that it showed: the numbers of a busy topic never stand still.
+/// A confirmation covers up to this multiple of the message count shown, because a busy topic's count keeps growing.
 const GROWTH_FACTOR_MAX: u64 = 2;
-/// It covers so many more in any case.
+/// The additional messages that a confirmation always covers.
 const GROWTH_SLACK: u64 = 10;
 
 /// The warnings that the dialog has shown, and that its user has accepted.
@@ -25,7 +25,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Fails with all warnings if one of them is new, or its harm has grown well beyond what was shown.
+    /// Fails with all warnings if one is new, or its impact has grown well beyond what was shown.
     pub fn check(&self, warnings: &[PlanWarning]) -> Result<(), ConsoleError> {
         if warnings.iter().all(|current| self.confirmed.iter().any(|shown| covers(shown, current))) {
             return Ok(());
@@ -45,7 +45,7 @@ pub(super) fn is_within_tolerance(shown: u64, current: u64) -> bool {
     current <= shown.saturating_mul(GROWTH_FACTOR_MAX).saturating_add(GROWTH_SLACK)
 }
 
-/// Applies a change at every broker name that responds, and returns the harm that it has done.
+/// Applies a change at every broker name that responds, and returns its impacts.
 pub(super) async fn apply(
     console: &Console,
     change: ResourceChange,
@@ -54,7 +54,7 @@ pub(super) async fn apply(
     let session = &console.session;
     creation::check_name(&change)?;
     let mut processes = console.metadata.listed_processes(session).await?;
-    // A name server that has restarted does not know the broker names that were down before.
+    // Add the down broker names, which a restarted name server no longer knows.
     for broker in all_brokers(console, &MasterAddresses::new()).into_keys() {
         processes.entry(broker).or_default();
     }

@@ -28,7 +28,7 @@ pub(super) struct ConsumerGroupRow {
     members: GroupMembers,
 }
 
-/// The groups that may have members: all but those that had none at the last poll.
+/// The connected consumers by group. Skips groups that had no members at the last poll.
 pub(super) async fn consumers(
     console: &Console,
     query: &QueryString,
@@ -52,16 +52,15 @@ pub(super) async fn consumers(
     Ok(PagedRows { total: part.total, rows, late })
 }
 
-/// One client that produces.
 #[derive(Debug, Serialize)]
 pub(super) struct ProducerRow {
     id: String,
     address: String,
     language: String,
-    /// The version of its library; brokers list it only for remoting clients.
+    /// The client library's version, which brokers report only for remoting clients.
     library: Option<String>,
     is_grpc: bool,
-    /// Its producer groups. A gRPC client has none, and is listed under its topics.
+    /// The producer groups. A gRPC client has none, and is listed under its topics.
     groups: BTreeSet<String>,
     brokers: BTreeSet<String>,
     /// The time of its last heartbeat.

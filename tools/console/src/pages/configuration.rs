@@ -17,9 +17,9 @@ use crate::monitor::PageFindings;
 use crate::pages::defaults::defaults;
 use crate::response_cache::LateBrokers;
 
-/// In the response to GET_BROKER_CONFIG: the values that wait for a restart, as a JSON object.
+/// A field of the GET_BROKER_CONFIG response: the values pending a restart, as a JSON object.
 const PENDING_SETTINGS: &str = "pendingSettings";
-/// The beginnings of the keys that name a process or its Raft group, or give its addresses, ports and directories.
+/// The prefixes of keys that identify a process or its Raft group, or set its addresses, ports and directories.
 const IDENTITY_KEY_PREFIXES: [&str; 16] = [
     "bindAddress",
     "brokerIP",
@@ -43,7 +43,7 @@ const IDENTITY_KEY_PREFIXES: [&str; 16] = [
 #[derive(Debug, Default)]
 pub(crate) struct BrokerSettings {
     pub values: Properties,
-    /// The values that take effect at its next start, by key.
+    /// The values that take effect at the next start, by key.
     pending: BTreeMap<String, String>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct ConfigurationPage {
     /// The processes, in the order of each key's values.
     replicas: Vec<ReplicaColumn>,
     keys: Vec<SettingRow>,
-    /// The processes whose values are old or missing.
+    /// The processes whose values are stale or missing.
     late: LateBrokers,
     /// The findings about settings, such as those that wait for a restart.
     #[serde(flatten)]
@@ -64,27 +64,27 @@ struct ReplicaColumn {
     broker: String,
     name: String,
     address: String,
-    /// Whether it is RocketMQ's broker, whose defaults are not all ours.
+    /// Whether it is a RocketMQ broker, some of whose defaults differ from Trireme's.
     is_foreign: bool,
 }
 
-/// One key everywhere.
+/// One setting across all processes.
 #[derive(Debug, PartialEq, Serialize)]
 struct SettingRow {
     name: String,
-    /// Its meaning; empty for a key that this release does not have.
+    /// Empty for a key that this release does not have.
     description: &'static str,
     /// `None` if it is unknown: other versions have other keys, and some defaults depend on the broker's host.
     default: Option<String>,
     /// The value in each process; `None` where a process does not have the key.
     values: Vec<Option<String>>,
-    /// The value that waits for a restart in each process.
+    /// The value pending a restart in each process.
     pending: Vec<Option<String>>,
     /// The default in each process: some follow from other settings.
     defaults: Vec<Option<String>>,
-    /// Whether one of them has another value than its default.
+    /// Whether any process has a non-default value.
     is_changed: bool,
-    /// Whether they differ among each other.
+    /// Whether the processes have different values.
     is_mixed: bool,
     /// Whether processes are expected to differ in it.
     is_identity: bool,

@@ -1,4 +1,4 @@
-//! Checks the creation of a topic or consumer group, and warns if it may not give what its author expects.
+//! Validates the creation of a topic or consumer group, and warns about likely surprises.
 
 use admin::change::{ResourceChange, ResourceKind, WriteMode};
 use admin::concurrency::call_all;
@@ -21,7 +21,7 @@ pub(super) fn check_name(change: &ResourceChange) -> Result<(), ConsoleError> {
     }
 }
 
-/// The warnings for a change, if it is a creation. A broker name that is down counts with its last list.
+/// The warnings for a change that creates a resource. For a broker name that is down, its cached list is used.
 pub(super) async fn warnings(
     console: &Console,
     change: &ResourceChange,
@@ -62,7 +62,7 @@ pub(super) async fn warnings(
     Ok(warnings)
 }
 
-/// A creation may complete an earlier one that has missed a broker name. It may also spread another team's topic.
+/// Only a warning: the creation may complete one that missed a broker name, but may also spread another team's topic.
 fn already_exists_warning(what: &str, brokers: impl Iterator<Item = String>) -> String {
     let brokers = Vec::from_iter(brokers).join(", ");
     format!("{what} exists already on {brokers}, and would be added to the other broker names")

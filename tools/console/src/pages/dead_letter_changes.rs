@@ -1,7 +1,7 @@
-//! Resends and dismisses dead letters.
+//! Resends and dismisses dead letters. A dead letter is open until it is resent or dismissed, and then closed.
 //!
-//! Invariant: a request that has locked a queue unlocks it, also if the browser closes its connection. No lock outlasts a request, so
-//! a page cancels a resend by sending no further one.
+//! Invariant: a request that locks a queue unlocks it, even if the browser disconnects. No lock outlasts a request, so
+//! a page cancels a resend by sending no further request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::pages::{all_brokers, messages};
 /// How long one request resends. To resend all, a page repeats the request, and shows the progress in between.
 const BATCH_DURATION: Duration = Duration::from_millis(250);
 
-/// The dead letters that are sent to their group again.
+/// A request to resend dead letters to their group.
 #[derive(Debug, Deserialize)]
 pub(super) struct ResendRequest {
     group: String,
@@ -30,10 +30,10 @@ pub(super) struct ResendRequest {
     #[serde(rename = "place")]
     offset_id: Option<String>,
     next: Option<ResendCursor>,
-    /// The ends of the queues when the dialog counted their dead letters.
+    /// The queues' end offsets when the dialog counted the dead letters. Later ones are not resent.
     #[serde(default)]
     before: QueueCursor,
-    /// Whether that one message is sent even if it was resent before.
+    /// Whether to send the message `offset_id` even if it was resent before.
     #[serde(default)]
     again: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct ResendCursor {
     end: Option<i64>,
 }
 
-/// What one request has done.
+/// The result of one resend request.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ResendSummary {
     sent: usize,
@@ -56,9 +56,9 @@ pub(super) struct ResendSummary {
     already_sent: usize,
     /// The messages that may not arrive, and so stay open.
     open: usize,
-    /// Those of them that were not sent.
+    /// How many of `open` were not sent at all.
     refused: usize,
-    /// The reason why the last of them stays open.
+    /// Why the last of the `open` messages stays open.
     warning: Option<String>,
     /// Where the next request continues; `None` when all are sent.
     next: Option<ResendCursor>,
@@ -80,11 +80,11 @@ impl ResendSummary {
     }
 }
 
-/// The dead letters that are closed without a delivery.
+/// A request to close dead letters without delivering them.
 #[derive(Debug, Deserialize)]
 pub(super) struct DismissRequest {
     group: String,
-    /// The offset in each queue before which they are. A dead letter that arrives after the page was loaded stays open.
+    /// The exclusive end offset in each queue, so that a dead letter that arrived after the page was loaded stays open.
     before: QueueCursor,
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn resend_dead_letters(
     .await
 }
 
-/// Dismisses dead letters, and returns their number. A broker name that fails does not keep the others from it.
+/// Dismisses dead letters, and returns their number. Continues with the other broker names if one fails.
 pub(super) async fn dismiss(console: &Arc<Console>, request: DismissRequest) -> Result<i64, ConsoleError> {
     let console = Arc::clone(console);
     detached(async move {
@@ -128,7 +128,7 @@ pub(super) async fn dismiss(console: &Arc<Console>, request: DismissRequest) -> 
     .await
 }
 
-/// Runs `work` to its end. The server drops the future of a request whose connection closes.
+/// Runs `work` in its own task, because the server drops a request's future when the browser disconnects.
 async fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     tokio::spawn(Box::pin(work).in_current_span()).await.expect("the task does not panic")
 }
@@ -202,7 +202,7 @@ async fn send_batch(console: &Console, request: &ResendRequest) -> Result<Resend
     Ok(summary)
 }
 
-/// Resends the dead letters of one request, and returns the offset at which the next request continues.
+/// Resends one batch, and returns the offset at which the next request continues.
 async fn send_from(
     console: &Console,
     letters: &mut DeadLetterQueue,
@@ -216,7 +216,7 @@ async fn send_from(
         match send_next(console, letters, offset, summary).await {
             Ok(next) => offset = next,
             Err(error) if offset == first => return Err(error),
-            // This request reports what it has sent. The next one starts here, and returns the error.
+            // Report the progress so far. The next request resumes here, and returns the error.
             Err(_) => break,
         }
     }
@@ -246,7 +246,7 @@ async fn resend(
     mode: ResendMode,
 ) -> Result<ResendOutcome, AdminError> {
     let outcome = letters.resend(&console.session, letter, mode).await?;
-    // A dead letter that is closed needs no record.
+    // Only a dead letter that stays open needs to be recorded as resent.
     let is_open = letters.open.contains(&letter.message.queue_offset.cast_signed());
     if is_open && matches!(outcome, ResendOutcome::Resent | ResendOutcome::AlreadyResent) {
         console.resent.add(letter);
@@ -254,7 +254,8 @@ async fn resend(
     Ok(outcome)
 }
 
-/// Closes the first open dead letters, as far as this console has resent them. If that fails, the next resend closes them.
+/// Closes the leading run of open dead letters that this console has resent. If that fails, the next resend closes
+/// them.
 async fn close_resent(console: &Console, letters: &mut DeadLetterQueue) {
     let _permit = console.read_permits.acquire().await;
     let (mut offset, mut end) = (letters.open.start, letters.open.start);

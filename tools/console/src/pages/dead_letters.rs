@@ -23,7 +23,7 @@ pub(super) struct DeadLetterRow {
     group: String,
     topic: String,
     count: i64,
-    /// Those of them that are neither resent nor dismissed.
+    /// The dead letters that are neither resent nor dismissed.
     open: i64,
     /// When the last message became a dead letter.
     last: i64,
@@ -60,7 +60,8 @@ pub(super) async fn groups(
     Ok(PagedRows { rows: rows.collect(), total: part.total, late: part.late })
 }
 
-/// The number of open dead letters in these queues. If a broker does not tell its position, all of its dead letters count.
+/// The number of open dead letters in these queues. If a broker's first open offset is unavailable, all its dead
+/// letters count.
 pub(super) async fn count_open(
     console: &Console,
     stats: &[(String, Arc<TopicStatsTable>)],
@@ -82,12 +83,12 @@ pub(super) async fn count_open(
     open
 }
 
-/// What a dialog says before it resends or dismisses dead letters.
+/// The count that a dialog shows before it resends or dismisses dead letters.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct OpenCount {
     /// The dead letters that are neither resent nor dismissed.
     open: i64,
-    /// The offsets before which they were counted. The dialog's change ends there, so that it covers what was shown.
+    /// The end offsets of the count. The dialog's change stops there, so that it covers only what was shown.
     before: QueueCursor,
     /// The broker names that are not counted.
     late: LateBrokers,

@@ -5,14 +5,15 @@ use std::net::SocketAddr;
 use config::Config;
 use daemon::Properties;
 
-/// Settings from which the defaults of others follow: `haListenPort`, `storePathCommitLog`, `haSlaveFallbehindMax`, `brokerIP1`.
+/// The settings that determine the defaults of `haListenPort`, `storePathCommitLog`, `haSlaveFallbehindMax` and
+/// `brokerIP1`.
 const SOURCE_KEYS: [&str; 4] = ["listenPort", ROOT_DIR, "haMaxGapNotInSync", "bindAddress"];
 /// Settings whose defaults are the name and the address of the broker's host.
 const HOST_DEPENDENT_KEYS: [&str; 2] = ["brokerName", "brokerIP1"];
 const ROOT_DIR: &str = "storePathRootDir";
 
-/// The value that each setting would have at the broker with this address and these `values`, if it were not set. A setting is left out
-/// if its default cannot be known here.
+/// The default of each setting for the broker with this address and these `values`. Omits defaults that the console
+/// cannot know.
 pub(super) fn defaults(address: &str, values: &Properties) -> Properties {
     let effective = |config: &Config| config.effective(&config.identity(), false);
     let plain = Config::default();
@@ -27,7 +28,7 @@ pub(super) fn defaults(address: &str, values: &Properties) -> Properties {
     if !address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback() || at.ip() == own_ip) {
         HOST_DEPENDENT_KEYS.iter().for_each(|key| drop(defaults.remove(key)));
     }
-    // The default is in the home of the broker's account. Only a path with another end is known to differ from it.
+    // The default is under the broker's unknown home directory, so only a path with another suffix is known to differ.
     let root = defaults.remove(ROOT_DIR).unwrap_or_default();
     let in_home = root.strip_prefix(&daemon::home::STORE_HOME.path).unwrap_or(&root);
     if values.get(ROOT_DIR).is_some_and(|value| !value.ends_with(in_home)) {

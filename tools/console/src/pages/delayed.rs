@@ -11,9 +11,8 @@ use crate::http::QueryString;
 use crate::pages::topics::contains_ignore_case;
 use crate::response_cache::{LateBrokers, is_unavailable};
 
-/// Messages on one page.
 const PAGE_SIZE: usize = 50;
-/// The messages that a broker lists at most, and so the pages reach.
+/// The most messages that a broker lists, which also limits paging.
 const LISTED_MAX: usize = 1_000;
 
 /// The response to LIST_DELAYED_MESSAGES.
@@ -30,7 +29,7 @@ struct DelayedRow {
     #[serde(default)]
     broker: String,
     due_ms: i64,
-    /// `None` for a delivery time.
+    /// The delay level; `None` for a message with a delivery time.
     level: Option<u32>,
     topic: String,
     id: String,
@@ -45,7 +44,7 @@ struct DelayedRow {
 pub(super) struct DelayedPage {
     rows: Vec<DelayedRow>,
     has_more: bool,
-    /// The pending messages of all topics with a delay level, and with a delivery time.
+    /// The pending messages of all topics that have a delay level.
     with_level: u64,
     with_time: u64,
     /// Whether these numbers are only upper limits: a broker counts deleted and recalled messages until they are due.
@@ -97,7 +96,7 @@ pub(super) async fn list(console: &Console, query: &QueryString) -> Result<Delay
 }
 
 impl DelayedPage {
-    /// `is_whole` says that the broker has listed all its pending messages.
+    /// Merges one broker's listing. `is_complete` means that it has all the broker's pending messages.
     fn add(&mut self, broker: &str, listing: ListDelayedResponse, is_complete: bool) {
         let listed =
             |has_level| listing.messages.iter().filter(|row| row.level.is_some() == has_level).count() as u64;

@@ -1,7 +1,9 @@
-//! Messages as the JSON lines that `mqadmin produce --json` reads, in parts that a page joins into one file.
+//! Downloads messages as the JSON lines that `mqadmin produce --json` reads, in chunks that the page joins into one
+//! file.
 //!
-//! Always true: a download has every message that it selects, each queue in its order, or it fails, or its last part names the broker
-//! names that were down throughout or gave a partial result. It ends with the messages that the topic had when it began.
+//! Invariant: a download has every selected message, in queue order. Otherwise it fails, or its last chunk names the
+//! broker names that were down throughout or returned a partial result. Messages stored after the download started are
+//! excluded.
 
 use admin::{message_json, session};
 use protocol::message::MessageExt;
@@ -17,19 +19,18 @@ use crate::pages::ranges::{self, QueueCursor, ReadBounds, StartPosition};
 use crate::pages::{down_brokers, key_query, messages};
 use crate::response_cache::LateBrokers;
 
-/// A part ends with the message that takes it beyond this size.
+/// A chunk ends with the message that takes it beyond this size.
 const CHUNK_BYTES: usize = 4 << 20;
-/// The most bytes of the messages with one key, which come in one part.
+/// The size limit of a download by key, which is a single chunk.
 const BY_KEY_BYTES_MAX: usize = 32 << 20;
 
-/// One part of a download.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct DownloadChunk {
     lines: String,
     count: usize,
     /// The `cursor` of the next request, if there is one.
     next: Option<String>,
-    /// Its `until`.
+    /// The `until` of the next request: the queues' ends when the download started.
     until: String,
     /// The brokers whose messages are missing.
     late: LateBrokers,
@@ -45,7 +46,7 @@ impl DownloadChunk {
     }
 }
 
-/// The next part of the messages that a list with the same values shows on all of its pages.
+/// The next chunk of the messages that a listing with the same parameters shows across all its pages.
 pub(super) async fn next_chunk(
     console: &Console,
     query: &QueryString,

@@ -1,4 +1,4 @@
-//! One consumer group: its offset in each queue, the member that has the queue, and changes of the group.
+//! The page of one consumer group: its offset and assigned member for each queue, and the forms that change it.
 
 use std::collections::BTreeMap;
 
@@ -28,22 +28,21 @@ pub(super) struct GroupPage {
     may_broadcast: bool,
     retry_max: i32,
     retry_queues: i32,
-    /// What can be changed, by broker: they may differ.
+    /// The editable settings by broker name, because they may differ.
     brokers: BTreeMap<String, GroupSettings>,
     view: Option<GroupView>,
-    /// Lag and rate: the last quarter of an hour, and the last day.
+    /// Lag and consume rate for the last 15 minutes.
     recent: Vec<ChartPoint>,
     day: Vec<ChartPoint>,
     queues: Vec<QueueRow>,
     #[serde(flatten)]
     members: GroupMembers,
-    /// Of a lite group: the messages in lite topics that no group reads yet.
+    /// For a lite group: the messages in lite topics that no group reads yet.
     unclaimed: u64,
-    /// Dead letters.
+    /// The number of dead letters.
     dead: i64,
-    /// Those of them that are neither resent nor dismissed.
+    /// The dead letters that are neither resent nor dismissed.
     dead_open: i64,
-    /// The brokers whose part is old or missing.
     late: LateBrokers,
 }
 
@@ -74,11 +73,10 @@ struct QueueRow {
     id: i32,
     end: i64,
     consumed: i64,
-    /// Messages that the group has not consumed.
     lag: i64,
     /// Store time of the message consumed last.
     consumed_to: i64,
-    /// The member that has it.
+    /// The client id of the member that the queue is assigned to.
     member: Option<String>,
 }
 
@@ -89,7 +87,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<GroupPage, Con
     let group = list.find(name).ok_or_else(unknown)?;
     let masters = console.metadata.masters(session).await?;
     let mut late = list.late.clone();
-    // The brokers that have the group, those without a master at the moment too.
+    // Include brokers that host the group but currently have no master.
     let brokers = masters
         .keys()
         .chain(group.configs.keys())
@@ -99,7 +97,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<GroupPage, Con
     let requests = Vec::from_iter(brokers.iter().map(|(broker, address)| {
         (broker.clone(), address.as_ref().map(|address| groups::stats_at(session, address, name, None)))
     }));
-    // An error of one broker does not hide the answers of the others.
+    // One broker's error does not hide the other responses.
     for (broker, stats) in console.responses.groups.fetch_all(name, requests, &mut late).await {
         queues.extend(stats.offset_table.iter().map(|(queue, offsets)| QueueRow {
             topic: queue.topic.clone(),
@@ -174,7 +172,7 @@ pub(super) struct GroupForm {
     name: String,
     #[serde(flatten)]
     everywhere: GroupValues,
-    /// The values for single brokers, by broker name.
+    /// Per-broker overrides, by broker name.
     #[serde(default)]
     brokers: BTreeMap<String, GroupValues>,
 }

@@ -13,16 +13,15 @@ use crate::pages::sorting::{SortKey, sort};
 use crate::pages::topics::contains_ignore_case;
 use crate::pages::{PagedRows, paginate};
 
-/// One line of the list.
 #[derive(Debug, Serialize)]
 pub(super) struct GroupRow {
     name: String,
     is_enabled: bool,
     /// `None` before the first poll.
     seen: Option<GroupView>,
-    /// A few points of its lag over time.
+    /// A sparkline of the lag.
     points: Vec<ChartPoint>,
-    /// The worst of the doctor's findings about it.
+    /// The doctor's most severe finding about the group.
     finding: Option<Finding>,
 }
 
@@ -65,7 +64,7 @@ pub(super) async fn show(
     };
     let rows: Vec<GroupRow> = part.rows.into_iter().map(row).collect();
     if let Some(row) = rows.iter().find(|row| row.seen.as_ref().is_some_and(|view| view.members.is_none())) {
-        // No broker has told the poll about this group. Asking again finds a missing permission.
+        // No broker gave the poll this group's members. Query again to report a missing permission.
         for (broker, address) in &*console.metadata.masters(&console.session).await? {
             let request = Some(connection_at(&console.session, address, &row.name));
             let _ = console.responses.members.fetch(broker, &row.name, request, &mut late).await;

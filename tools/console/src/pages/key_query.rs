@@ -1,6 +1,6 @@
-//! The messages of one broker that have a key, of which one response has only the latest few.
+//! Pages through one broker's messages with a key, because a single response has only the latest few.
 //!
-//! Always true: a query that may have left messages out says so.
+//! Invariant: a query that may have omitted messages reports that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,24 +16,24 @@ use crate::console::Console;
 
 /// The messages in one response. Source: RocketMQ `MessageStoreConfig.maxMsgsNumBatch`.
 const BATCH_MAX: usize = 64;
-/// A query ends when it has selected so many messages.
+/// A query stops after it has selected this many messages.
 const SELECTED_MAX: usize = 256;
-/// It also ends after this time, in which a filter may have selected none.
+/// A query stops after this time, even if the filter has selected nothing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks for the latest messages of a topic with a key.
+/// The request header for the latest messages of a topic with a key.
 pub(super) fn header(topic: &str, key: &str) -> QueryMessageRequestHeader {
     QueryMessageRequestHeader {
         topic: topic.into(),
         key: key.into(),
-        // A broker says that it has more only if more were requested.
+        // A broker reports a truncated result only if more than a batch was requested.
         max_num: i32::try_from(BATCH_MAX + 1).unwrap_or(i32::MAX),
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
     }
 }
 
-/// Calls `select` once with each message, also with those that wait for their time or their commit. Returns whether the broker may
+/// Calls `select` once for each message, including pending delayed and half messages. Returns whether the broker may
 /// have more.
 pub(super) async fn for_each(
     console: &Console,
@@ -58,7 +58,7 @@ pub(super) async fn for_each(
     Ok(pending >= BATCH_MAX)
 }
 
-/// Goes back in time through the messages that are in the topic itself.
+/// Pages backwards in time through the messages stored in the topic itself. Returns whether there may be more.
 async fn for_each_stored(
     console: &Console,
     address: &str,
@@ -77,14 +77,14 @@ async fn for_each_stored(
         };
         let _permit = console.read_permits.acquire().await;
         let remark = search_each(&console.session, address, &header, false, add).await?;
-        // RocketMQ's broker cuts its response without a remark.
+        // RocketMQ truncates its response without a remark, so check the count too.
         if remark.is_none() && count < BATCH_MAX {
             return Ok(false);
         }
         if seen.len() == seen_before || selected >= SELECTED_MAX || Instant::now() >= deadline {
             return Ok(true);
         }
-        // The response may have ended among the messages of one millisecond.
+        // Query the oldest millisecond again: the response may have ended within it.
         header.end_timestamp = oldest;
     }
 }

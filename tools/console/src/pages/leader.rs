@@ -23,7 +23,7 @@ pub(super) struct TransferRequest {
 
 /// Makes a replica the leader of its group.
 pub(super) async fn transfer(console: &Console, target: TransferRequest) -> Result<(), ConsoleError> {
-    // The request has the console's signature. It goes only to brokers that the name server lists.
+    // The request is signed with the console's credentials, so send it only to a broker that the name server lists.
     console.session.name_of(&target.address).await?;
     target.confirmation.check(warning(console, &target).await?.map(PlanWarning::advisory).as_slice())?;
     let header = RaftTransferLeaderRequestHeader { node: Some(target.node.as_str().into()) };

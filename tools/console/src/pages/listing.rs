@@ -1,8 +1,10 @@
-//! Pages of messages: the latest of a topic, the first from a time or an offset on, or those with a key.
+//! Paged message lists: the latest of a topic, the first from a time or an offset, or those with a key.
 //!
-//! Always true: the memory for a list does not depend on the size of the messages, because only a line of each is kept. The whole console
-//! holds at most [`READ_CONCURRENCY`] answers with messages at a time, each with one decompressed body beside it. Both have at most 16 MiB, so
-//! that lists take at most 128 MiB. Pages that follow each other's cursors show every message once.
+//! Invariants:
+//! - A list's memory does not depend on message size, because only a `MessageRow` of each message is kept.
+//! - The console holds at most [`READ_CONCURRENCY`] responses with messages, each with one decompressed body. Each is
+//!   at most 16 MiB, so lists take at most 128 MiB.
+//! - Following the cursors shows every message exactly once.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -24,18 +26,18 @@ use crate::pages::message_view::{ContentFilter, MessageRow};
 use crate::pages::ranges::{self, QueueRange, ReadBounds};
 use crate::response_cache::{LateBrokers, is_unavailable};
 
-/// Answers with messages that the whole console holds at a time.
+/// The most responses with messages that the console holds at a time.
 const READ_CONCURRENCY: usize = 4;
 /// Messages that one list shows.
 const ROWS_MAX: usize = 64;
-/// Messages that one pull asks for. Source: RocketMQ `pullBatchMaxMessageCount` takes no more.
+/// The most messages in one pull. Source: the limit of RocketMQ's `pullBatchMaxMessageCount`.
 const PULL_BATCH_MAX: i64 = 32;
-/// Messages that one request compares with a filter.
+/// The most messages that one request scans.
 const SCANNED_MAX: usize = 10_000;
 /// The time after which a request returns what it has found.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The permits for answers that hold messages.
+/// Limits how many responses with messages are in memory.
 #[derive(Debug)]
 pub(crate) struct ReadPermits(Semaphore);
 
@@ -46,17 +48,16 @@ impl Default for ReadPermits {
 }
 
 impl ReadPermits {
-    /// The permit for one answer.
+    /// Waits for the permit to hold one response.
     pub async fn acquire(&self) -> SemaphorePermit<'_> {
         self.0.acquire().await.expect("it is never closed")
     }
 }
 
-/// What was found.
+/// One page of messages.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct MessageListing {
     pub rows: Vec<MessageRow>,
-    /// The brokers that did not answer.
     late: LateBrokers,
     /// The brokers that may have more messages with a key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -65,7 +66,7 @@ pub(super) struct MessageListing {
     next: Option<String>,
     /// The cursor after the newest messages, from which a live tail continues.
     head: String,
-    /// When the list was begun. A live tail reads the queues that `head` lacks from then on.
+    /// When the listing started. A live tail reads queues that are missing from `head` from this time.
     at: i64,
     /// The messages that were compared with the filter.
     scanned: usize,
@@ -87,7 +88,7 @@ pub(super) enum ScanOrder {
     Earliest,
 }
 
-/// The brokers that did not answer a request for a list.
+/// Collects the brokers that did not respond during a listing.
 #[derive(Default)]
 struct UnresponsiveBrokers {
     late: LateBrokers,
@@ -95,7 +96,7 @@ struct UnresponsiveBrokers {
 }
 
 impl UnresponsiveBrokers {
-    /// The value of an outcome; `None` if its broker is silent, and an error if it has refused.
+    /// Records an unresponsive broker and returns `None`. Other results pass through.
     fn check<T>(&mut self, broker: &str, outcome: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
         match outcome {
             Err(error) if is_unavailable(&error) => {
@@ -107,7 +108,7 @@ impl UnresponsiveBrokers {
         }
     }
 
-    /// The list, or the error of a silent broker if no message was read.
+    /// Returns the listing, or an unresponsive broker's error if no message was read.
     fn finish(self, listing: MessageListing) -> Result<MessageListing, ConsoleError> {
         match self.last_error {
             Some(error) if listing.scanned == 0 => Err(error),
@@ -118,11 +119,11 @@ impl UnresponsiveBrokers {
 
 /// One queue in the merge of all queues by store time.
 struct QueueReader {
-    /// Its offsets are those that are not pulled yet.
+    /// The offsets that remain to be pulled.
     range: QueueRange,
-    /// Messages that are pulled and not taken: store time, offset, and the line of one that passes the filter.
+    /// Messages pulled but not yet merged: store time, offset, and the row if the message passes the filter.
     pulled: VecDeque<(i64, i64, Option<MessageRow>)>,
-    /// The number of messages in the next pull. It grows, because most queues add few messages to a page.
+    /// The size of the next pull. It starts small and doubles, because most queues add few messages to a page.
     batch_size: i64,
 }
 
@@ -200,6 +201,7 @@ pub(super) async fn read_queues(
     let has_budget = |listing: &MessageListing| {
         listing.rows.len() < lines_max && listing.scanned < SCANNED_MAX && Instant::now() < deadline
     };
+    // Merge the queues by store time. Refill after each message, so that every queue's next one is known.
     while has_budget(&listing)
         && let Some(index) = next_reader(order, &readers)
     {
@@ -209,6 +211,7 @@ pub(super) async fn read_queues(
         let outcome = reader.fill(console, order, filter).await;
         unresponsive.check(&reader.range.queue.broker_name, outcome)?;
     }
+    // Start from the request's cursor, so that the queues of unresponsive brokers keep their positions.
     let mut next = if order == ScanOrder::Latest { bounds.to.clone() } else { bounds.from.clone() };
     for reader in &readers {
         let (position, remaining) = reader.resume_point(order);
@@ -251,7 +254,7 @@ pub(super) async fn by_key(
     unresponsive.finish(listing)
 }
 
-/// A line for each message of one broker with a key, `None` for one that the filter excludes, and whether there may be more.
+/// A row for each of one broker's messages with a key (`None` if filtered out), and whether there may be more.
 async fn with_key(
     console: &Console,
     broker: &str,
@@ -290,7 +293,7 @@ mod tests {
     const QUEUES: i32 = 24;
     const MESSAGES_PER_QUEUE: i64 = 1000;
 
-    /// A broker whose queues got a message each in turn. It counts the messages that it returns.
+    /// A mock broker whose queues were filled round-robin. It counts the messages that it returns.
     fn respond(request: &RemotingCommand, returned: &AtomicUsize) -> Option<RemotingCommand> {
         let success = RemotingCommand::response(ResponseCode::Success);
         match request.request_code()? {

@@ -1,5 +1,5 @@
-//! The lite topics of a parent: a search by name, those in which its groups lag most, or one of them with its subscribers and the
-//! holders of its deliveries.
+//! The page of a parent topic's lite topics: a search by name, those with the most lag, or a single one with its
+//! subscribers and lease owners.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,31 +15,30 @@ use crate::error::ConsoleError;
 use crate::http::QueryString;
 use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT, is_unavailable};
 
-/// The lite topics that are listed for each group.
+/// How many lagging lite topics are listed for each group.
 const TOP_K: u8 = 10;
-/// In GET_PARENT_TOPIC_INFO: the request has a part of a name here, and the response a [`LiteSearch`] as JSON.
+/// A field of GET_PARENT_TOPIC_INFO: a name substring in the request, and a [`LiteSearch`] as JSON in the response.
 const LITE_SEARCH: &str = "liteSearch";
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct LitePage {
-    /// All LITE topics.
+    /// All parent topics (message type LITE).
     parents: Vec<String>,
-    /// The one that the rest is about; `None` if there is none.
+    /// The selected parent; `None` if there is none.
     parent: Option<String>,
     lite_topics: i64,
-    /// Not positive if its lite topics never expire.
+    /// Zero or negative if the lite topics never expire.
     expiration_minutes: i64,
-    /// Why the name that was asked for is none of a lite topic.
+    /// Why the requested lite topic name is invalid.
     invalid: Option<String>,
-    /// The brokers that have the lite topic which was asked for, or get its next message.
+    /// The brokers that have the requested lite topic, or would get its next message.
     places: Vec<LiteLocation>,
-    /// The groups in that lite topic, at each of these brokers.
+    /// Each group's state in the requested lite topic, per broker.
     readers: Vec<LiteGroupRow>,
-    /// Without a name: the lag of each group.
+    /// The lag of each group, if no lite topic was requested.
     groups: BTreeMap<String, GroupLag>,
-    /// The lite topics whose names contain the one that was asked for.
+    /// The lite topics whose names contain the requested name.
     search: LiteSearch,
-    /// The brokers whose part is missing.
     late: LateBrokers,
 }
 
@@ -86,7 +85,7 @@ struct LiteGroupRow {
     holder: Option<LeaseOwner>,
 }
 
-/// The client that has the open delivery.
+/// The client that holds a lite topic's unacknowledged messages.
 #[derive(Debug, Serialize)]
 struct LeaseOwner {
     client: String,
@@ -108,7 +107,7 @@ struct LaggingTopic {
     since: i64,
 }
 
-/// What one broker knows.
+/// One broker's share of the page.
 struct BrokerLiteInfo {
     lite_topics: i64,
     expiration_minutes: i64,
@@ -117,7 +116,7 @@ struct BrokerLiteInfo {
     search: LiteSearch,
 }
 
-/// The parent `topic`, or else the first one, and in it the lite topic `name`, if the page names one.
+/// The page for the parent `topic` (by default the first), and optionally its lite topic `name`.
 pub(super) async fn show(console: &Console, query: &QueryString) -> Result<LitePage, ConsoleError> {
     let list = console.metadata.topics(&console.session).await?;
     let is_lite =

@@ -1,6 +1,6 @@
 //! The connected consumers of a group, each with its own subscriptions, and the topics in which these differ.
 //!
-//! A broker keeps one set of subscriptions per group, that of the last heartbeat. So the console asks each member for its own.
+//! A broker keeps only the subscriptions of a group's last heartbeat, so the console queries each member for its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,16 +43,16 @@ struct MemberRow {
     address: String,
     language: String,
     version: i32,
-    /// The version of its library, if it is known.
+    /// The client library's version, if known.
     library: Option<String>,
     is_grpc: bool,
     /// Whether it takes messages from any queue, as with POP and gRPC.
     pops: bool,
-    /// The number of its queues; `None` when it did not answer.
+    /// The number of assigned queues; `None` if the member did not respond.
     queues: Option<usize>,
-    /// `None` when it did not report them.
+    /// `None` if the member did not report its subscriptions.
     subscriptions: Option<Subscriptions>,
-    /// Whether it was asked for them and did not respond in time.
+    /// Whether the request for its running info timed out.
     #[serde(rename = "is_silent")]
     timed_out: bool,
     /// Whether its subscriptions are not those that most members have.
@@ -74,7 +74,8 @@ struct FilterVariant {
     clients: Vec<String>,
 }
 
-/// Asks the brokers for the members of a group, and the members for their running info. `brokers` has each one's master, if it has one.
+/// Fetches a group's members from the brokers, and each member's running info. `brokers` maps broker names to master
+/// addresses.
 pub(super) async fn fetch(
     console: &Console,
     group: &str,
@@ -92,7 +93,7 @@ pub(super) async fn fetch(
         consumers.message_model.iter().for_each(|model| model.name().clone_into(&mut all.model));
         let subscriptions = consumers.subscription_table.iter();
         all.subscriptions.extend(subscriptions.map(|(topic, data)| (topic.clone(), data.sub_string.clone())));
-        // Two processes with one id are both listed, so ids are compared only with those of other brokers.
+        // Deduplicate ids only across brokers, so that two processes with one id are both listed.
         let new = consumers.connection_set.iter().filter(|member| !seen_ids.contains(&member.client_id));
         let new: Vec<Connection> = new.cloned().collect();
         let infos = call_all(new, |connection| async move {
@@ -158,7 +159,7 @@ pub(super) fn library_version(number: i32) -> String {
     version::name(number).trim_start_matches('V').replace('_', ".")
 }
 
-/// Marks the members whose subscriptions are not the most common ones; all of them if none are the most common.
+/// Marks the members whose subscriptions differ from the most common ones. In a tie, all are marked.
 fn mark_outliers(members: &mut [MemberRow]) {
     let mut counts: BTreeMap<&Subscriptions, usize> = BTreeMap::new();
     members

@@ -1,4 +1,4 @@
-//! A message as a page shows it. Pure.
+//! Converts a message into the JSON that the pages show.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of a body in hexadecimal: each takes three characters.
 const HEX_BYTES_MAX: usize = 4096;
 
-/// A line of a list.
+/// A message in a list.
 #[derive(Debug, Serialize)]
 pub(super) struct MessageRow {
     id: String,
@@ -36,9 +36,9 @@ pub(super) struct MessageRow {
     tries: i32,
     size: usize,
     preview: String,
-    /// Whether its compressed body cannot be expanded, so that the stored bytes stand in for it.
+    /// Whether the body cannot be decompressed, so that the stored bytes are shown.
     is_raw: bool,
-    /// Why it is in a system topic and not in its own: `delayed` or `transaction`.
+    /// Why the message is pending in a system topic: `delayed` or `transaction`.
     waits_for: Option<&'static str>,
     /// Whether it is a dead letter that this console has resent.
     is_resent: bool,
@@ -71,13 +71,13 @@ impl MessageRow {
         }
     }
 
-    /// Marks it if it was resent.
+    /// Sets `is_resent` from the console's record.
     pub fn mark_if_resent(&mut self, resent: &ResentDeadLetters) {
         self.is_resent = resent.contains(&self.broker, self.stored, self.physical_offset);
     }
 }
 
-/// Everything of one message.
+/// A message with its properties and body.
 #[derive(Debug, Serialize)]
 pub(super) struct MessageDetails {
     #[serde(flatten)]
@@ -89,7 +89,7 @@ pub(super) struct MessageDetails {
     body: String,
     /// Whether `body` is the text itself, and not its bytes in hexadecimal.
     is_text: bool,
-    /// Whether `body` is all of it.
+    /// False if `body` is truncated.
     is_whole: bool,
     /// The first bytes of a text, in hexadecimal.
     hex: Option<String>,
@@ -117,8 +117,8 @@ impl MessageDetails {
     }
 }
 
-/// A text that a message must contain, in any case: in its body, tag, keys or message group, or in an application's property, which
-/// is compared as `name=value`.
+/// A case-insensitive substring filter on a message's body, tag, keys, message group, and application properties (as
+/// `name=value`).
 #[derive(Debug)]
 pub(super) struct ContentFilter(Option<String>);
 
@@ -139,8 +139,8 @@ impl ContentFilter {
     }
 }
 
-/// Whether valid UTF-8 is a text. Protobuf often is valid too, but begins with a tag and a length. FIX and coloured log lines have
-/// a few control characters.
+/// Guesses whether valid UTF-8 is text. Protobuf is often valid UTF-8, but starts with control bytes for a tag and a
+/// length. FIX and coloured log lines have a few control characters.
 fn is_text(text: &str) -> bool {
     let is_binary =
         |character: &char| character.is_control() && !matches!(character, '\t' | '\n' | '\r' | '\u{1b}');

@@ -1,4 +1,4 @@
-//! Finding messages by id, by key, by time and by offset, and the story of one.
+//! Finds messages by id, key, time or offset, and shows a message's history.
 
 use admin::AdminError;
 use admin::message_history::{self, MessageCopy, MessageHistory};
@@ -17,9 +17,11 @@ use crate::pages::ranges::{QueueCursor, ReadBounds, StartPosition};
 use crate::pages::{down_brokers, key_query};
 use crate::response_cache::{LateBrokers, is_unavailable};
 
-/// Messages of a topic that contain `filter`: `by=id`, `by=key`, `by=time` or `by=offset` (the first from there on), else
-/// the latest. `cursor` is the `next` of the page before, `since` the `head` of a live tail's last answer, and `opened` the `at` of
-/// its first.
+/// Lists a topic's messages that contain `filter`: `by=id`, `by=key`, `by=time`, `by=offset` or `by=open` (dead
+/// letters), otherwise the latest.
+///
+/// `cursor` is the previous page's `next`. A live tail passes its last response's `head` as `since`, and its first
+/// response's `at` as `opened`.
 pub(super) async fn find(console: &Console, query: &QueryString) -> Result<MessageListing, ConsoleError> {
     let (filter, cursor) =
         (ContentFilter::new(query.text("filter")), QueueCursor::from_query(query, "cursor")?);
@@ -56,20 +58,18 @@ pub(super) async fn find(console: &Console, query: &QueryString) -> Result<Messa
     Ok(listing)
 }
 
-/// One message, its story, and its traces.
+/// One message with its history and its client traces.
 #[derive(Debug, Serialize)]
 pub(super) struct MessagePage {
     message: MessageDetails,
-    /// `None` if the message's broker did not respond; `story_error` then says why.
+    /// The history; `None` if the message's broker did not respond, and `story_error` says why.
     story: Option<MessageHistory>,
     story_error: Option<String>,
-    /// The traces that its clients wrote into the trace topic, if they do that.
+    /// The records that clients with tracing enabled wrote to the trace topic.
     traces: Vec<TraceRow>,
-    /// The brokers whose part is old or missing.
     late: LateBrokers,
 }
 
-/// A record of a trace.
 #[derive(Debug, Serialize)]
 struct TraceRow {
     at: i64,
@@ -80,7 +80,7 @@ struct TraceRow {
     is_success: bool,
 }
 
-/// The traces of a message, the oldest first. `first` is its oldest record.
+/// A message's traces, oldest first. `first` is the message's oldest stored copy.
 async fn traces(
     console: &Console,
     id: &str,
@@ -112,27 +112,27 @@ async fn traces(
     traces
 }
 
-/// A message without its story, for a row of a list.
+/// A message without its history, for an expanded list row.
 pub(super) async fn content(console: &Console, query: &QueryString) -> Result<MessageDetails, ConsoleError> {
     let _permit = console.read_permits.acquire().await;
     let found = require(console, query.require("topic")?, query.require("id")?, query.text("key")).await?;
     Ok(MessageDetails::new(&found.broker, &found.message))
 }
 
-/// The message of a topic with this id, and what each group did with it. `key` is its unique key, for when the message is no longer at the
-/// place that the id names.
+/// The message with `id`, and what each group did with it. The unique key `key` is the fallback if the offset id no
+/// longer finds it.
 pub(super) async fn show(console: &Console, query: &QueryString) -> Result<MessagePage, ConsoleError> {
     let (permit, topic) = (console.read_permits.acquire().await, query.require("topic")?);
     let mut found = require(console, topic, query.require("id")?, query.text("key")).await?;
     let mut message = MessageDetails::new(&found.broker, &found.message);
-    // The rest needs no body. Without it this answer frees its permit before it asks the brokers about the groups.
+    // Drop the body, so that the permit can be released before the slow history queries.
     found.message.body = Bytes::new();
     drop(permit);
     let (story, story_error) = match message_history::for_message(&console.session, &found).await {
         Ok(story) => (Some(story), None),
         Err(error) => (None, Some(ConsoleError::from(error).to_string())),
     };
-    // The id that a delayed message gets from its send names the copy that waits in a system topic.
+    // A delayed message's id refers to its pending copy in a system topic. Show the delivered copy if there is one.
     let is_pending_copy = message_history::is_hidden(&found.message) && found.message.topic != topic;
     let in_topic = story.iter().flat_map(|story| &story.records).find(|record| record.topic == topic);
     if is_pending_copy && let Some(record) = in_topic {
@@ -162,7 +162,7 @@ pub(super) async fn by_id(
     };
     match found {
         Ok(found) => {
-            // An id finds its message whichever topic the request names.
+            // Audit the actual topic: an id finds its message whichever topic the request names.
             tracing::info!(target: daemon::CONSOLE_AUDIT, topic = found.message.topic, id, "message found");
             Ok(Some(found))
         }
@@ -171,7 +171,7 @@ pub(super) async fn by_id(
     }
 }
 
-/// The same, for a message that must exist.
+/// Like [`by_id`], but fails if the message is not found.
 pub(super) async fn require(
     console: &Console,
     topic: &str,

@@ -1,7 +1,8 @@
-//! The masters, topics and consumer groups of the cluster, cached for a few seconds, and longer while no server answers.
+//! Caches the cluster's masters, topics and consumer groups for a few seconds, and longer while no server responds.
 //!
-//! Always true: many pages that need a list at the same time cost the brokers one request, and neither an election nor a late answer
-//! empties a list. A broker's last answer stays for as long as the name servers list it, and ten minutes longer.
+//! Invariant: concurrent pages that need a list share one request, and neither an election nor a timeout empties a
+//! list. A broker's last response is retained while the name servers list its master, and otherwise until it is ten
+//! minutes old.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +22,13 @@ use tokio::sync::Mutex;
 use crate::monitor::now_ms;
 use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT, is_unavailable};
 
-/// How old the list of masters may be: a failover should show soon.
+/// Short, so that a failover shows quickly.
 const MASTERS_TTL: Duration = Duration::from_secs(2);
-/// The same for topics and groups, whose lists can be long.
+/// The TTL of the topic and group lists, which can be large.
 const LISTS_TTL: Duration = Duration::from_secs(10);
-/// How long the lists of a broker stay that no name server lists.
+/// The maximum age of the cached lists of a broker without a listed master.
 const UNLISTED_TTL_MS: i64 = 10 * 60_000;
-/// For a list that is older, pages wait until the request itself times out, because a long list may take its time.
+/// If a broker's cached list is older, pages wait for the full request timeout, because a large list can be slow.
 const FALLBACK_AGE_MAX_MS: i64 = 60_000;
 const MASTER_ID: i64 = 0;
 
@@ -45,7 +46,7 @@ pub(crate) struct Resource<C> {
 }
 
 impl<C> Resource<C> {
-    /// Its configuration at the first broker.
+    /// The configuration at the first broker.
     pub fn config(&self) -> &C {
         self.configs.values().next().expect("what is known is known of a broker")
     }
@@ -54,20 +55,19 @@ impl<C> Resource<C> {
 /// All topics, or all groups.
 #[derive(Debug)]
 pub(crate) struct ResourceList<C> {
-    /// By name.
+    /// Sorted by name.
     pub all: Vec<Resource<C>>,
-    /// The brokers whose part is old or missing.
+    /// The brokers whose lists are stale or missing.
     pub late: LateBrokers,
 }
 
 impl<C: Clone> ResourceList<C> {
-    /// The one with this name.
+    /// The topic or group with this name.
     pub fn find(&self, name: &str) -> Option<Resource<C>> {
         self.all.iter().find(|resource| resource.name == name).cloned()
     }
 }
 
-/// The cached lists.
 #[derive(Debug, Default)]
 pub(crate) struct MetadataCache {
     masters: Cached<MasterAddresses>,
@@ -77,7 +77,7 @@ pub(crate) struct MetadataCache {
     groups: ListCache<SubscriptionGroupConfig>,
 }
 
-/// The lists of one kind: merged, and as each broker sent its own.
+/// The topics or the groups, both merged and per broker.
 #[derive(Debug)]
 struct ListCache<C> {
     merged: Cached<ResourceList<C>>,
@@ -121,7 +121,7 @@ impl<T> Cached<T> {
             }
             (Err(error), Some((since, value))) => {
                 tracing::debug!(%error, "the last known list serves on");
-                // The old value counts as fresh again: a page needs the list several times, and would wait each time.
+                // Restart the TTL: a page needs the list several times, and would otherwise wait each time.
                 *since = Instant::now();
                 Ok(Arc::clone(value))
             }
@@ -129,7 +129,7 @@ impl<T> Cached<T> {
         }
     }
 
-    /// Makes the next call ask the brokers. The old value stays for when they do not answer.
+    /// Makes the next call reload. The old value stays as a fallback.
     async fn invalidate(&self) {
         if let Some((since, _)) = self.0.lock().await.as_mut() {
             *since = since.checked_sub(LISTS_TTL).unwrap_or(*since);
@@ -138,7 +138,8 @@ impl<T> Cached<T> {
 }
 
 impl<C: Clone> ListCache<C> {
-    /// Asks each master for its part. For a master that does not answer, its last part counts.
+    /// The merged list, reloaded from the masters once it has expired. An unresponsive master contributes its last
+    /// response.
     async fn get<F>(
         &self,
         masters: &MasterAddresses,
@@ -168,7 +169,7 @@ impl<C: Clone> ListCache<C> {
     }
 }
 
-/// Merges the masters' answers with the last parts of the other brokers. `None` is an answer that took too long.
+/// Merges the masters' responses with the other brokers' cached lists. A `None` response is a timeout.
 fn merge_responses<'a, C: Clone>(
     by_broker: &mut BrokerLists<C>,
     responses: impl Iterator<Item = (&'a String, Option<Result<BTreeMap<String, C>, AdminError>>)>,
@@ -207,13 +208,11 @@ fn merge_responses<'a, C: Clone>(
     })
 }
 
-/// The topics of one broker, asked now.
 async fn topics_at(session: &Session, address: String) -> Result<BTreeMap<String, TopicConfig>, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetAllTopicConfig);
     Ok(session.fetch_body::<TopicConfigSerializeWrapper>(&address, request).await?.topic_config_table)
 }
 
-/// The consumer groups of one broker, asked now.
 async fn groups_at(
     session: &Session,
     address: String,
@@ -222,7 +221,7 @@ async fn groups_at(
     Ok(session.fetch_body::<SubscriptionGroupWrapper>(&address, request).await?.subscription_group_table)
 }
 
-/// The processes that a name server lists. A broker name that it has lost has none.
+/// The processes that a name server lists. A lost broker name is included, with no process.
 async fn processes_at(session: &Session, address: &str) -> Result<ProcessAddresses, AdminError> {
     let request = RemotingCommand::request(RequestCode::GetBrokerClusterInfo).with_ext(LOST_BROKERS, "true");
     let response = session.call(address, request).await?;
@@ -234,7 +233,6 @@ async fn processes_at(session: &Session, address: &str) -> Result<ProcessAddress
     Ok(all)
 }
 
-/// The masters among these processes.
 fn masters_in(all: &ProcessAddresses) -> MasterAddresses {
     all.iter()
         .filter_map(|(broker, addresses)| Some((broker.clone(), addresses.get(&MASTER_ID)?.clone())))
@@ -242,7 +240,7 @@ fn masters_in(all: &ProcessAddresses) -> MasterAddresses {
 }
 
 impl MetadataCache {
-    /// The address of each broker that accepts messages, by broker name.
+    /// The cached master addresses.
     pub async fn masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
         let is_cached = self.masters.0.lock().await.is_some();
         let load = async {
@@ -255,12 +253,12 @@ impl MetadataCache {
         self.masters.get(MASTERS_TTL, load).await
     }
 
-    /// The same, asked of the name servers now: changes need the current masters.
+    /// Fetches the masters from the name servers, bypassing the cache, as changes require.
     pub async fn listed_masters(&self, session: &Session) -> Result<MasterAddresses, AdminError> {
         Ok(masters_in(&self.listed_processes(session).await?))
     }
 
-    /// The same, but the cached masters if the name servers are late.
+    /// Like [`Self::listed_masters`], but falls back to the cache if the name servers fail or time out.
     pub async fn latest_masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
         match tokio::time::timeout(RESPONSE_TIMEOUT, self.listed_masters(session)).await {
             Ok(Ok(masters)) => Ok(Arc::new(masters)),
@@ -268,8 +266,8 @@ impl MetadataCache {
         }
     }
 
-    /// All broker processes, asked of the name servers now. The first answer that lists a master counts, because a name server that
-    /// has just started lists none. The error is that of the last server.
+    /// Fetches all broker processes from the name servers. Uses the first response that lists a master, because a name
+    /// server that has just started lists none. If all fail, returns the last error.
     pub async fn listed_processes(&self, session: &Session) -> Result<ProcessAddresses, AdminError> {
         let requests = session.name_servers()?.iter().map(|address| processes_at(session, address));
         let (mut responses, mut outcome) =
@@ -308,7 +306,7 @@ impl MetadataCache {
         self.groups.get(&masters, |address| groups_at(session, address)).await
     }
 
-    /// All topics, asked of the brokers now if the cached list lacks this one. It may have just been created.
+    /// All topics, reloaded if `name` is not cached, because it may have just been created.
     pub async fn topics_including(
         &self,
         session: &Session,
@@ -320,7 +318,7 @@ impl MetadataCache {
         self.topics(session).await
     }
 
-    /// All consumer groups, likewise.
+    /// All consumer groups, reloaded if `name` is not cached.
     pub async fn groups_including(
         &self,
         session: &Session,
@@ -332,7 +330,7 @@ impl MetadataCache {
         self.groups(session).await
     }
 
-    /// Makes the next calls ask the servers again.
+    /// Makes the next calls reload from the servers.
     pub async fn invalidate(&self) {
         self.masters.invalidate().await;
         self.topics.merged.invalidate().await;

@@ -1,4 +1,4 @@
-//! The requests of each page and their answers, as JSON. `show` never changes anything, and every change goes through `change`.
+//! The JSON endpoints behind the pages. `show` never changes anything, and every change goes through `change`.
 
 mod broker;
 mod changes;
@@ -56,12 +56,11 @@ use crate::monitor::{PageFindings, now_ms};
 use crate::pages::metadata_cache::MasterAddresses;
 use crate::response_cache::LateBrokers;
 
-/// Rows of a table in one answer at most.
+/// The most table rows in one response.
 const ROWS_MAX: usize = 200;
-/// Rows in one answer if the page does not name a number.
 const ROWS_DEFAULT: usize = 50;
 
-/// The requests whose answers have no body or property of a message. Every other one is closed to observers, and is in the audit log.
+/// The endpoints that reveal no message body or property. All others are denied to observers, and are audited.
 pub(crate) const OBSERVER_ENDPOINTS: [&str; 11] = [
     "overview",
     "broker",
@@ -76,11 +75,11 @@ pub(crate) const OBSERVER_ENDPOINTS: [&str; 11] = [
     "producers",
 ];
 
-/// The requests whose answers have findings, the poll of the brokers, or the polled members of groups.
+/// The endpoints that show results of the background polls, and so wait for fresh ones.
 const POLLED_ENDPOINTS: [&str; 7] =
     ["overview", "broker", "topic", "groups", "group", "consumers", "configuration"];
 
-/// Answers a page's request to read. The caller has checked that the role may make it.
+/// Serves a read request. The caller has checked that the role may make it.
 pub(crate) async fn show(
     console: &Arc<Console>,
     role: ConsoleRole,
@@ -114,7 +113,7 @@ fn with_broker_name(console: &Console, error: ConsoleError) -> ConsoleError {
     }
 }
 
-/// Replaces the error that a topic or consumer group does not exist, if a broker name that may have it has not sent its list.
+/// Turns "not found" into "unavailable" if a broker name that may have the topic or group has not responded.
 async fn qualify_not_found(console: &Console, error: ConsoleError) -> ConsoleError {
     let ConsoleError::NotFound { what: what @ ("topic" | "LITE topic" | "group"), name } = error else {
         return error;
@@ -183,14 +182,14 @@ async fn dispatch_read(
     }
 }
 
-/// Carries out a change. The caller has checked that the user may change things.
+/// Serves a change request. The caller has checked that the user may make changes.
 pub(crate) async fn change(
     console: &Arc<Console>,
     endpoint: &str,
     body: &[u8],
 ) -> Result<Vec<u8>, ConsoleError> {
     let response = dispatch_change(console, endpoint, body).await;
-    // The next request shows what was just created or deleted, also by a change that reached only some brokers.
+    // Invalidate even after an error, because the change may have reached some brokers.
     console.metadata.invalidate().await;
     response.map_err(|error| with_broker_name(console, error))
 }
@@ -258,8 +257,8 @@ async fn with_findings(
         .await
 }
 
-/// A page as JSON, with the broker names that are down. No server knows what these would add to it, so the browser says that their
-/// data are missing, unless the page's `late` says more.
+/// A page as JSON, with the broker names that are down. The browser reports their data as missing, unless the page's
+/// `late` is more specific.
 async fn with_down_brokers(console: &Console, page: impl Serialize) -> Result<Vec<u8>, ConsoleError> {
     #[derive(Serialize)]
     struct WithDownBrokers<T> {
@@ -271,18 +270,18 @@ async fn with_down_brokers(console: &Console, page: impl Serialize) -> Result<Ve
     json(&WithDownBrokers { page, down_brokers: masterless(console, masters.ok()) })
 }
 
-/// A value as JSON.
 pub(crate) fn json(value: &impl Serialize) -> Result<Vec<u8>, ConsoleError> {
     serde_json::to_vec(value).map_err(|error| ConsoleError::MalformedBody(error.to_string()))
 }
 
-/// Parses a value from JSON.
 pub(crate) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ConsoleError> {
     serde_json::from_slice(body).map_err(|error| ConsoleError::MalformedBody(error.to_string()))
 }
 
-/// Every broker name with its master's address, also those that have no master at the moment. A name that is down has left the name
-/// servers' lists. They remember it until `forgetBroker`, and the checkup asks all of them, for when the first one has restarted.
+/// Every broker name, with its master's address if it has one.
+///
+/// Name servers stop listing a broker name that is down, but remember it until `forgetBroker`. The checkup's lost names
+/// are added too, because it queries all name servers, and one may have restarted.
 fn all_brokers(console: &Console, masters: &MasterAddresses) -> BTreeMap<String, Option<String>> {
     let (masterless, checkup) = (console.metadata.masterless(), console.monitor.last_checkup.read().clone());
     let lost = checkup.iter().flat_map(|checkup| checkup.snapshot.lost_brokers());
@@ -294,7 +293,7 @@ fn all_brokers(console: &Console, masters: &MasterAddresses) -> BTreeMap<String,
         .collect()
 }
 
-/// The broker names that have no master now; none if no name server has ever answered.
+/// The broker names that currently have no master; empty if no name server has ever responded.
 async fn down_brokers(console: &Console) -> Vec<String> {
     masterless(console, console.metadata.latest_masters(&console.session).await.ok())
 }
@@ -304,13 +303,12 @@ fn masterless(console: &Console, masters: Option<Arc<MasterAddresses>>) -> Vec<S
     all.into_iter().filter(|(_, master)| master.is_none()).map(|(name, _)| name).collect()
 }
 
-/// The part of a list that a page shows.
+/// One page of a table.
 #[derive(Debug, Serialize)]
 struct PagedRows<T> {
-    /// The number of all rows.
+    /// The number of rows on all pages.
     total: usize,
     rows: Vec<T>,
-    /// The brokers whose part is old or missing.
     late: LateBrokers,
 }
 

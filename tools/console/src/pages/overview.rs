@@ -14,7 +14,7 @@ use crate::pages::topics::{TopicKind, server_names};
 use crate::probe::Availability;
 use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
-/// Groups that are shown here: those with the highest lag.
+/// How many groups are shown, highest lag first.
 const GROUPS_MAX: usize = 8;
 
 #[derive(Debug, Serialize)]
@@ -26,15 +26,15 @@ pub(super) struct Overview {
     findings: PageFindings,
     notices: Vec<Notice>,
     events: Vec<BrokerEvent>,
-    /// Messages a second in and out, by broker name.
+    /// Messages in and out per second, by broker name.
     traffic: BTreeMap<String, Vec<ChartPoint>>,
-    /// `None` without the probe.
+    /// `None` if the probe is disabled.
     availability: Option<Availability>,
     groups: Vec<GroupSparkline>,
-    /// `None` until a broker has answered.
+    /// `None` until a broker has responded.
     topic_count: Option<usize>,
     group_count: usize,
-    /// The brokers that did not list their topics. One that refuses the console is not unreachable.
+    /// The brokers that timed out or refused to list their topics.
     late: LateBrokers,
     /// The processes with tiered storage, as of the last checkup.
     tiered: Vec<TieredProcess>,
@@ -49,7 +49,7 @@ pub(super) struct TieredProcess {
     status: TieredFacts,
 }
 
-/// A group with a few points of its lag.
+/// A group with a sparkline of its lag.
 #[derive(Debug, Serialize)]
 pub(super) struct GroupSparkline {
     #[serde(flatten)]
@@ -92,7 +92,7 @@ pub(super) async fn show(console: &Console, role: ConsoleRole) -> Result<Overvie
     })
 }
 
-/// The number of the applications' topics, and the brokers that did not list theirs. A late list does not delay the page.
+/// The number of application topics, and the brokers that did not list theirs. Waits at most `RESPONSE_TIMEOUT`.
 pub(super) async fn topic_count(console: &Console, cluster: &ClusterView) -> (Option<usize>, LateBrokers) {
     let mut late = LateBrokers::default();
     match tokio::time::timeout(RESPONSE_TIMEOUT, console.metadata.topics(&console.session)).await {

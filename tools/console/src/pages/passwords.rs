@@ -1,4 +1,5 @@
-//! Which passwords a user has, and who has last signed with each. The passwords themselves stay on the brokers.
+//! Reports which client last signed with a user's current and former password. The passwords themselves stay on the
+//! brokers.
 
 use admin::concurrency::call_all;
 use admin::signatures;
@@ -10,15 +11,14 @@ use crate::error::ConsoleError;
 use crate::error_causes::explain;
 use crate::pages::all_brokers;
 
-/// The passwords of one user.
 #[derive(Debug, Serialize)]
 pub(super) struct PasswordUsage {
     has_former: bool,
     /// The last signature with the current password, if there is one.
     current: Option<Signature>,
-    /// The last one with the former password.
+    /// The last signature with the former password.
     former: Option<Signature>,
-    /// The servers whose clients are unknown.
+    /// The servers that could not be queried.
     #[serde(rename = "unasked")]
     unqueried: Vec<String>,
 }
@@ -30,7 +30,7 @@ struct Signature {
     broker: String,
 }
 
-/// Asks every broker name.
+/// Queries every broker name.
 pub(super) async fn fetch(console: &Console, user: &str) -> Result<PasswordUsage, ConsoleError> {
     let brokers = all_brokers(console, &*console.metadata.masters(&console.session).await?);
     let reports = call_all(brokers, |(broker, address)| async move {

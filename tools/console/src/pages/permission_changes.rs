@@ -1,6 +1,6 @@
 //! The changes that add, update and remove one permission of a user.
 //!
-//! A broker replaces a permission as a whole. So an update takes the values that it does not name from what the brokers have now.
+//! A broker replaces a permission as a whole, so an update fills in omitted values from the brokers' current state.
 
 use std::collections::BTreeSet;
 

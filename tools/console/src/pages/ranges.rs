@@ -19,7 +19,7 @@ use crate::http::QueryString;
 use crate::pages::down_brokers;
 use crate::response_cache::{LateBrokers, is_unavailable};
 
-/// Stands for a queue that a cursor does not know.
+/// The offset of a queue that is not in a cursor.
 const UNKNOWN_OFFSET: i64 = -1;
 
 /// An offset for each queue: by broker name, in the order of the queue ids.
@@ -27,19 +27,19 @@ const UNKNOWN_OFFSET: i64 = -1;
 pub(super) struct QueueCursor(BTreeMap<String, Vec<i64>>);
 
 impl QueueCursor {
-    /// The cursor in a value of a request; an empty one if there is none.
+    /// Parses the cursor in the query parameter `name`; empty if that is absent.
     pub fn from_query(query: &QueryString, name: &'static str) -> Result<Self, ConsoleError> {
         let parse =
             |text| serde_json::from_str(text).map(Self).map_err(|_| ConsoleError::InvalidParameter { name });
         query.text(name).map_or_else(|| Ok(Self::default()), parse)
     }
 
-    /// What a page sends back.
+    /// The cursor as JSON, which the page sends back.
     pub fn encode(&self) -> String {
         serde_json::to_string(&self.0).unwrap_or_default()
     }
 
-    /// The broker names that it knows.
+    /// The broker names in the cursor.
     pub fn brokers(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
     }
@@ -67,13 +67,13 @@ pub(super) struct ReadBounds {
     pub to: QueueCursor,
     /// The only queue that is read.
     pub only: Option<StartPosition>,
-    /// The messages on one page, if it shall have fewer than usual.
+    /// A smaller page size than the default.
     pub count: Option<usize>,
     /// Whether dead letters that were resent or dismissed are left out.
     pub only_open: bool,
 }
 
-/// A queue, and the offset at which its first page begins.
+/// A queue, and the offset at which its first page starts.
 #[derive(Debug)]
 pub(super) struct StartPosition {
     broker: String,
@@ -96,7 +96,7 @@ impl StartPosition {
     }
 }
 
-/// A part of one queue.
+/// An offset range of one queue.
 #[derive(Debug)]
 pub(super) struct QueueRange {
     address: String,
@@ -104,8 +104,8 @@ pub(super) struct QueueRange {
     pub offsets: Range<i64>,
 }
 
-/// The route of a topic, from a name server or from the last answer of one. A broker name that is down is in no route, and no server
-/// knows whether it has the topic, so `late` names it.
+/// A topic's route, or the cached one if no name server responds. A broker name that is down is in no route but may
+/// have the topic, so it is recorded in `late`.
 pub(super) async fn route(
     console: &Console,
     topic: &str,
@@ -132,7 +132,7 @@ pub(super) async fn route(
     Ok(route)
 }
 
-/// The range of each readable queue, or the error of its broker. A page waits for a silent broker once, not for each of its queues.
+/// The range of each readable queue, or its broker's error. After one timeout, a broker's remaining queues are skipped.
 pub(super) async fn for_topic(
     console: &Console,
     topic: &str,
@@ -203,7 +203,7 @@ impl QueueRange {
     ) -> Result<i64, AdminError> {
         let _permit = console.read_permits.acquire().await;
         let (session, Range { start, end }) = (&console.session, part);
-        // After a gap in the queue a broker continues behind it, perhaps beyond the end.
+        // After a gap in the queue, a broker returns later messages, possibly beyond `end`.
         let visit_in_range = |message: MessageExt| {
             if message.queue_offset.cast_signed() < end {
                 each(&message);
@@ -212,7 +212,7 @@ impl QueueRange {
         let (status, next) =
             offsets::pull_each(session, &self.address, &self.queue, "*", start, end - start, visit_in_range)
                 .await?;
-        // Ends a loop of pulls at a broker whose next offset does not grow.
+        // If the next offset does not advance, return `end` so that the caller's loop terminates.
         Ok(if next <= start || status == PullStatus::NoNewMessage { end } else { next.min(end) })
     }
 }

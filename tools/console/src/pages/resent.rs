@@ -1,6 +1,6 @@
-//! The dead letters that this console has resent, and that stayed open because an older one was.
+//! The dead letters that this console has resent, but that stay open because an older one is still open.
 //!
-//! Only the leader that has redelivered a message to a POP group remembers that. This record outlasts a failover.
+//! For a POP group, only the leader that redelivered a message remembers doing so. This record survives a failover.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use protocol::body::MessageQueue;
 /// The most dead letters that are remembered. The oldest are evicted first.
 const ENTRIES_MAX: usize = 10_000;
 
-/// The queue and the queue offset of each.
+/// The queue and queue offset of each resent dead letter.
 #[derive(Debug, Default)]
 pub(crate) struct ResentDeadLetters(Mutex<BTreeMap<DeadLetterId, (MessageQueue, i64)>>);
 
@@ -31,7 +31,7 @@ impl ResentDeadLetters {
         all.insert(id, (queue, message.queue_offset.cast_signed()));
     }
 
-    /// Whether that was recorded.
+    /// Whether this dead letter was recorded as resent.
     pub(super) fn contains(&self, broker: &str, stored: i64, physical_offset: u64) -> bool {
         self.0.lock().contains_key(&(stored, broker.to_owned(), physical_offset))
     }

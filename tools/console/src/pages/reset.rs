@@ -1,6 +1,7 @@
-//! Resets the offsets of a group, and previews the effect.
+//! Resets a group's offsets, and previews the effect.
 //!
-//! Always true: a reset does about what its dialog has shown, or nothing. "To latest" skips no message that came after the preview.
+//! Invariant: a reset has roughly the previewed effect, or does nothing. "To latest" skips no message that arrived
+//! after the preview.
 
 use std::collections::BTreeMap;
 
@@ -19,25 +20,24 @@ use crate::pages::changes::is_within_tolerance;
 use crate::pages::down_brokers;
 use crate::response_cache::LateBrokers;
 
-/// What a reset does.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ResetEffect {
-    /// Messages that the group gets once more.
+    /// Messages that the group receives again.
     again: u64,
-    /// Messages that it never gets.
+    /// Messages that the group never receives.
     skipped: u64,
-    /// Messages that it gets in queues where it has no offset yet.
+    /// Messages that the group receives from queues in which it has no offset yet.
     #[serde(default)]
     first: u64,
     queues: Vec<QueueResetRow>,
 }
 
-/// One queue of it.
+/// The reset of one queue.
 #[derive(Debug, Serialize, Deserialize)]
 struct QueueResetRow {
     broker: String,
     id: i32,
-    /// The group's position; -1 if it has none.
+    /// The group's current offset; -1 if it has none.
     now: i64,
     then: i64,
     #[serde(default)]
@@ -49,7 +49,7 @@ struct QueueResetRow {
 pub(super) struct PreviewResponse {
     #[serde(flatten)]
     effect: ResetEffect,
-    /// The group's filter, if a broker knows it. The numbers include the messages that it leaves out.
+    /// The group's filter, if a broker knows it. The counts include filtered-out messages.
     filter: Option<String>,
     /// The broker names that the reset would miss.
     late: LateBrokers,
@@ -82,7 +82,7 @@ impl ResetEffect {
         effect
     }
 
-    /// Whether an operator who has confirmed this effect has agreed to the current one.
+    /// Whether confirming this effect also covers `current`.
     fn covers(&self, current: &Self) -> bool {
         let covers = |shown, current| current == 0 || (shown > 0 && is_within_tolerance(shown, current));
         covers(self.again, current.again) && covers(self.skipped, current.skipped)
@@ -117,7 +117,8 @@ async fn filter_at(console: &Console, address: &str, group: &str, topic: &str) -
     }
 }
 
-/// The filter that a group had when its last member left. The state of any message has it; RocketMQ's brokers refuse the request.
+/// The filter that a group had when its last member left. `GetMessageStates` returns it for any offset; RocketMQ
+/// refuses that request.
 async fn last_filter_at(console: &Console, address: &str, group: &str, topic: &str) -> Option<String> {
     let request = RemotingCommand::request(RequestCode::GetMessageStates)
         .with_ext("consumerGroup", group)
@@ -146,7 +147,7 @@ async fn preview_brokers(
     parts.await.into_iter().collect()
 }
 
-/// The broker names that are down, except those whose last list of topics lacked this one.
+/// The broker names that are down, except those whose cached topic list does not have `topic`.
 async fn down_brokers_with_topic(console: &Console, topic: &str) -> Vec<String> {
     let mut down = down_brokers(console).await;
     if let Ok(list) = console.metadata.topics(&console.session).await
@@ -157,7 +158,7 @@ async fn down_brokers_with_topic(console: &Console, topic: &str) -> Vec<String> 
     down
 }
 
-/// Midnight of 1 January 1970 is a negative time east of Greenwich, and means the beginning.
+/// Clamps a negative time, such as local midnight of 1 January 1970 east of Greenwich, to the start. `AT_END` is kept.
 fn timestamp_of(time: i64) -> i64 {
     if time == AT_END { AT_END } else { time.max(0) }
 }
@@ -172,7 +173,8 @@ pub(super) struct ResetRequest {
     shown: ResetEffect,
 }
 
-/// Resets the group at every broker name that is up, and returns what that did; `None` if the effect has changed, and nothing was reset.
+/// Resets the group at every broker name that is up, and returns the effect. Returns `None` and resets nothing if the
+/// effect differs from the preview.
 pub(super) async fn reset(
     console: &Console,
     request: ResetRequest,
@@ -195,7 +197,7 @@ pub(super) async fn reset(
     for part in &parts {
         match apply(console, &reset, part).await {
             Ok(()) => done.add(&part.preview),
-            // A repeat would be refused too.
+            // Nothing was reset yet, and a retry would be refused too.
             Err(error) if done.queues.is_empty() && missed.is_empty() && !error.is_unavailable() => {
                 return Err(error.into());
             }
@@ -212,7 +214,8 @@ pub(super) async fn reset(
     }
 }
 
-/// Makes each queue end where the preview did, or where its consumer has got since. Returns whether the preview had all queues.
+/// Caps each new offset at the previewed end, or at the consumer's offset if that is later. Returns whether the preview
+/// had all queues.
 fn clamp_to_previewed_ends(parts: &mut [BrokerPreview], shown: &ResetEffect) -> bool {
     let ends =
         BTreeMap::from_iter(shown.queues.iter().map(|step| ((step.broker.as_str(), step.id), step.then)));
@@ -234,7 +237,7 @@ async fn apply(
     if reset.timestamp != AT_END || preview.queues.is_empty() {
         return reset.reset_queues_at(session, Some(broker)).await.map(drop);
     }
-    // A consumer that has nothing to skip keeps running, and would be taken back.
+    // Skip queues with nothing to reset: their consumer keeps running, and would be rewound.
     let moved = preview.queues.iter().filter(|step| step.current != Some(step.new) || step.skipped() > 0);
     let moved = Vec::from_iter(moved.map(|step| (step.queue.queue_id, step.new)));
     let outcomes =

@@ -20,7 +20,7 @@ use crate::pages::configuration::configuration_at;
 use crate::pages::{messages, ranges};
 use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
-/// A message that a page sends. Empty texts and zeros mean none.
+/// The form for sending a message. Empty strings and zeros mean unset.
 #[derive(Debug, Deserialize)]
 pub(super) struct SendForm {
     topic: String,
@@ -124,7 +124,7 @@ fn simplify_send_error(error: ConsoleError) -> ConsoleError {
     }
 }
 
-/// The topic's route as it is now. The producer would create a topic that does not exist.
+/// The topic's current route. Fails if the topic does not exist, because the producer would create it.
 async fn writable_route(console: &Console, topic: &str) -> Result<Arc<TopicRouteData>, ConsoleError> {
     let route = match ranges::route(console, topic, &mut LateBrokers::default()).await {
         Err(error) if error.has_code(ResponseCode::TopicNotExist) => {
@@ -139,7 +139,7 @@ async fn writable_route(console: &Console, topic: &str) -> Result<Arc<TopicRoute
     Ok(route)
 }
 
-/// A message that names no lite topic would stay in their parent, where no lite group reads it.
+/// Refuses a parent topic: a message without a lite topic would stay there, where no lite group reads it.
 async fn check_not_lite(console: &Console, name: &str) -> Result<(), ConsoleError> {
     let known =
         console.metadata.topics_including(&console.session, name).await.ok().and_then(|list| list.find(name));
@@ -155,7 +155,7 @@ async fn check_not_lite(console: &Console, name: &str) -> Result<(), ConsoleErro
     Ok(())
 }
 
-/// Refuses a delay level that a broker of the route lacks. That broker would take its highest level instead.
+/// Refuses a delay level that a broker of the route does not have. That broker would silently use its highest level.
 async fn check_level(console: &Console, route: &TopicRouteData, level: u32) -> Result<(), ConsoleError> {
     let counts = call_all(session::broker_addresses(route), |(broker, address)| async move {
         let settings =
@@ -171,7 +171,7 @@ async fn check_level(console: &Console, route: &TopicRouteData, level: u32) -> R
     }
 }
 
-/// The queue that a message group's messages from 5.x clients are stored in.
+/// The queue that 5.x clients choose for this message group.
 async fn queue_for(console: &Console, topic: &str, group: &str) -> Result<MessageQueue, ConsoleError> {
     let mut brokers = console.session.route_for_keys(topic).await?.queue_datas;
     brokers.retain(|data| perm::is_writable(data.perm));
@@ -187,7 +187,7 @@ async fn queue_for(console: &Console, topic: &str, group: &str) -> Result<Messag
     Ok(MessageQueue::new(topic, *broker, *id))
 }
 
-/// A stored message, and the group that gets it again.
+/// A request to redeliver a stored message to one group.
 #[derive(Debug, Deserialize)]
 pub(super) struct RedeliverRequest {
     topic: String,
@@ -197,11 +197,10 @@ pub(super) struct RedeliverRequest {
 
 #[derive(Debug, Serialize)]
 pub(super) struct RedeliverResponse {
-    /// Why it may not arrive.
+    /// Why the message may not arrive.
     warning: Option<String>,
 }
 
-/// Redelivers a message.
 pub(super) async fn redeliver(
     console: &Console,
     request: RedeliverRequest,

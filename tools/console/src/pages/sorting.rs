@@ -1,11 +1,11 @@
-//! The order of a list, as a request names it: `sort=COLUMN`, and `reverse=1`. Pure.
+//! Sorts table rows by the query parameters `sort=COLUMN` and `reverse=1`.
 
 use std::cmp::Reverse;
 
 use crate::http::QueryString;
 use crate::monitor::TopicStatistics;
 
-/// The value of one row in a column. Texts rise, whatever their case, and numbers fall.
+/// A row's value in one column. Text sorts ascending, ignoring case, and numbers descending.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SortKey {
     Number(Reverse<i64>),
@@ -26,7 +26,7 @@ impl SortKey {
         Self::Text(text.to_lowercase())
     }
 
-    /// The columns that lists of topics have in common; the name for any other.
+    /// The key for the columns that all topic lists share. Any other column sorts by name.
     pub fn for_topic(name: &str, statistics: Option<TopicStatistics>, column: &str) -> Self {
         let statistics = statistics.unwrap_or_default();
         match column {
@@ -38,7 +38,7 @@ impl SortKey {
     }
 }
 
-/// Sorts rows by `key`, which gets the column's name: an empty one if the request names none. Equal rows keep their order.
+/// Sorts rows stably by `key`, which gets the requested column name, or an empty string.
 pub(super) fn sort<T>(rows: &mut [T], query: &QueryString, key: impl Fn(&T, &str) -> SortKey) {
     let column = query.text("sort").unwrap_or_default();
     match query.text("reverse") {

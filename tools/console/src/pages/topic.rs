@@ -1,4 +1,4 @@
-//! One topic: its queues, its consumer groups, and changes of the topic.
+//! The page of one topic: its queues, its consumer groups, and the forms that change it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +24,14 @@ pub(super) struct TopicPage {
     write_queues: i32,
     perm: String,
     is_ordered: bool,
-    /// What can be changed, by broker: they may differ.
+    /// The editable settings by broker name, because they may differ.
     brokers: BTreeMap<String, TopicSettings>,
     rate: f64,
-    /// Messages stored and consumed a second: the last quarter of an hour, and the last day.
+    /// Messages stored and consumed per second, for the last 15 minutes.
     recent: Vec<ChartPoint>,
     day: Vec<ChartPoint>,
     queues: Vec<QueueRow>,
     groups: Vec<ConsumerRow>,
-    /// The brokers whose part is old or missing.
     late: LateBrokers,
 }
 
@@ -74,7 +73,7 @@ struct QueueRow {
 #[derive(Debug, Serialize)]
 struct ConsumerRow {
     name: String,
-    /// Its lag; `None` before the first poll.
+    /// `None` before the first poll.
     #[serde(flatten)]
     lag: Option<TopicLag>,
     members: Option<usize>,
@@ -160,14 +159,14 @@ pub(super) struct TopicForm {
     message_type: String,
     #[serde(flatten)]
     everywhere: TopicValues,
-    /// The values for single brokers, by broker name.
+    /// Per-broker overrides, by broker name.
     #[serde(default)]
     brokers: BTreeMap<String, TopicValues>,
 }
 
 #[derive(Debug, Deserialize)]
 struct TopicValues {
-    /// Queues to write. Consumers keep reading at least as many as before, so that no message is hidden.
+    /// The number of write queues. The read queues never shrink with it, so that no message is hidden.
     queues: Option<i32>,
     read_queues: Option<i32>,
     write_queues: Option<i32>,

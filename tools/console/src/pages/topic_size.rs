@@ -1,5 +1,7 @@
-//! The bytes of a topic's messages. No broker counts them, since all topics share one log, so the console reads the sizes in the consume
-//! queues: all of them for a small topic, and evenly spread samples for a large one.
+//! Estimates the bytes of a topic's messages.
+//!
+//! No broker counts them, because all topics share one log. So the console reads the sizes in the consume queues: all
+//! of them for a small topic, and evenly spread samples for a large one.
 
 use admin::concurrency::call_all;
 use protocol::body::{MessageQueue, QueryConsumeQueueResponseBody};
@@ -12,7 +14,7 @@ use crate::error::ConsoleError;
 use crate::pages::topics::fetch_stats;
 use crate::response_cache::{LateBrokers, RESPONSE_TIMEOUT};
 
-/// Requests for one size at most.
+/// The most requests for one estimate.
 const SAMPLES_MAX: i64 = 32;
 /// Messages in one sample.
 const SAMPLE_SIZE: i64 = 256;
@@ -60,7 +62,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<TopicSize, Con
     for (units, is_local) in responses.await.into_iter().flatten() {
         is_exact &= is_local;
         for unit in units {
-            // RocketMQ fills the beginning of a queue's file with units of the largest size.
+            // RocketMQ pads the start of a consume queue file with units of size `i32::MAX`.
             bytes += if unit.physic_size == i32::MAX { 0 } else { i128::from(unit.physic_size) };
             read += 1;
         }
@@ -90,7 +92,7 @@ fn samples(queues: &[OffsetRange]) -> Vec<(usize, i64, i64)> {
         }
         return found;
     }
-    // As if the queues lay end to end: each sample stands for as many messages as any other.
+    // Sample at equal steps across the concatenated queues, so that all samples have the same weight.
     let (step, mut ahead) = ((message_count(queues) + SAMPLES_MAX - 1) / SAMPLES_MAX, 0);
     for (at, (min, max)) in queues.iter().enumerate() {
         while ahead < max - min {

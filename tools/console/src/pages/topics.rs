@@ -1,4 +1,4 @@
-//! The list of topics: filtered and cut here, so that a page with ten thousand topics is no larger than any other.
+//! The list of topics. It is filtered and paged on the server, so that ten thousand topics do not enlarge the response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,6 @@ use crate::response_cache::LateBrokers;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum TopicKind {
-    /// Made by and for applications.
     #[serde(rename = "own")]
     Application,
     Retry,
@@ -32,7 +31,7 @@ pub(super) enum TopicKind {
 }
 
 impl TopicKind {
-    /// `server_names` are those of clusters and brokers, which have a topic each.
+    /// `server_names` are the cluster and broker names, each of which has a system topic.
     pub fn classify(name: &str, server_names: &BTreeSet<String>) -> Self {
         match name {
             _ if server_names.contains(name.trim_end_matches(&format!("_{}", topic::REPLY_SUFFIX))) => {
@@ -46,7 +45,6 @@ impl TopicKind {
     }
 }
 
-/// One line of the list.
 #[derive(Debug, Serialize)]
 pub(super) struct TopicRow {
     name: String,
@@ -57,12 +55,12 @@ pub(super) struct TopicRow {
     write_queues: i32,
     perm: String,
     brokers: Vec<String>,
-    /// Whether these differ in their queues or type. The values above are those of the first.
+    /// Whether the brokers differ in queue counts or message type. The fields above are the first broker's.
     is_mixed: bool,
-    /// Messages in its queues; `None` if no broker answered.
+    /// `None` if no broker responded.
     #[serde(rename = "kept")]
     message_count: Option<i64>,
-    /// Messages in a second.
+    /// Messages stored per second.
     rate: f64,
     /// When the last message was stored.
     last: i64,
@@ -82,7 +80,7 @@ pub(super) async fn show(
     let mut part = paginate(found, query)?;
     part.late = list.late.clone();
     let mut rows = call_all(part.rows.into_iter().cloned(), |topic| with_statistics(console, topic)).await;
-    // The last poll has chosen the rows, and their statistics are newer.
+    // The rows were selected by polled statistics, so sort them again by the fresh ones.
     sort(&mut rows, query, |(topic, statistics, _), column| key(topic, *statistics, column));
     let rows = rows.into_iter().map(|(topic, statistics, late)| {
         part.late.extend(&late);
@@ -106,7 +104,7 @@ pub(super) fn server_names(console: &Console) -> BTreeSet<String> {
     view.brokers.iter().flat_map(|broker| [broker.cluster.clone(), broker.name.clone()]).collect()
 }
 
-/// Whether the topic has the wanted kind, and the wanted part in its name, in upper or lower case.
+/// Whether the topic has the requested `kind`, and its name contains `text`, ignoring case.
 fn matches_query(name: &str, server_names: &BTreeSet<String>, query: &QueryString) -> bool {
     let kind = match query.text("kind") {
         Some("all") => None,
@@ -119,12 +117,12 @@ fn matches_query(name: &str, server_names: &BTreeSet<String>, query: &QueryStrin
         && contains_ignore_case(name, query.text("text"))
 }
 
-/// Whether a name has a part, whatever the case.
+/// True if `part` is `None`.
 pub(super) fn contains_ignore_case(name: &str, part: Option<&str>) -> bool {
     part.is_none_or(|part| name.to_lowercase().contains(&part.trim().to_lowercase()))
 }
 
-/// A topic with its statistics as they are now; `None` if no broker answered.
+/// Fetches a topic's current statistics; `None` if no broker responded.
 async fn with_statistics(
     console: &Console,
     topic: Resource<TopicConfig>,
@@ -135,7 +133,7 @@ async fn with_statistics(
     (topic, statistics, late)
 }
 
-/// The sum of the brokers' answers. The rate is that of the topic's chart, once it has one.
+/// Sums the brokers' responses. Uses the polled rate if there is one, to match the topic's chart.
 pub(super) fn statistics(
     console: &Console,
     topic: &str,
@@ -170,7 +168,7 @@ fn row(
     }
 }
 
-/// The offsets of a topic at each of these brokers that has it, and the brokers whose offsets are old or missing.
+/// A topic's offsets at each of `brokers` that has it, and the brokers whose offsets are stale or missing.
 pub(super) async fn fetch_stats(
     console: &Console,
     topic: &str,

@@ -1,6 +1,6 @@
 //! The changes that create, update and delete a user.
 //!
-//! Always true: the console locks out neither its own user nor that of the brokers.
+//! Invariant: the console locks out neither its own user nor the brokers' user.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ use crate::pages::users::inner_users;
 #[derive(Deserialize)]
 pub(super) struct UserForm {
     name: String,
-    /// Of any type, because the error for a wrong type would quote the value.
+    /// Accepts any JSON type, because serde's type error would quote the password.
     #[serde(default)]
     password: Value,
-    /// Whether a new password ends the present one at once.
+    /// Whether a new password revokes the current one at once.
     #[serde(default)]
     is_only_password: bool,
     #[serde(flatten)]
     everywhere: UserValues,
-    /// The values for single brokers, by broker name.
+    /// Per-broker overrides, by broker name.
     #[serde(default)]
     brokers: BTreeMap<String, UserValues>,
 }

@@ -1,6 +1,6 @@
-//! The brokers' users and their permissions, merged over all broker names: each has its own.
+//! The brokers' users and permissions. Each broker name has its own, and the pages merge them.
 //!
-//! Always true: no response has a password, although brokers send them to a super user.
+//! Invariant: no response contains a password, although brokers send them to a super user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,19 +23,19 @@ use crate::pages::topics::contains_ignore_case;
 use crate::pages::{PagedRows, all_brokers, paginate};
 use crate::response_cache::{LateBrokers, is_unavailable};
 
-/// What a broker checks.
+/// The access control that a broker enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum AuthMode {
     Nothing,
-    /// Signatures, but no permissions.
+    /// Authentication without authorization.
     Users,
     Permissions,
     /// The accounts of RocketMQ 4, which are not users.
     Accounts,
 }
 
-/// What both pages say about the cluster.
+/// The wrapper that the user list and a user's page share.
 #[derive(Debug, Serialize)]
 pub(super) struct UsersPage<T> {
     /// By broker name.
@@ -51,13 +51,13 @@ pub(super) struct UsersPage<T> {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct UserRow {
     name: String,
-    /// By broker name: they may differ.
+    /// By broker name, because the settings may differ.
     brokers: BTreeMap<String, UserSettings>,
-    /// The brokers that responded and lack the user.
+    /// The brokers that responded and do not have the user.
     missing_at: Vec<String>,
     /// Known only if the console's user is a super user.
     passwords_differ: bool,
-    /// When its former password expires at the first broker, in milliseconds since 1970.
+    /// The earliest expiry of the former password at any broker, in Unix milliseconds.
     former_password_expiry_ms: Option<i64>,
     permissions: Vec<GrantedPermission>,
 }
@@ -71,7 +71,7 @@ struct UserSettings {
 /// One entry of a user's policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Permission {
-    /// Whether it counts only when no other entry matches.
+    /// Whether the entry applies only when no other one matches.
     pub is_default: bool,
     pub resource: String,
     pub actions: BTreeSet<String>,
@@ -85,7 +85,7 @@ pub(super) struct Permission {
 pub(super) struct GrantedPermission {
     #[serde(flatten)]
     pub permission: Permission,
-    /// The brokers that have it.
+    /// The brokers that have this permission.
     pub brokers: Vec<String>,
 }
 
@@ -139,7 +139,7 @@ pub(super) async fn permissions_of(
     Ok(show(console, name).await?.content.user.map(|user| user.permissions).unwrap_or_default())
 }
 
-/// Asks every broker now: a page about who may do what shows no old state.
+/// Queries every broker without a cache, because permissions must never be shown stale.
 async fn collect(
     console: &Console,
 ) -> Result<UsersPage<(BTreeMap<String, UserRow>, LateBrokers)>, ConsoleError> {
@@ -172,7 +172,7 @@ async fn collect(
     })
 }
 
-/// The users as which masters sign their own requests, each with a broker name that does. RocketMQ's brokers do not tell.
+/// The users with which masters sign their own requests, each with one such broker name. RocketMQ does not report them.
 pub(super) async fn inner_users(
     console: &Console,
     brokers: &BTreeMap<String, Option<String>>,

@@ -1,6 +1,7 @@
-//! Measures availability as applications see it: once a second, a round trip through each broker name that is open to producers.
+//! Measures availability as applications see it: once a second, it sends a message to each writable broker name and
+//! reads it back.
 //!
-//! `results` knows which broker names these are, and counts the outcomes. Always true: an attempt ends within its second, so each
+//! `results` tracks these broker names, and counts the outcomes. Invariant: an attempt ends within its second, so each
 //! failure stands for one second of unavailability.
 
 mod results;
@@ -21,7 +22,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::monitor::now_ms;
 
-/// The time between two attempts, and the longest time that one may take.
+/// The time between attempts, and also their timeout.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts probing, which ends with `tasks`.
@@ -29,7 +30,7 @@ pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) -> Result<(), Console
     let (client, console) = (Client::start(console.session.client_config()?)?, Arc::clone(console));
     let probe = Probe::new(&client, PROBE_INTERVAL);
     tasks.spawn("probe", |shutdown| async move {
-        // The two run apart, so that a name server that hangs delays no attempt.
+        // Separate loops, so that a hung name server delays no attempt.
         let work = join(follow_routes(&console, &client), make_attempts(&console, &probe, client.id()));
         let _ = shutdown.token().run_until_cancelled(Box::pin(work)).await;
         client.stop().await;
@@ -43,7 +44,8 @@ fn ticker() -> Interval {
     interval
 }
 
-/// Reads the route of a topic that every broker has. While no name server responds, the last route serves, as it does for applications.
+/// Polls the route of a topic that every broker has. While no name server responds, the last route stays in use, as in
+/// applications.
 async fn follow_routes(console: &Console, client: &Client) {
     let mut interval = ticker();
     loop {
@@ -68,7 +70,7 @@ async fn make_attempts(console: &Console, probe: &Probe, client_id: &str) {
     loop {
         interval.tick().await;
         let (at, targets) = (now_ms(), console.probe_results.lock().targets());
-        // Several consoles send to one queue, so the body names this one.
+        // Several consoles send to one queue, so the body identifies this console.
         let body = format!("{client_id} {at}");
         let attempts = targets.iter().map(|(broker, cluster)| attempt(probe, cluster, broker, &body));
         let outcomes = join_all(attempts).await;

@@ -1,7 +1,7 @@
-//! The broker names that the probe visits, and the outcomes of its attempts.
+//! The broker names to probe, and the outcomes of the attempts.
 //!
-//! Always true: a broker name that an operator has closed to producers gets no message, so a drain sees it fall quiet. A name that
-//! vanishes while it is open is probed, and fails, for as long as the doctor calls it lost.
+//! Invariant: a broker name that an operator has closed to producers gets no message, so that a drain sees it go idle.
+//! A name that vanishes while open is probed, and fails, for as long as the doctor reports it lost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,44 +15,42 @@ use crate::monitor::{ChartPoint, TimeSeries};
 
 const BOUNDS_US: &[u64] =
     &[1_000, 2_000, 5_000, 10_000, 20_000, 30_000, 50_000, 100_000, 250_000, 500_000, 1_000_000];
-/// A checkup that begins so long after a broker name was last in a route knows whether that name is lost, or was removed.
+/// A checkup that starts this long after a broker name was last in a route can tell whether it is lost or was removed.
 const LOSS_DETECTION_DELAY_MS: i64 = 30_000;
-/// After a denial, so many failures in a row are an outage, and no longer a slow broker that would deny the probe again.
+/// After a denial, this many consecutive failures count as an outage rather than as slow denials.
 const FAILURES_AFTER_DENIAL: u32 = 5;
 
-/// How one attempt ended.
 #[derive(Debug)]
 pub(super) enum ProbeOutcome {
     /// The message came back after this time.
     Success(Duration),
     Failure(String),
-    /// The broker refuses the console's user, as it does during a change of passwords. That says nothing about applications.
+    /// The broker denied the console's user, as during a password rotation. This says nothing about availability.
     Denied(String),
 }
 
-/// What the probe knows.
+/// The probe's statistics for all broker names.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeResults {
     brokers: BTreeMap<String, BrokerProbeStats>,
-    /// Of each round: its slowest success in milliseconds, and its failures.
+    /// Per round: the slowest success in milliseconds, and the number of failures.
     rounds: TimeSeries,
 }
 
-/// One broker name.
 #[derive(Debug)]
 pub(crate) struct BrokerProbeStats {
     pub cluster: String,
     pub attempts: u64,
     pub failures: u64,
-    /// The times of the successes.
+    /// The latencies of successful attempts.
     pub latencies: Histogram,
     is_open: bool,
-    /// When it was last in a route, in milliseconds since 1970.
+    /// When it was last in a route, in Unix milliseconds.
     listed_at_ms: i64,
-    /// Why the last attempt was no success.
+    /// Why the last attempt failed or was denied.
     problem: Option<String>,
-    /// The failures since the broker's last response, if that was a denial. The first ones do not count: no attempt could succeed,
-    /// so a single timeout would stand for the whole time.
+    /// The consecutive failures since a denial. The first few are ignored: no attempt can succeed while denied, so one
+    /// timeout would look like a total outage.
     failures_since_denial: Option<u32>,
 }
 
@@ -99,7 +97,7 @@ impl ProbeResults {
         open.map(|(name, stats)| (name.clone(), stats.cluster.clone())).collect()
     }
 
-    /// Notes the route of a topic that every broker has.
+    /// Updates the broker names from the route of a topic that every broker has.
     pub(super) fn record_route(&mut self, route: &TopicRouteData, now: i64) {
         let permissions = route.queue_datas.iter().map(|queues| (&queues.broker_name, queues.perm));
         let permissions = BTreeMap::from_iter(permissions);
@@ -108,14 +106,15 @@ impl ProbeResults {
             let new = || BrokerProbeStats::new(&broker.cluster, is_writable);
             let stats = self.brokers.entry(broker.broker_name.clone()).or_insert_with(new);
             stats.listed_at_ms = now;
-            // A name server may take the write permission from a name that has lost its master. No operator has closed that name.
+            // A name server may drop the write permission of a name without a master. That does not mean an operator
+            // closed it.
             if broker.broker_addrs.contains_key(&MASTER_ID) {
                 stats.is_open = is_writable;
             }
         }
     }
 
-    /// Notes the broker names, with their clusters, that the checkup of the time `checked` has found lost.
+    /// Adds the broker names (with their clusters) that a checkup found lost, and removes those that were retired.
     pub(super) fn record_lost(&mut self, lost: &BTreeMap<&str, &str>, checked_at: i64) {
         self.brokers.retain(|name, stats| {
             checked_at < stats.listed_at_ms + LOSS_DETECTION_DELAY_MS || lost.contains_key(&**name)
@@ -125,7 +124,7 @@ impl ProbeResults {
         }
     }
 
-    /// Notes the outcomes, by broker name, of the attempts that began at the time `at`.
+    /// Records the outcomes, by broker name, of the attempts that started at `at`.
     pub(super) fn record_round(
         &mut self,
         at: i64,

@@ -1,18 +1,18 @@
-//! Bodies that say which run they belong to and which message of it they are, and show when they are damaged. Pure.
+//! Message bodies that carry their run id and sequence number, and reveal corruption. No I/O.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Run and number.
+/// The size of the run id and the sequence number.
 pub(crate) const BYTES_MIN: usize = 16;
 
-/// Which message a body is.
+/// The result of checking a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyCheck {
-    /// This message of our run.
+    /// An intact message of this run, with its number.
     Valid(u64),
-    /// Of another run on the same store.
+    /// From another run on the same store.
     Foreign,
-    /// Of our run, but not as it was sent.
+    /// From this run, but altered.
     Corrupt,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn read(body: &[u8], run: u64, count: u64, size: usize) -> BodyCheck 
     if body_run != run {
         return BodyCheck::Foreign;
     }
-    // The comparison of two slices is fast in every build.
+    // A slice comparison is fast even in a debug build.
     let is_intact = number < count && body == make(run, number, size);
     if is_intact { BodyCheck::Valid(number) } else { BodyCheck::Corrupt }
 }

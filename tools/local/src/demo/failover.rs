@@ -14,10 +14,10 @@ use super::load::DemoClock;
 
 const KILL_AT_PERCENT: u64 = 40;
 const RESTART_AT_PERCENT: u64 = 70;
-/// How long the killed replica may take to have everything again.
+/// How long the killed replica may take to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What there is to do next.
+/// The next step of the failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailoverPhase {
     Kill,
@@ -31,7 +31,7 @@ pub(crate) struct DemoFailover {
     phase: FailoverPhase,
     /// When the leader was killed, on the clock of the demo.
     killed_at: u64,
-    /// The term in which it led.
+    /// The killed leader's term.
     term: i64,
     restarted_at: Instant,
 }
@@ -46,7 +46,7 @@ impl DemoFailover {
         (self.phase != FailoverPhase::Kill).then_some(self.killed_at)
     }
 
-    /// Does what is due at so many acknowledgements of so many messages.
+    /// Kills or restarts the leader if `acked` has reached that step's share of `messages`.
     pub(crate) async fn advance(
         &mut self,
         cluster: &mut LocalCluster,
@@ -74,7 +74,7 @@ impl DemoFailover {
         acked: u64,
     ) -> anyhow::Result<()> {
         let replica_stats = cluster.stats().await;
-        // A leader that is just being elected is asked for again at the next look.
+        // During an election, try again at the next poll.
         let Some(victim) = stats::leader(&replica_stats) else { return Ok(()) };
         self.term = term(&replica_stats[victim]);
         let server = cluster.process(ServerId::Broker(victim));
@@ -99,7 +99,7 @@ impl DemoFailover {
         Ok(())
     }
 
-    /// Once nothing is sent any more: waits until the killed replica has what the others have; returns a report.
+    /// After the last send, waits until the killed replica has caught up. Returns a report.
     pub(crate) async fn finish(
         &mut self,
         cluster: &mut LocalCluster,
@@ -122,7 +122,7 @@ impl DemoFailover {
             }
             let replica_stats = cluster.stats().await;
             let leader = stats::leader(&replica_stats);
-            // What was committed when nothing was sent any more; later entries are offsets of consumers.
+            // Fix the target at the first commit index after the last send; later entries are consumer offsets.
             target = target.or_else(|| leader.map(|leader| committed(&replica_stats[leader])));
             if let (Some(leader), Some(target)) = (leader, target)
                 && committed(&replica_stats[victim]) >= target

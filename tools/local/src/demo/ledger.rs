@@ -1,7 +1,7 @@
-//! The account of every message of a demo: when it was sent, acknowledged, consumed, and how often.
+//! Records for every message of a demo when it was sent, acknowledged and consumed, and how often.
 //!
-//! Times are arguments: microseconds since the demo began, never 0, which stands for "did not happen". Written by many
-//! tasks at once; summed up when they are done.
+//! Times are arguments: microseconds since the demo started, where 0 means "did not happen". Many tasks write
+//! concurrently; the summary is computed when they are done.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
@@ -11,7 +11,7 @@ struct LedgerEntry {
     acked: AtomicU64,
     consumed: AtomicU64,
     deliveries: AtomicU32,
-    /// Where the first one that was consumed is stored; 0 for none.
+    /// Where the first consumed copy is stored; 0 for none.
     location: AtomicU64,
 }
 
@@ -20,7 +20,6 @@ pub(crate) fn encode_location(queue: i32, offset: u64) -> u64 {
     (u64::from(queue.unsigned_abs()) << 48 | offset) + 1
 }
 
-/// The account.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     entries: Box<[LedgerEntry]>,
@@ -32,7 +31,6 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// An account of so many messages.
     pub(crate) fn new(messages: u64) -> Self {
         let entries = (0..messages).map(|_| LedgerEntry::default()).collect();
         let zero = AtomicU64::default;
@@ -46,23 +44,22 @@ impl Ledger {
         }
     }
 
-    /// The message leaves for the first time.
+    /// Records a message's first send attempt.
     pub(crate) fn record_sent(&self, number: u64, now: u64) {
         self.entry(number).sent.store(now, Relaxed);
     }
 
-    /// The broker acknowledged it.
     pub(crate) fn record_acked(&self, number: u64, now: u64) {
         self.entry(number).acked.store(now, Relaxed);
         self.acked.fetch_add(1, Relaxed);
     }
 
-    /// Its sender gave up without knowing whether it is stored.
+    /// Records a send that failed with an unknown outcome.
     pub(crate) fn record_unknown(&self) {
         self.unknown.fetch_add(1, Relaxed);
     }
 
-    /// A consumer has it, from this place.
+    /// Records a delivery of the copy stored at `location`.
     pub(crate) fn record_consumed(&self, number: u64, now: u64, location: u64) {
         let entry = self.entry(number);
         if entry.deliveries.fetch_add(1, Relaxed) == 0 {
@@ -78,7 +75,6 @@ impl Ledger {
         }
     }
 
-    /// A consumer has something that was not sent so.
     pub(crate) fn record_corrupt(&self) {
         self.corrupt.fetch_add(1, Relaxed);
     }
@@ -88,7 +84,7 @@ impl Ledger {
         self.acked.load(Relaxed)
     }
 
-    /// Different messages consumed so far.
+    /// Distinct messages consumed so far.
     pub(crate) fn consumed(&self) -> u64 {
         self.consumed.load(Relaxed)
     }
@@ -108,7 +104,6 @@ impl Ledger {
         &self.entries[usize::try_from(number).expect("an address fits")]
     }
 
-    /// Sums up.
     pub(crate) fn summary(&self) -> DemoSummary {
         let (mut sends, mut end_to_end_latencies) = (Vec::new(), Vec::new());
         let (mut first, mut last_ack, mut last_consumed) = (u64::MAX, 0, 0);
@@ -146,7 +141,7 @@ impl Ledger {
         }
     }
 
-    /// The longest time without an acknowledgement that began before or shortly after `killed`, and ended after it.
+    /// The longest gap between acknowledgements that started before or shortly after `killed_at`, and ended after it.
     pub(crate) fn ack_gap(&self, killed_at: u64) -> Option<AckGap> {
         let mut acks: Vec<u64> = self.entries.iter().map(|entry| entry.acked.load(Relaxed)).collect();
         acks.retain(|time| *time != 0);
@@ -155,7 +150,7 @@ impl Ledger {
     }
 }
 
-/// Acknowledgements that the dead leader sent may be read so long after its death, in microseconds.
+/// How long after a leader's death its acknowledgements may still be read.
 const LATE_ACK_MICROS: u64 = 250_000;
 
 fn longest_ack_gap(acks: &[u64], killed_at: u64) -> Option<AckGap> {
@@ -167,20 +162,18 @@ fn longest_ack_gap(acks: &[u64], killed_at: u64) -> Option<AckGap> {
 /// A time without acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AckGap {
-    /// The last acknowledgement before it.
+    /// The last acknowledgement before the gap.
     pub(crate) before: u64,
-    /// The first after it.
+    /// The first acknowledgement after the gap.
     pub(crate) after: u64,
 }
 
 impl AckGap {
-    /// How long it was.
     pub(crate) fn length(self) -> u64 {
         self.after - self.before
     }
 }
 
-/// How values lie: half of them, 99 of 100, all of them are at most so large.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Percentiles {
     pub(crate) p50: u64,
@@ -191,7 +184,7 @@ pub(crate) struct Percentiles {
 impl Percentiles {
     fn from_values(mut values: Vec<u64>) -> Self {
         values.sort_unstable();
-        // The smallest value that is not exceeded by so many of a hundred.
+        // The nearest-rank method.
         let at =
             |percent: usize| values.get((values.len() * percent).div_ceil(100).saturating_sub(1)).copied();
         let [p50, p99, max] = [50, 99, 100].map(|percent| at(percent).unwrap_or(0));
@@ -205,13 +198,13 @@ pub(crate) struct DemoSummary {
     pub(crate) acked: u64,
     /// Sends whose outcome is unknown.
     pub(crate) unknown: u64,
-    /// Of those, the ones that were stored after all.
+    /// The `unknown` sends that were stored after all.
     pub(crate) unknown_consumed: u64,
-    /// Different messages.
+    /// Distinct messages.
     pub(crate) consumed: u64,
-    /// Times that a message came again.
+    /// Repeated deliveries.
     pub(crate) duplicates: u64,
-    /// Of those, the ones that came from another place: the broker stored a repeated send.
+    /// The `duplicates` from another offset: the broker stored a send retry.
     pub(crate) stored_twice: u64,
     pub(crate) corrupt: u64,
     /// Acknowledged, and never consumed.

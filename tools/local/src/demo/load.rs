@@ -1,4 +1,4 @@
-//! The load of a demo: a producer with so many sends under way, and a consumer beside it.
+//! The load of a demo: a producer with a fixed number of sends in flight, and a consumer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,14 +16,14 @@ use super::body::{self, BodyCheck};
 use super::ledger::{Ledger, encode_location};
 use super::run::DemoPlan;
 
-/// Topic and group of all demos; bodies tell the runs apart.
+/// The topic and group of all demos; bodies distinguish the runs.
 pub(crate) const TOPIC: &str = "MqlocalDemo";
 const GROUP: &str = "mqlocal-demo";
-/// Time for one send with all its attempts: an election, and some more.
+/// The timeout of one send, including retries: longer than an election.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Attempts after an unknown outcome: a killed leader takes the responses with it. The topic deduplicates them.
+/// Retries after an unknown outcome, as when a killed leader's responses are lost. The topic deduplicates them.
 const RETRIES: u32 = 100;
-/// Calls of the listener at the same time, and the messages that each is given.
+/// Concurrent listener calls, and the messages per call.
 const LISTENER_CONCURRENCY: usize = 4;
 const CONSUME_BATCH_MAX: usize = 32;
 
@@ -50,11 +50,11 @@ pub(crate) struct DemoLoad {
     producer: Arc<Producer>,
     consumer: PushConsumer,
     workers: JoinSet<()>,
-    /// Why the first send that was given up failed.
+    /// The error of the first failed send.
     failure: watch::Receiver<Option<String>>,
 }
 
-/// What all lanes share.
+/// The state shared by all send workers.
 #[derive(Debug)]
 struct SendContext {
     plan: DemoPlan,
@@ -71,7 +71,7 @@ impl DemoLoad {
         let (ledger, clock) = (Arc::new(Ledger::new(plan.messages)), DemoClock::start());
         let client = Client::start(client_config)?;
         let consumer = start_consumer(&client, plan, &ledger, clock).await?;
-        // What is measured is the broker, not how well bodies compress.
+        // Disable compression: the demo measures the broker.
         let config = ProducerConfig {
             send_timeout: SEND_TIMEOUT,
             retries: RETRIES,
@@ -101,7 +101,7 @@ impl DemoLoad {
         self.workers.is_empty()
     }
 
-    /// Why the first send that was given up failed, if one was.
+    /// The error of the first failed send, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
@@ -150,7 +150,7 @@ async fn start_consumer(
     PushConsumer::start_concurrent(client, config, listen).await.context("starting the consumer")
 }
 
-/// Sends one message after the other until all are taken.
+/// Sends messages sequentially until all numbers are taken.
 async fn send_loop(context: Arc<SendContext>) {
     loop {
         let number = context.next.fetch_add(1, Relaxed);

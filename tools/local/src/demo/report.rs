@@ -1,9 +1,8 @@
-//! The table at the end of a demo, and its verdict. Pure.
+//! The table at the end of a demo, and its pass or fail result. No I/O.
 
 use super::ledger::{AckGap, DemoSummary, Percentiles};
 use crate::format::{count, per_second, table, time};
 
-/// The table.
 pub(crate) fn summary_table(summary: &DemoSummary) -> String {
     let timed = |label: &str, number: u64, micros: u64, percentiles: Percentiles| {
         let rate = format!("{}/s", count(per_second(number, micros)));
@@ -46,7 +45,7 @@ pub(crate) fn describe_gap(killed_at: u64, gap: Option<AckGap>) -> String {
     )
 }
 
-/// Whether all is well, and the sentence that says so.
+/// The demo's closing sentence; `Err` if it failed.
 pub(crate) fn check_summary(summary: &DemoSummary) -> Result<String, String> {
     if summary.lost > 0 || summary.corrupt > 0 {
         return Err(format!(

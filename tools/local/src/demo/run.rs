@@ -1,4 +1,4 @@
-//! One demo from the first message to the verdict.
+//! Runs one demo, from the first message to the report.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -22,22 +22,22 @@ use super::report;
 const QUEUES: i32 = 8;
 /// The dedup window of the topic: longer than a send with all its attempts.
 const DEDUP_SECONDS: u32 = 60;
-/// How long the topic may take to be made and routed.
+/// How long the topic may take to be created and routed.
 const TOPIC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Without a message for so long, what is missing counts as lost.
+/// After this long without progress, missing messages count as lost.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two lines where there is no terminal.
+/// The interval of progress lines without a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a demo does.
+/// The parameters of a demo.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DemoPlan {
     pub(crate) messages: u64,
     /// Bytes of a body.
     pub(crate) size: usize,
-    /// Sends under way at the same time.
+    /// Concurrent sends.
     pub(crate) in_flight: usize,
-    /// Tells the bodies of this run from those of others on the same store.
+    /// Distinguishes this run's bodies from those of other runs on the same store.
     pub(crate) run_id: u64,
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Until everything is sent, everything acknowledged is consumed, and a killed replica is back.
+/// Runs until everything is sent, everything acknowledged is consumed, and a killed replica has caught up.
 async fn run_to_completion(
     cluster: &mut LocalCluster,
     screen: &Screen,
@@ -128,7 +128,7 @@ async fn run_to_completion(
     }
 }
 
-/// Makes the topic, and waits until the name server has a route to it.
+/// Creates the topic, and waits until the name server has a route to it.
 async fn create_topic(cluster: &LocalCluster) -> anyhow::Result<()> {
     let mut config = TopicConfig::new(TOPIC, QUEUES, QUEUES, perm::READ | perm::WRITE);
     config.attributes.insert(topic::DEDUP_WINDOW.to_owned(), DEDUP_SECONDS.to_string());
@@ -150,7 +150,7 @@ async fn create_topic(cluster: &LocalCluster) -> anyhow::Result<()> {
     }
 }
 
-/// Two bars on a terminal, a line a second elsewhere.
+/// Two progress bars on a terminal, otherwise a line per second.
 #[derive(Debug)]
 struct ProgressDisplay<'a> {
     screen: &'a Screen,

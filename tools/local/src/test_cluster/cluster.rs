@@ -1,6 +1,6 @@
-//! A test's cluster, and what the test can do to it.
+//! A test's cluster, and the operations that the test can perform on it.
 //!
-//! Always true: between two commands every broker runs, and all have the same advance of the clock.
+//! Invariant: between two commands every broker runs, and all clocks are advanced by the same amount.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const ADVANCE_YEARS_MAX: i64 = 50;
 const ADVANCE_MS_MAX: i64 = ADVANCE_YEARS_MAX * 365 * 24 * 3_600_000;
 /// How often a command follows the leader to another replica.
 const LEADER_CHANGES_MAX: usize = 10;
-/// The most topics and groups that are created at a time. Concurrent ones share a registration.
+/// The most topics and groups created concurrently, which lets them share a name server registration.
 const CREATE_CONCURRENCY: usize = 64;
 /// How long a stop waits for gRPC clients to see the end of their streams.
 const GRPC_STOP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -82,7 +82,8 @@ impl TestCluster {
         }
     }
 
-    /// A group gets its retry topic at once: a consumer would learn of a later one only when it refreshes its routes.
+    /// Creates topics and groups. A group's retry topic is created at once, because a consumer would learn of a later
+    /// one only at its next route refresh.
     pub(super) async fn create(&self, topics: &[Topic], groups: &[Group]) -> anyhow::Result<()> {
         let mut configs = Vec::new();
         for Topic { name, message_type, queues } in topics {
@@ -142,7 +143,7 @@ impl TestCluster {
         )
     }
 
-    /// The killed replica comes back, and forwards the requests of clients that have not refreshed their routes yet.
+    /// Kills and restarts the leader, which then forwards the requests of clients with stale routes.
     pub(super) async fn kill_leader(&mut self) -> anyhow::Result<()> {
         self.await_all().await?;
         self.find_leader(None).await?;

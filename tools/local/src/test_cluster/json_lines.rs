@@ -8,10 +8,10 @@ use tokio::sync::mpsc;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-/// The values of a pipe, or why a line is none.
+/// The values read from a pipe, or their parse errors.
 pub(super) type JsonLines<T> = mpsc::Receiver<Result<T, String>>;
 
-/// Reads on a thread of its own, which calls `ended` at the end of the pipe.
+/// Reads on its own thread, which calls `on_eof` at the end of the pipe.
 pub(super) fn read<T: DeserializeOwned + Send + 'static>(
     name: &str,
     pipe: impl Read + Send + 'static,

@@ -1,7 +1,7 @@
-//! `mqlocal testkit`: a cluster for one unit test, controlled through the standard input and output (docs/testing.md).
+//! `mqlocal testkit`: a cluster for one unit test, controlled through stdin and stdout (docs/testing.md).
 //!
-//! This process has the name server, and starts itself again as each broker. Always true: when the standard input or the
-//! parent ends, the brokers are killed and the directory is removed.
+//! This process runs the name server, and re-executes itself as each broker. Invariant: when stdin closes or the parent
+//! exits, the brokers are killed and the directory is removed.
 
 mod cluster;
 mod json_lines;
@@ -45,7 +45,8 @@ pub(crate) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn supervise() -> anyhow::Result<()> {
-    // A signal to the test's process group must leave this process to clean up. The call fails for a shell's own job.
+    // Leave the test's process group, so that this process survives its signals and cleans up. Fails for a shell's own
+    // job.
     let _ = rustix::process::setsid();
     let parent = std::os::unix::process::parent_id();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -59,7 +60,7 @@ fn supervise() -> anyhow::Result<()> {
     })
 }
 
-/// A process that the test has forked keeps the standard input open.
+/// Needed besides EOF, because a process that the test has forked keeps stdin open.
 async fn wait_for_parent_exit(parent: u32) {
     while std::os::unix::process::parent_id() == parent {
         tokio::time::sleep(PARENT_CHECK_INTERVAL).await;

@@ -1,10 +1,10 @@
-//! The ports of one broker, reserved for as long as the cluster runs, also while the broker is dead.
+//! Reserves one broker's ports for as long as the cluster runs, even while the broker is dead.
 //!
-//! A socket that is bound and does not listen keeps Linux from giving its port to anybody who asks for a free one, and refuses
-//! connections as a closed port does. With `SO_REUSEADDR` it lets the broker listen there.
+//! A bound socket that does not listen keeps Linux from assigning its port as an ephemeral one, and refuses connections
+//! like a closed port. With `SO_REUSEADDR`, the broker can still listen there.
 //!
-//! It also lets any other process listen there that names the port. A broker with `listenPort=0` does so for its fast port, two below
-//! the port that it was given. So the ports form a row in steps of two, below a guard port that is reserved and never used.
+//! So can any other process that names the port. A broker with `listenPort=0` does that for its fast port, two below
+//! its assigned port. So the reserved ports are spaced by two, below a guard port that is never used.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 
 /// The distance of a broker's fast port below its listening port.
 const FAST_PORT_OFFSET: u16 = 2;
-/// How many rows of ports are tried.
+/// How many port sequences are tried.
 const TRIES_MAX: usize = 1_000;
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl ReservedPorts {
 fn reserve_port(port: u16) -> io::Result<(u16, TcpSocket)> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
-    // Only now: with this option the bind would succeed on a port that another cluster has reserved.
+    // Set this after the bind, which would otherwise succeed on a port that another cluster has reserved.
     socket.set_reuseaddr(true)?;
     Ok((socket.local_addr()?.port(), socket))
 }

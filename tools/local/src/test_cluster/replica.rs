@@ -1,4 +1,4 @@
-//! One broker of a test's cluster: a process that follows the orders on its standard input.
+//! One broker of a test's cluster: a process that executes the commands on its stdin.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ pub(super) enum ReplicaCommand {
     },
     /// Completes the start, when all replicas listen.
     Serve,
-    /// Answers with the term if this broker leads.
+    /// Responds with the term if this broker leads.
     AwaitRole {
         term_min: u64,
     },
     AdvanceClock {
         to_ms: i64,
     },
-    /// Answers with a number if this broker leads.
+    /// Responds with `Some` if this broker leads.
     DeliverDue,
     StoreProgress,
     StopGrpc,
@@ -42,7 +42,7 @@ pub(super) type ReplicaResponse = Option<u64>;
 /// Runs until the standard input ends. An error goes to the log, where the supervising process finds it.
 pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
     let directory = directory.to_owned();
-    // The supervising process kills its brokers first. So it was killed itself, and has removed nothing.
+    // The supervisor kills its brokers before it exits. So EOF means that it was killed, and has not cleaned up.
     let on_orphaned = move || {
         // The other brokers do the same, and may still write.
         let _ = (0..10).find(|_| std::fs::remove_dir_all(&directory).is_ok() || !directory.exists());
@@ -66,7 +66,7 @@ pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
         };
         let mut broker = TestBroker::start(start, advance_ms, Box::pin(opened)).await?;
         loop {
-            // After a failure the standard input ends, too.
+            // If the write fails, stdin reaches EOF too.
             let _ = json_lines::write(std::io::stdout(), &response);
             response = match commands.recv().await.and_then(Result::ok).context("invalid order")? {
                 ReplicaCommand::Open { .. } | ReplicaCommand::Serve => bail!("the broker is running already"),
@@ -75,7 +75,7 @@ pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
                     broker.advance_clock_to(to_ms);
                     None
                 }
-                // It fails if another broker leads by now, and the kill may then repeat deliveries.
+                // This fails if another broker leads by now; the kill may then cause redeliveries.
                 ReplicaCommand::StoreProgress => broker.store_progress().await.ok().map(|()| 0),
                 ReplicaCommand::StopGrpc => {
                     broker.stop_grpc().await;

@@ -12,7 +12,7 @@ use super::json_lines::{self, JsonLines};
 use super::replica::{ReplicaCommand, ReplicaResponse};
 use crate::process::LOG_TAIL_LINES;
 
-/// How long a broker may take for one order.
+/// How long a broker may take for one command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Dropping it kills the process.
@@ -21,7 +21,7 @@ pub(super) struct ReplicaProcess {
     pub(super) process: Process,
     commands: ChildStdin,
     responses: JsonLines<ReplicaResponse>,
-    /// The number of orders whose answers have not been read.
+    /// The number of commands whose responses are unread.
     pending: usize,
 }
 
@@ -37,12 +37,12 @@ impl ReplicaProcess {
     }
 
     pub(super) fn send(&mut self, command: &ReplicaCommand) {
-        // `answer` reports a process that has ended.
+        // `recv_response` reports a process that has exited.
         let _ = json_lines::write(&self.commands, command);
         self.pending += 1;
     }
 
-    /// The answer to the last order.
+    /// The response to the last command.
     pub(super) async fn recv_response(&mut self) -> anyhow::Result<ReplicaResponse> {
         loop {
             let what = match tokio::time::timeout(RESPONSE_TIMEOUT, self.responses.recv()).await {

@@ -1,5 +1,5 @@
-//! The machine's file system, for a store that need not survive the machine: no syncs, sparse files, and no share of other
-//! programs in the disk's usage. What a killed process wrote is still there.
+//! A `Disk` for throwaway stores: no syncs, sparse files, and other programs' disk usage ignored. Data survives a
+//! process kill, but not a machine crash.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -60,7 +60,7 @@ impl Disk for ScratchDisk {
         RealDisk.exists(path)
     }
 
-    /// The free space is the whole disk, so that no limit in percent applies before it is really full.
+    /// Reports the free space as the whole disk, so that no percentage limit applies before it is really full.
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let available = RealDisk.space(path)?.available;
         Ok(DiskSpace { total: available, available, used: 0 })

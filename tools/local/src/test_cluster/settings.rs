@@ -1,4 +1,5 @@
-//! The configuration of a test's brokers: defaults that suit a test, the test's own settings, and what the cluster decides.
+//! The configuration of a test's brokers: test-friendly defaults, the test's own settings, and the keys that the test
+//! kit manages.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +19,8 @@ const DEFAULTS: [(&str, &str); 6] = [
     ("mappedFileSizeCommitLog", "33554432"),
     // No advance of the clock reaches the end of the retention time.
     ("fileReservedTime", "876000"),
-    // Tests reuse a consumer group with another filter. That of a client which never unregisters would stop the next test for a minute.
+    // Tests reuse a consumer group with another filter. The filter of a client that never unregisters would block the
+    // next test for a minute.
     ("filterChangeWaitSeconds", "0"),
     // A machine that is busy with tests must not cause elections. Followers usually notice a killed leader without a timeout.
     ("raftElectionTimeoutMin", "500"),
@@ -66,7 +68,7 @@ pub(super) fn for_replica(
     Ok(settings)
 }
 
-/// A key that an ordinary broker would only warn of is an error: a test does not show the log.
+/// Parses the settings. An unknown key is an error, not a warning, because a test does not show the log.
 pub(super) fn parse(settings: &BrokerSettings) -> anyhow::Result<broker::Config> {
     let mut properties = Properties::new();
     settings.iter().for_each(|(key, value)| properties.insert(key, value));

@@ -11,7 +11,7 @@ use trireme_client::{
     Client, ClientConfig, ConsumeFromWhere, ConsumeOutcome, ConsumerConfig, Delivery, PushConsumer,
 };
 
-/// What `mqlocal` prints: names, addresses and process ids.
+/// A running `mqlocal`, with the name, address and pid that it printed for each server.
 struct MqlocalCluster {
     child: Child,
     servers: Vec<(String, String, i32)>,

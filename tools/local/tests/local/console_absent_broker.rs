@@ -1,4 +1,4 @@
-//! The console in a browser, while one of two broker names is down or frozen, also for servers that have restarted since.
+//! The console in a browser, while one of two broker names is down or frozen, also after the other servers restart.
 
 use rustix::process::Signal;
 use serde_json::json;

@@ -13,8 +13,8 @@ const ORDER: &str = r#"{"id":1790123456789012345,"<img src=x>":[0.10000000000000
 const FIRST_CELLS: &str =
     "String([...document.querySelectorAll('tbody td:first-child')].map((cell) => cell.innerText))";
 
-/// Two brokers with the topics `Topics`, `audit` and `orders`. Queue 1 of `orders` at broker-b has 69 numbers, [`ORDER`], and JSON that
-/// is nested 100,000 times. Returns the beginning of a console's addresses.
+/// Starts two brokers with the topics `Topics`, `audit` and `orders`. Queue 1 of `orders` at broker-b has 69 numbers,
+/// [`ORDER`], and JSON nested 100,000 deep. Also returns the console's base URL.
 async fn start() -> (TestServers, Browser, String) {
     let mut servers = TestServers::start();
     for name in ["broker-a", "broker-b"] {
@@ -48,7 +48,7 @@ async fn start() -> (TestServers, Browser, String) {
     (servers, browser, base_url)
 }
 
-/// Opens a page anew, so that nothing of the one before it is taken for its content.
+/// Opens a page from a blank one, so that the previous page's content cannot match.
 fn open(browser: &mut Browser, base_url: &str, page: &str, text: &str) {
     browser.open("about:blank");
     browser.open(&format!("{base_url}/{page}"));

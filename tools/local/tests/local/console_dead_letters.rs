@@ -82,7 +82,7 @@ async fn selected_dead_letters_are_resent_and_a_dismissal_says_its_number_first(
         "String([...document.querySelectorAll('td.number')].map((cell) => cell.innerText)) === '70,68'",
     );
 
-    // The two that were resent close together with the older one.
+    // The two resent dead letters are closed together with the older one.
     fixture.browser.press("billing");
     fixture.browser.press("Dismiss");
     fixture.assert_dialog_shows("This closes 1 dead letter:");

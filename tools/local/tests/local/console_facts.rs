@@ -151,7 +151,7 @@ async fn no_input_is_lost_or_misplaced_and_a_mistake_gets_a_clear_error() {
     let mut fixture = ConsoleFixture::masters(&["broker-a", "broker-b"]).await;
     fixture.assert_page_shows("topics?from=50", "orders");
     fixture.browser.wait_for("(window.field = document.querySelector('.search'), field.value = 'ord', field.dispatchEvent(new Event('input')), location.hash = '#/groups')");
-    // Timers run in the order of their ends.
+    // Timers fire in the order of their deadlines.
     assert_eq!(
         fixture.browser.read("new Promise((done) => setTimeout(() => done(location.hash), 300))"),
         "#/groups"

@@ -28,7 +28,7 @@ fn broker(servers: &mut TestServers, name: &str) -> String {
     address
 }
 
-/// Stores a message with the key `k`. A client would not mark a body as compressed that is not.
+/// Stores a message with the key `k` through a raw request, so that it can be falsely flagged as compressed.
 async fn store(address: &str, topic: &str, (tag, body): (&str, &'static str), sys_flag: i32) {
     let properties =
         format!("KEYS\u{1}k\u{2}TAGS\u{1}{tag}\u{2}UNIQ_KEY\u{1}{}\u{2}", body.replace(' ', "-"));

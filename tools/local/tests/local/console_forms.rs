@@ -18,7 +18,7 @@ use crate::servers::TestServers;
 const SECURED: [&str; 2] = [WITH_USERS, "tls.server.mode=enforcing"];
 const PARTIAL: &str = "was applied on broker-a, but not on broker-b";
 
-/// Brokers, their console, and a browser. Requests beside the dialogs stand for a second operator.
+/// Brokers, their console, and a browser. Direct API requests simulate a second operator.
 struct FormsFixture {
     browser: Browser,
     servers: TestServers,
@@ -67,7 +67,7 @@ impl FormsFixture {
         }
     }
 
-    /// Submits the dialog, which has to stay open and to say this.
+    /// Submits the dialog, which must stay open and show `text`.
     fn submit_and_expect(&mut self, text: &str) {
         self.browser.wait_for("document.querySelector('dialog [type=submit]:enabled').click() === undefined");
         let dialog_text = "document.querySelector('dialog:has([type=submit]:enabled)').innerText";

@@ -1,4 +1,4 @@
-//! The console in a browser, for brokers with users and TLS: it shows nothing stale, and says what a list lacks.
+//! The console in a browser, for brokers with users and TLS: it shows nothing stale, and says what a list is missing.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -36,7 +36,7 @@ pub struct ConsoleFixture {
     pub browser: Browser,
     pub servers: TestServers,
     pub session: Session,
-    /// The beginning of the addresses of the last console that was started.
+    /// The base URL of the last console started.
     pub base_url: String,
 }
 
@@ -145,7 +145,8 @@ impl ConsoleFixture {
         offsets::consumer_offset(&self.session, &self.address(broker).await, "billing", &queue).await.unwrap()
     }
 
-    /// Makes a member of `billing` that filters `orders` by these tags, and pulls nothing. It leaves when the result is stopped.
+    /// Adds a member of `billing` that filters `orders` by these tags, and pulls nothing. It leaves when the returned
+    /// session stops.
     pub async fn join(&self, broker: &str, tags: &str) -> Session {
         let subscriptions = [("orders", tags), ("%RETRY%billing", "*")].map(
             |(topic, tags)| json!({"topic": topic, "subString": tags, "expressionType": "TAG", "subVersion": 1}),
@@ -209,7 +210,7 @@ pub async fn wait_until(condition: impl AsyncFn() -> bool) {
     }
 }
 
-/// Whether a console has ended a checkup. A request for metrics does not count as an open page.
+/// Whether a console has finished a checkup. A request for metrics does not count as an open page.
 fn has_checked(metrics_port: u16) -> bool {
     let Ok(mut connection) = TcpStream::connect(("127.0.0.1", metrics_port)) else { return false };
     connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();

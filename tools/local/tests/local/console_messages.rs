@@ -126,7 +126,7 @@ async fn messages_are_paged_filtered_tailed_and_downloaded() {
     let (mut servers, mut browser, base_url) = start();
     let client = Client::start(ClientConfig::new(&servers.name_server)).unwrap();
     let producer = Producer::start(&client, ProducerConfig::new("shop")).unwrap();
-    // More than one part of a download.
+    // Enough for more than one chunk of a download.
     let padding = ".".repeat(40_000);
     for number in 0..150 {
         let body =

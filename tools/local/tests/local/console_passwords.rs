@@ -1,4 +1,5 @@
-//! The console in a browser, for brokers with users and TLS: it asks before it ends a password or spreads a resource.
+//! The console in a browser, for brokers with users and TLS: it asks for confirmation before it revokes a password or
+//! copies a resource to other brokers.
 
 use admin::session::Session;
 use protocol::body::{Body, UserInfo};

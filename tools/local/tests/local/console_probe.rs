@@ -1,4 +1,4 @@
-//! The console's probe of availability: what it counts, and what it leaves alone.
+//! The console's availability probe: what it counts, and that it disturbs no tool.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;

@@ -1,4 +1,4 @@
-//! The console's roles, its audit log, its sign-on proxy and changes of its file of users.
+//! The console's roles, its audit log, its sign-on proxy, and changes to its users file.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,7 +13,7 @@ use crate::servers::TestServers;
 
 const USERS: &str = "dev=dev-secret,observer\nbob=bob-secret\nann=ann-secret,1\n";
 const BEHIND_PROXY: &str = "userHeader=X-Forwarded-User\ntrustedProxies=127.0.0.1";
-/// Every part of the one message has this word.
+/// A word in the body, key and tag of the test message.
 const CONTENT: &str = "confidential";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,7 +42,7 @@ impl RolesFixture {
         Self { servers, users, base_url }
     }
 
-    /// The status and the body of the response. A request with a body is a change.
+    /// Returns the response's status and body. A request with a body is a POST.
     fn request(&self, headers: &str, path: &str, body: Option<&Value>) -> (u16, String) {
         let address = self.base_url.trim_start_matches("http://").trim_end_matches("/#");
         let method = if body.is_some() { "POST" } else { "GET" };

@@ -1,4 +1,4 @@
-//! The console in a browser: open tabs follow the file of users, and the audit log records that.
+//! The console in a browser: open tabs follow changes to the users file, and the audit log records them.
 
 use serde_json::json;
 

@@ -12,7 +12,7 @@ initAuthenticationUser={"username":"admin","password":"admin-secret"}
 innerClientAuthenticationCredentials={"accessKey":"broker","secretKey":"broker-secret"}"#;
 pub const AS_ADMIN: &str = "accessKey=admin\nsecretKey=admin-secret";
 
-/// A script for the status and the body of a change.
+/// A script that POSTs to the API, and returns the status and the body.
 pub fn post(path: &str, body: &Value) -> String {
     let headers = json!({"content-type": "application/json", "x-mqconsole": "1"});
     let options = json!({"method": "POST", "headers": headers, "body": body.to_string()});
@@ -79,7 +79,7 @@ fn users_and_permissions_change_at_every_broker_and_no_password_shows() {
     browser.fill("password", "second-secret");
     submit(&mut browser);
 
-    // The new password is in force, and the user has no permission for the cluster.
+    // The new password works, and the user has no permission for the cluster.
     let shop_console = servers.console("of-shop", "accessKey=<b>shop\nsecretKey=second-secret");
     for page in ["users", "producers", "groups?kind=all"] {
         browser.open(&format!("{shop_console}/{page}"));

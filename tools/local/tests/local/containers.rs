@@ -1,4 +1,4 @@
-//! What a compose file changes about a server: its variables, the words of its command, and its volumes.
+//! How servers handle what a compose file sets: environment variables, arguments and volumes.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
@@ -30,7 +30,7 @@ fn server(name: &str, home: &Path) -> Command {
     command
 }
 
-/// Whether the server has started, and what it has written to stderr until it was stopped or has ended.
+/// Whether the server started, and its stderr until it was stopped or exited.
 fn start_and_stop(command: &mut Command) -> (bool, String) {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -115,7 +115,7 @@ fn a_server_that_is_opened_and_starts_before_its_name_server_logs_no_warning() {
     for name in ["mqnamesrv", "mqbroker", "mqproxy"] {
         let (has_started, log) = start_and_stop(server(name, home.path()).env(OPEN, "true"));
         assert!(has_started && log.contains("openToAll=true: any client"), "{log}");
-        // The state of this machine's disk is no subject of this test.
+        // Ignore warnings about this machine's disk.
         assert!(!log.lines().any(|line| line.contains(" WARN ") && !line.contains("disk")), "{log}");
     }
 }

@@ -10,11 +10,10 @@ use crate::console_findings::metrics;
 use crate::ports::free_port;
 use crate::servers::TestServers;
 
-/// How long a test waits for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The doctor's patience, in seconds.
 const GRACE_SECONDS: u32 = 8;
-/// The state of this machine's disk is no subject of these tests.
+/// The rules about this machine's disk, which these tests ignore.
 const HOST_RULES: [&str; 4] = ["disk-filling", "disk-full", "disk-slow", "machine-unhealthy"];
 
 fn findings(servers: &TestServers) -> Vec<Value> {
@@ -27,7 +26,7 @@ fn is_alarm(finding: &&Value) -> bool {
     finding["severity"] != "note"
 }
 
-/// Asks the doctor until its findings are the awaited ones.
+/// Polls the doctor until its findings meet `condition`.
 fn wait_until(servers: &TestServers, mut condition: impl FnMut(&[Value]) -> bool) {
     let started = Instant::now();
     loop {
@@ -115,7 +114,7 @@ fn start_two_groups(servers: &mut TestServers) {
     }
 }
 
-/// The process that leads broker-a and not broker-b. If one leads both, it is asked to give broker-b away.
+/// The process that leads broker-a and not broker-b. If one leads both, transfers broker-b's leadership.
 fn leader_of_one_group(servers: &TestServers) -> Option<String> {
     let (_, out) = servers.mqadmin("raftStatus -c DefaultCluster --json");
     let all: Vec<Value> = out.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -162,7 +161,7 @@ async fn a_process_that_waits_for_producers_at_its_restart_is_a_note_and_a_kille
         findings.is_empty()
     });
 
-    // The earlier stop in order is no excuse for it.
+    // The earlier graceful stop must not excuse the kill.
     servers.signal_and_wait(leader, Signal::KILL);
     wait_until(&servers, |findings| {
         assert!(seconds_down(findings, "note") <= Some(GRACE_SECONDS), "{findings:#?}");

@@ -1,4 +1,4 @@
-//! What the other accounts of a machine can read of the files that servers and tools write.
+//! Which files of the servers and tools are readable by a machine's other accounts.
 
 use std::fs::{self, Permissions};
 use std::io;

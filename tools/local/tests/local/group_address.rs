@@ -1,4 +1,4 @@
-//! The address that `mqlocal` gives its group, as a client of RocketMQ uses it.
+//! The group address of `mqlocal`, as a RocketMQ client uses it.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -23,7 +23,7 @@ impl Drop for MqlocalProcess {
     }
 }
 
-/// Asks over a new connection, and keeps that open.
+/// Sends a request over a new connection, and returns the open connection with the response.
 fn call(address: &str, request: &RemotingCommand) -> Option<(TcpStream, RemotingCommand)> {
     let (mut stream, mut bytes) = (TcpStream::connect(address).ok()?, BytesMut::new());
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
@@ -80,7 +80,7 @@ fn the_address_leads_to_the_leader_and_resets_the_clients_of_a_frozen_or_killed_
         });
         kill_process(leader, signal).unwrap();
         assert_eq!(stream.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
-        // A killed process is gone.
+        // Fails if the process was killed.
         let _ = kill_process(leader, Signal::CONT);
     }
 }

@@ -167,7 +167,7 @@ fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
     for server in ["namesrv", "n0", "n1", "n2", "console"] {
         let log =
             std::fs::read_to_string(directory.path().join("group").join(server).join("node.log")).unwrap();
-        // The state of this machine's disk is no subject of this test.
+        // Ignore warnings about this machine's disk.
         let mut warnings = log.lines().filter(|line| line.contains(" WARN ") && !line.contains("disk"));
         assert_eq!(warnings.next(), None, "{server}");
     }

@@ -37,7 +37,7 @@ fn only_mqadmin_reads_the_home_directory_and_its_error_names_the_file() {
     let file = home.path().join(".trireme/conf/mqadmin.properties");
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
     std::fs::write(&file, "caFile=missing.pem").unwrap();
-    // This command reads the settings, and asks no server.
+    // This command reads the settings, and contacts no server.
     let run = |called_as: &str, first: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
         command.arg0(called_as).args(first).args(["initCluster", "--hosts", "a,b,c", "--out", "cluster"]);

@@ -21,7 +21,7 @@ fn table(page: &mut String, title: &str, sections: &[&dyn ConfigSection], is_sha
     for section in sections {
         for key in section.keys() {
             let default = match key.name {
-                // The whole configuration knows the sign of this value.
+                // Only the full configuration has this value's `+` prefix.
                 "fileReservedTime" => broker::Config::default().value(key.name).unwrap(),
                 name => section.get(name).unwrap(),
             };

@@ -1,4 +1,4 @@
-//! `mqadmin applyResources` on a Raft group: beside a leader that is killed, and in a pipeline beside an application.
+//! `mqadmin applyResources` on a Raft group: while the leader is killed, and in a pipeline while an application sends.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use crate::console_users::WITH_USERS;
 use crate::ports::free_port;
 use crate::servers::TestServers;
 
-/// How long a test waits for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn wait_until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
@@ -68,7 +67,7 @@ fn spawn_group(servers: &mut TestServers, extra_settings: &str) {
     }
 }
 
-/// Starts them without users, and returns the leader.
+/// Starts the replicas without users, and returns the leader.
 fn start_group(servers: &mut TestServers) -> String {
     spawn_group(servers, "");
     export(servers);

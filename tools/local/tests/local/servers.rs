@@ -49,7 +49,7 @@ impl TestServers {
         );
     }
 
-    /// Starts a console, and returns the beginning of its pages' addresses.
+    /// Starts a console, and returns its base URL.
     pub fn console(&mut self, name: &str, settings: &str) -> String {
         let settings = format!("namesrvAddr={}\n{settings}", self.name_server);
         format!("http://{}/#", self.run("console", name, &settings, "The console is at"))
@@ -60,13 +60,13 @@ impl TestServers {
         kill_process(Pid::from_child(&self.children[name].1), signal).unwrap();
     }
 
-    /// The same, and waits for its end.
+    /// Sends a signal to a server, and waits for its exit.
     pub fn signal_and_wait(&mut self, name: &str, signal: Signal) {
         self.signal(name, signal);
         self.children.get_mut(name).unwrap().1.wait().unwrap();
     }
 
-    /// Starts a broker process that has ended. It keeps its address if its settings have a `listenPort`.
+    /// Restarts a broker process that has exited. It keeps its address if its settings have a `listenPort`.
     pub fn start_again(&mut self, name: &str) {
         self.respawn(name);
         self.wait_for(name, "boot success");
@@ -93,7 +93,7 @@ impl TestServers {
     pub fn mqadmin(&self, line: &str) -> (bool, String) {
         let words: Vec<String> =
             line.split(' ').chain(["-n", &self.name_server]).map(str::to_owned).collect();
-        // It has a runtime of its own, which cannot run on a thread of the test's.
+        // `admin::run` starts its own runtime, which cannot nest in the test's.
         let run = std::thread::spawn(move || {
             let mut out = Vec::new();
             (admin::run(&words, &mut out) == ExitCode::SUCCESS, String::from_utf8(out).unwrap())

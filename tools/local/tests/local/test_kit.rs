@@ -77,7 +77,7 @@ impl Fixture {
             queue_id: -1,
             max_msg_nums: 1,
             invisible_time: 600_000,
-            // A pop that waits is dropped if its time seems to be long past.
+            // The broker drops a long poll whose `born_time` is long past.
             poll_time: 100,
             born_time: now_ms(),
             held_by: held_by.map(Into::into),
@@ -295,7 +295,7 @@ async fn an_advance_takes_no_lock_and_deposes_no_leader() {
     assert!(locks("first").await);
     for _ in 0..5 {
         fixture.advance(HOUR);
-        // It waits for as long as a replica does between two looks at its clock.
+        // This pop lasts as long as the interval between a replica's clock checks.
         assert!(!fixture.pops(None).await);
     }
     assert!(!locks("second").await);

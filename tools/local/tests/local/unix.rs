@@ -33,7 +33,7 @@ impl Server {
         kill_process(Pid::from_child(&self.0), signal).unwrap();
     }
 
-    /// Stops it in order, and returns its log.
+    /// Stops the server gracefully, and returns its log.
     fn stop(mut self) -> String {
         self.signal(Signal::TERM);
         let mut log = String::new();

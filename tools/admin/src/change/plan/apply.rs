@@ -1,6 +1,6 @@
 //! Sends the requests of a plan.
 //!
-//! Always true: a broker name that fails gets no further request, and does not keep the change from the others.
+//! Invariant: a broker name that fails gets no further request, and does not block the others.
 
 use futures_util::future::join_all;
 use protocol::body::{
@@ -16,31 +16,31 @@ use crate::error::AdminError;
 use crate::session::Session;
 use crate::topics::{self, ORDER_NAMESPACE};
 
-/// The most topics or groups of one request.
+/// The maximum number of topics or groups per request.
 const BATCH_MAX: usize = 100;
 
 /// Where a plan was applied, and where not.
 #[derive(Debug)]
 #[must_use = "a broker name may have missed the change"]
 pub struct ApplyOutcome {
-    /// The broker names that have taken all their requests. One that needed none is not among them.
+    /// The broker names that accepted all their requests, excluding those that needed none.
     pub applied: Vec<AppliedBroker>,
-    /// The broker names that lack the change, or a part of it.
+    /// The broker names that missed all or part of the change.
     pub missed: Vec<MissedBroker>,
-    /// The harm that was confirmed, with its figures at the moment of the change.
+    /// The confirmed warnings, with their counts at the time of the change.
     pub impacts: Vec<String>,
     /// The parts of order configurations that were written, as in `broker-a:8;broker-b:8`.
     pub(crate) orders: Vec<String>,
 }
 
-/// A broker name that has a change.
+/// A broker name that applied a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedBroker {
-    /// Its name.
+    /// The broker name.
     pub broker: String,
     /// The address of its leader or master.
     pub address: String,
-    /// What its processes have remarked in their responses, each after its address.
+    /// The remarks of the responses, as `(address, remark)`.
     pub remarks: Vec<(String, String)>,
 }
 
@@ -48,22 +48,22 @@ pub struct AppliedBroker {
 #[derive(Debug)]
 pub(in crate::change) struct BrokerWork {
     master: TargetMaster,
-    /// With the changes of their attributes, as requests have them.
+    /// As in requests, the attributes here and in `topics` are `+`/`-` diffs.
     pub groups: Vec<SubscriptionGroupConfig>,
     pub topics: Vec<TopicConfig>,
-    /// All others, each with the address of its process.
+    /// All other requests, with their target addresses.
     pub requests: Vec<(String, RemotingCommand)>,
 }
 
-/// What the name servers do after the brokers.
+/// The name server updates, which follow the brokers'.
 #[derive(Debug)]
 pub(in crate::change) struct NameServerWork {
     cluster: Option<String>,
     is_single_broker: bool,
     pub orders: Vec<OrderConfUpdate>,
-    /// The topics whose routes and order configurations go.
+    /// The topics whose routes and order configurations are deleted.
     pub deleted: Vec<String>,
-    /// The servers that delete them for the session's user.
+    /// The servers to send those deletions to.
     route_servers: Vec<String>,
 }
 
@@ -71,14 +71,16 @@ pub(in crate::change) struct NameServerWork {
 #[derive(Debug)]
 pub(in crate::change) struct OrderConfUpdate {
     pub topic: String,
-    /// Whether it is created if the topic has none. In a whole cluster, the other broker names then leave it.
+    /// Whether a missing configuration is created. In a complete cluster-wide change, this also drops the other broker
+    /// names from it.
     pub creates_conf: bool,
     /// By broker name.
     pub queues: Vec<(String, i32)>,
 }
 
 impl ChangePlan {
-    /// Makes the changes at all broker names at once. Fails only if a confirmation is missing, and then changes nothing.
+    /// Applies the plan to all broker names concurrently. Fails only if a confirmation is missing, and then changes
+    /// nothing.
     pub async fn apply(self, session: &Session, is_confirmed: bool) -> Result<ApplyOutcome, ChangeError> {
         let Self { warnings, mut missed, mut work, name_servers, .. } = self;
         let impacts =
@@ -99,6 +101,7 @@ impl ChangePlan {
                 Err(error) => missed.push(MissedBroker { broker, error }),
             }
         }
+        // Update the name servers last: brokers that still had a deleted topic would register it again.
         let (mut orders, is_complete) = (Vec::new(), missed.is_empty());
         let name_server_result = async {
             for order in &name_servers.orders {
@@ -109,6 +112,7 @@ impl ChangePlan {
             if applied.is_empty() { Ok(()) } else { name_servers.delete_routes(session).await }
         };
         if let Err(error) = name_server_result.await {
+            // Planning may have listed the name server as missed already.
             missed.retain(|item| item.broker != NAME_SERVER);
             missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
         }
@@ -127,7 +131,7 @@ impl ChangePlan {
 }
 
 impl ApplyOutcome {
-    /// The broker names that have the change, or an error if any has missed it.
+    /// The broker names that applied the change, or an error if any missed it.
     pub fn into_result(self) -> Result<Vec<AppliedBroker>, ChangeError> {
         if self.missed.is_empty() {
             return Ok(self.applied);
@@ -151,8 +155,8 @@ impl BrokerWork {
         self.groups.is_empty() && self.topics.is_empty() && self.requests.is_empty()
     }
 
-    /// Returns whether the broker may have its topics now, so that a repeat would not see their change, and the remarks of the
-    /// responses.
+    /// Sends all requests. Returns whether the topic changes may have been applied (a repeat would then see no
+    /// difference), and the responses' remarks.
     async fn send(&self, session: &Session) -> (bool, Result<Vec<(String, String)>, AdminError>) {
         match self.send_configs(session).await {
             Ok(()) => (true, self.send_requests(session).await),
@@ -160,7 +164,7 @@ impl BrokerWork {
         }
     }
 
-    /// Groups go first, because consumers come as soon as their topics exist.
+    /// Sends groups before topics, because consumers start as soon as their topics exist.
     async fn send_configs(&self, session: &Session) -> Result<(), AdminError> {
         for groups in self.groups.chunks(BATCH_MAX) {
             let list = SubscriptionGroupList { group_config_list: groups.to_vec() }.encode();
@@ -186,7 +190,7 @@ impl BrokerWork {
         Ok(remarks)
     }
 
-    /// Only later releases of RocketMQ take a list.
+    /// Sends a batch request, or single requests to older RocketMQ releases.
     async fn send_list<C>(
         &self,
         session: &Session,
@@ -241,7 +245,8 @@ impl NameServerWork {
         Ok(())
     }
 
-    /// Writes the queues of the broker names that have not refused their topics, and returns that part of the order configuration.
+    /// Writes the queue counts of all but `refusing_brokers`, and returns the part of the order configuration that it
+    /// wrote.
     async fn write_order_conf(
         &self,
         session: &Session,

@@ -1,4 +1,4 @@
-//! What a list of changes would do, and whom it would harm.
+//! Builds the plan for a list of changes: differences, warnings and requests.
 
 pub(crate) mod apply;
 
@@ -14,14 +14,14 @@ use super::{ResourceChange, ResourceKind, ResourceSpec, WriteMode, absent_broker
 use crate::session::Session;
 use apply::{BrokerWork, NameServerWork};
 
-/// The requests that make some changes. It is true when it is made, so apply it at once.
+/// The requests that carry out a list of changes. A plan goes stale, so apply it at once.
 #[derive(Debug)]
 pub struct ChangePlan {
     /// What would change, in the order of the changes.
     pub differences: Vec<ResourceDiff>,
     /// What the operator should know first.
     pub warnings: Vec<PlanWarning>,
-    /// The broker names that the changes concern, and that are down or could not be read. The plan has nothing for them.
+    /// The affected broker names that are down or unreadable. The plan has no requests for them.
     pub missed: Vec<MissedBroker>,
     pub(super) work: Vec<BrokerWork>,
     pub(super) name_servers: NameServerWork,
@@ -30,11 +30,11 @@ pub struct ChangePlan {
 /// How one resource changes at some broker names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceDiff {
-    /// What happens to it.
+    /// The kind of change.
     pub verb: ChangeVerb,
     /// The resource, as in `topic orders`.
     pub resource: String,
-    /// The fields, as in `perm: 6 -> 4`. No password is among the values.
+    /// The changed fields, as in `perm: 6 -> 4`. Never shows a password.
     pub fields: Vec<String>,
     /// The broker names.
     pub brokers: Vec<String>,
@@ -43,22 +43,22 @@ pub struct ResourceDiff {
 /// What happens to a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeVerb {
-    /// It is new.
+    /// The resource is created.
     Create,
     /// Some fields change.
     Update,
-    /// It is deleted.
+    /// The resource is deleted.
     Delete,
 }
 
-/// A consequence of a change that its author may not have meant. The console's pages send it back as their confirmation.
+/// A possibly unintended consequence of a change. The console's pages send it back to confirm it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PlanWarning {
     /// One or more sentences, without the last full stop.
     pub text: String,
-    /// Whether it harms a client or a message, so that the plan is applied only with a confirmation.
+    /// Whether clients or messages are affected, so that the plan needs a confirmation.
     pub needs_confirmation: bool,
-    /// The part that stays the same while the figures change.
+    /// Identifies the warning: stays the same when the counts in `text` change.
     pub subject: String,
     /// The messages that the change would discard or hide.
     pub messages: u64,
@@ -67,29 +67,29 @@ pub struct PlanWarning {
 }
 
 impl PlanWarning {
-    /// One that `mqadmin` only prints.
+    /// A warning that needs no confirmation.
     pub fn advisory(text: String) -> Self {
         Self { subject: text.clone(), text, ..Self::default() }
     }
 
-    /// One that needs a confirmation.
+    /// A warning that needs a confirmation.
     pub fn blocking(text: String) -> Self {
         Self { needs_confirmation: true, ..Self::advisory(text) }
     }
 }
 
-/// Whose rules a plan follows.
+/// How a plan validates changes and chooses requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PlanStyle {
     /// Only differences are sent, and every value is checked first.
     Strict,
-    /// As RocketMQ's commands do, it sends a request that changes nothing too, needs no permission to read, and lets the broker
-    /// judge names and values. A repeated request also completes what a broker's restart has interrupted.
+    /// Like RocketMQ's commands: sends no-op requests too, needs no read permission, and leaves validation to the
+    /// broker. Resending also completes what a broker restart interrupted.
     Command,
 }
 
 impl ChangePlan {
-    /// Reads what the brokers have, and compares it with the changes. Changes nothing.
+    /// Reads the brokers' state, and compares it with the changes. Changes nothing.
     pub async fn build(
         session: &Session,
         targets: &ChangeTargets,
@@ -101,7 +101,7 @@ impl ChangePlan {
         Self::from_state(session, targets, cluster_state, changes).await
     }
 
-    /// The same for a caller that has read the brokers already.
+    /// Like [`Self::build`], for a caller that has already read the state.
     pub(crate) async fn from_state(
         session: &Session,
         targets: &ChangeTargets,
@@ -111,7 +111,7 @@ impl ChangePlan {
         Self::build_with_style(session, targets, cluster_state, changes, PlanStyle::Strict).await
     }
 
-    /// The plan of one of RocketMQ's commands.
+    /// Builds a plan in the style of RocketMQ's commands.
     pub(crate) async fn for_command(
         session: &Session,
         targets: &ChangeTargets,
@@ -139,6 +139,7 @@ impl ChangePlan {
         if let Err(error) = order_conf::read_order_confs(session, targets, &mut states, compared).await {
             missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
         }
+        // The builder does no I/O, so everything that it compares has been read above.
         let mut builder = PlanBuilder::new(targets, &states, style);
         match changes.iter().try_for_each(|change| builder.add(change)) {
             // A broker name that was missed may have the resource.
@@ -147,6 +148,7 @@ impl ChangePlan {
             }
             result => result?,
         }
+        // All limits share one setting, so write it once, after the last change.
         builder.add_send_limits();
         let PlanBuilder { differences, mut warnings, work, mut name_servers, risks, .. } = builder;
         name_servers.prepare(session, &work).await?;
@@ -155,7 +157,7 @@ impl ChangePlan {
         if differences.iter().any(|difference| difference.verb != ChangeVerb::Delete) {
             warnings.extend(unaffected.iter().map(|name| absent_brokers::exclusion_warning(name)));
         }
-        // A pipeline that has nothing to change must not fail for ever because of a name that was retired.
+        // A pipeline with nothing to change must not keep failing because of a retired broker name.
         if differences.is_empty() && style == PlanStyle::Strict {
             let unchanged = absent_brokers::take_unaffected(session, &states, &[], &mut missed).await?;
             warnings.extend(unchanged.iter().map(|name| absent_brokers::exclusion_warning(name)));
@@ -164,7 +166,8 @@ impl ChangePlan {
     }
 }
 
-/// A broker name that was missed may have unread messages of what is deleted, or the topic that is to be new.
+/// Warns that a missed broker name may have unread messages of a deleted resource. Fails if one has a topic that is to
+/// be created.
 async fn absent_warnings(
     session: &Session,
     changes: &[ResourceChange],
@@ -205,7 +208,7 @@ fn required_tables(targets: &ChangeTargets, changes: &[ResourceChange], style: P
     for change in changes {
         match change {
             ResourceChange::Topic(spec) => {
-                // The table also tells which topics are the system's.
+                // The full table also identifies the system topics.
                 tables.topics |= is_strict || changes.len() > 1;
                 tables.topic = Some(spec.name.clone());
                 let mut layers = spec.fields.brokers.values().chain([&spec.fields]);
@@ -213,13 +216,13 @@ fn required_tables(targets: &ChangeTargets, changes: &[ResourceChange], style: P
             }
             ResourceChange::Group(_) => tables.groups = true,
             ResourceChange::User(spec) => {
-                // A repeated creation leaves out the broker names that have the user.
+                // A repeated creation skips the broker names that have the user.
                 let is_creation = spec.mode == WriteMode::Create && spec.fields.rules.is_none();
                 tables.users |= is_strict || (is_creation && targets.masters.len() > 1);
                 tables.users |= spec.fields.is_only_password || spec.fields.user_status.is_some();
-                // The broker names that lack the user get it with its rules.
+                // Broker names without the user also get its existing rules.
                 tables.rules |= is_strict && is_creation;
-                // These also tell whether a broker has former passwords.
+                // Only brokers with send limits support former passwords.
                 tables.send_limits |= is_strict && spec.fields.has_password();
                 for fields in spec.fields.brokers.values().chain([&spec.fields]) {
                     // A promotion to super user disables the user's `Deny` rules.
@@ -263,7 +266,7 @@ impl fmt::Display for ResourceDiff {
     }
 }
 
-/// The console's tasks move between threads.
+/// Asserts that planning and applying are `Send`, as the console's tasks require.
 const _: fn(&Session, &[ResourceChange]) = |session, changes| {
     fn is_send(_: impl Send) {}
     is_send(async {

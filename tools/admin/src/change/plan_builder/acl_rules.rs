@@ -12,8 +12,8 @@ use crate::change::fields::AclRule;
 use crate::change::plan::ChangeVerb;
 use crate::change::plan::apply::BrokerWork;
 
-/// Adds the requests that give a user the rules of `after`, and returns their lines for the plan. New rules come first and a `Deny`
-/// goes last, so that no client loses or gains a right meanwhile.
+/// Adds the requests that give a user the rules of `after`, and returns their plan lines. Rules are added first and a
+/// `Deny` is removed last, so that no client temporarily loses or gains a permission.
 pub(in crate::change) fn edit_rules(
     work: &mut BrokerWork,
     verb: ChangeVerb,
@@ -87,7 +87,7 @@ impl PlanBuilder<'_> {
     }
 }
 
-/// For a resource that it cannot parse, a broker deletes all rules of the user.
+/// Rejects an invalid resource, for which a broker would delete all of the user's rules.
 fn parse_resource(user: &str, resource: &str) -> Result<Resource, ChangeError> {
     let invalid =
         || ChangeError::invalid(&ResourceKind::User.label(user), format!("invalid resource {resource:?}"));
@@ -108,8 +108,9 @@ fn rule_line(verb: ChangeVerb, key: &str, before: Option<&AclRule>, after: Optio
     field_line(verb, &format!("rule {key}"), &before, &after)
 }
 
-/// The rule to delete for a resource. The defaults of a migrated account have the type `Default`. A `Deny` among them goes only if
-/// its type is named: it lies beside the account's named right, so a repeated command would grant the wider default.
+/// Finds the rule to delete for a resource. A migrated account's defaults have the type `Default`. A `Default` `Deny`
+/// matches only if `kind` names it: it accompanies the account's explicit permission, so a repeated command would
+/// delete it and grant the wider default.
 fn find_rule<'a>(
     rules: &[&'a AclRule],
     resource: &Resource,

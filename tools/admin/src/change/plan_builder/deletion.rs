@@ -1,7 +1,7 @@
-//! Plans the deletion of a topic or consumer group, with all that belongs to it, and that of a group's offsets in a topic.
+//! Plans the deletion of a topic, a consumer group, or a group's offsets in a topic, with all dependent data.
 //!
-//! Always true: every broker name gets the requests, also one that does not list the resource. A deletion that failed halfway may
-//! have removed the configuration, and not yet the waiting messages or the route.
+//! Invariant: every broker name gets the requests, even if it does not list the resource. An interrupted deletion may
+//! have removed the configuration, but not the pending messages or the route.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ impl PlanBuilder<'_> {
                 self.risks
                     .push(ChangeRisk::DeletedGroup { group: name.to_owned(), master: state.master.clone() });
             }
-            // The group goes first, so that no consumer creates its retry topic again.
+            // Delete the group first, so that no consumer recreates its retry topic.
             work.push(RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header));
         }
         // The dead letter topic of a system group may have the messages of other groups.
@@ -103,7 +103,8 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Deletes a topic with its waiting messages and its hits by key: from the brokers first, or they would register it again.
+    /// Deletes a topic with its pending messages and key index entries. Brokers go before name servers, or they would
+    /// register it again.
     fn purge(&mut self, topic: &str) {
         let header = DeleteTopicRequestHeader { topic: topic.into() };
         let request = RemotingCommand::request_with(RequestCode::DeleteTopicInBroker, &header)
@@ -115,7 +116,7 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Deletes RocketMQ's retry topics for POP whose group and topic are meant. No lag counts their messages.
+    /// Deletes RocketMQ's POP retry topics for which `is_match(group, topic)` holds. No lag includes their messages.
     fn purge_pop_retry_topics(&mut self, is_match: impl Fn(&str, &str) -> bool) {
         let retry_topics = self.pop_retry_topics.get_or_init(|| find_pop_retry_topics(self.states));
         let matching = retry_topics.iter().filter(|(_, (group, topic))| is_match(group, topic));
@@ -137,7 +138,7 @@ pub(in crate::change) fn offsets_label(group: &str, topic: &str) -> String {
 /// RocketMQ's retry topics for POP, `%RETRY%group_topic`, each with its group and topic.
 pub(in crate::change) type PopRetryTopics<'a> = BTreeMap<&'a str, (&'a str, &'a str)>;
 
-/// One that could belong to another consumer group is left out.
+/// Finds the POP retry topics, skipping names that could belong to more than one group.
 fn find_pop_retry_topics(states: &[BrokerResourceState]) -> PopRetryTopics<'_> {
     let has_group = |name: &str| states.iter().any(|state| state.groups.contains_key(name));
     let has_topic = |name: &str| states.iter().any(|state| state.topics.contains_key(name));

@@ -1,7 +1,7 @@
-//! Finds the changes that would end a `Deny` rule, and so could open what an operator has closed. Pure.
+//! Detects changes that would weaken a `Deny` rule. No I/O.
 //!
-//! Invariant: a resource file or the console weakens no `Deny` without a confirmation. RocketMQ's commands have no such option, and
-//! each names what it changes.
+//! Invariant: a resource file or the console weakens no `Deny` without a confirmation. RocketMQ's commands are exempt:
+//! they have no such option, and name exactly what they change.
 
 use auth::Action;
 
@@ -39,13 +39,13 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Requires a confirmation for the end of this rule, if it is a `Deny`. `ending` completes the sentence of the warning.
+    /// Requires a confirmation for losing this rule, if it is a `Deny`. `suffix` is appended to the warning.
     pub(in crate::change) fn guard_deny_rule(&mut self, user: &str, rule: &AclRule, suffix: &str) {
         if !self.is_strict() || !is_deny_rule(rule) {
             return;
         }
         let subject = format!("user {user} would lose the rule {} on {}", rule_text(rule), rule.key());
-        // Several broker names usually have the same rule, which needs one warning. Those of one user are adjacent.
+        // Warn once, although several broker names have the rule. A user's warnings are adjacent.
         let prefix = format!("user {user} ");
         let mut user_warnings =
             self.warnings.iter().rev().take_while(|existing| existing.subject.starts_with(&prefix));
@@ -64,7 +64,7 @@ fn deny_rules(account: &UserAccount) -> impl Iterator<Item = &AclRule> {
     account.rules.values().filter(|rule| is_deny_rule(rule))
 }
 
-/// Whether a rule denies every request that `denial` denies for the same resource. Addresses are compared as texts.
+/// Whether `rule` denies everything that `deny_rule` does for the same resource. Addresses are compared as strings.
 fn denies_all_of(rule: &AclRule, deny_rule: &AclRule) -> bool {
     let has_actions = rule.actions.iter().any(|action| action == Action::All.name())
         || deny_rule.actions.iter().all(|action| rule.actions.contains(action));

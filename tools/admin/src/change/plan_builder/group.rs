@@ -67,7 +67,7 @@ impl ResourceFields for GroupFields {
             notify_consumer_ids_changed_enable
         );
         set_named!(self, config, group_sys_flag);
-        // An export has the policy that a broker has, also one with delays that it ignores.
+        // Validate only a changed policy: an export may contain delays that the broker ignores.
         if let Some(desired) = &self.group_retry_policy
             && *desired != RetryPolicy::from_protocol(&config.group_retry_policy)
         {
@@ -118,7 +118,7 @@ impl PlanBuilder<'_> {
     }
 }
 
-/// Refuses what a broker would, before any other resource of the plan has changed.
+/// Rejects up front what a broker would reject halfway through the plan.
 fn validate_group(
     ResourceEdit { after, .. }: &ResourceEdit<'_, SubscriptionGroupConfig>,
 ) -> Result<(), String> {
@@ -133,7 +133,7 @@ fn validate_group(
     Ok(())
 }
 
-/// Sets a value that the broker keeps as it was sent. Another order of its members is no change.
+/// Sets a JSON value that the broker stores verbatim, unless only the member order differs.
 fn set_json(field: &mut Option<json::Value>, value: Option<&Value>) -> Result<(), String> {
     if to_serde(field.as_ref()).as_ref() != value {
         let parsed = value.map(|value| json::parse(value.to_string().as_bytes()));

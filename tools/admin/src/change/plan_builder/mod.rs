@@ -1,6 +1,6 @@
-//! A plan while it is made, and what is the same for all kinds of resources. Pure.
+//! Accumulates a plan, with the logic common to all resource kinds. No I/O.
 //!
-//! `topic`, `group`, `user`, `send_limit` and `deletion` add their requests to it.
+//! The submodules add the requests for each kind.
 
 mod acl_rules;
 pub(crate) mod deletion;
@@ -34,22 +34,22 @@ pub(super) struct PlanBuilder<'a> {
     pub style: PlanStyle,
     pub differences: Vec<ResourceDiff>,
     pub warnings: Vec<PlanWarning>,
-    /// In the order of `holdings`.
+    /// Parallel to `states`.
     pub work: Vec<BrokerWork>,
     pub name_servers: NameServerWork,
-    /// What harms only if the resource is in use, which the brokers are asked afterwards.
+    /// The risks to check against the brokers' usage afterwards.
     pub risks: Vec<ChangeRisk>,
-    /// The send limits after the changes, in the order of `holdings` and of their `send_limits`.
+    /// The new send limits, parallel to `states` and their `send_limits`.
     pub send_limits: Vec<Vec<SendLimits>>,
-    /// Whether they are sent even if they are the same.
+    /// Whether unchanged limits are sent too.
     pub always_sends_limits: bool,
-    /// Found at the first deletion.
+    /// Computed at the first deletion.
     pub pop_retry_topics: OnceLock<PopRetryTopics<'a>>,
 }
 
 /// A resource at one broker name, before and after a change.
 pub(super) struct ResourceEdit<'a, C> {
-    /// The position of the broker name in `holdings`.
+    /// The broker name's index in `states`.
     pub index: usize,
     pub before: Option<&'a C>,
     pub after: C,
@@ -115,7 +115,8 @@ impl<'a> PlanBuilder<'a> {
         &self.states[index].master.broker
     }
 
-    /// The resource at each broker name that has it or is to get it. A broker name that lacks it gets it as it is elsewhere.
+    /// Computes an edit for each broker name that has or will get the resource. A missing resource starts as a copy
+    /// from another broker name.
     pub fn build_edits<F: ResourceFields>(
         &self,
         resource: &str,
@@ -136,7 +137,7 @@ impl<'a> PlanBuilder<'a> {
             if before.is_none() && (*mode == WriteMode::Update || !is_targeted) {
                 continue;
             }
-            // The values that another broker name has for itself are no model.
+            // With per-broker overrides, another broker name's values are no template.
             let base = before.or_else(|| template.filter(|_| fields.brokers().is_empty()));
             let fields = fields.for_broker(broker);
             let mut after = base.cloned().unwrap_or_else(|| fields.default_config(name));
@@ -150,7 +151,7 @@ impl<'a> PlanBuilder<'a> {
         Ok(edits)
     }
 
-    /// Refuses to create what exists, unless these edits complete an earlier attempt.
+    /// Rejects the creation of an existing resource, unless the edits complete an earlier attempt.
     pub fn check_new<C: PartialEq>(
         resource: &str,
         mode: WriteMode,
@@ -163,7 +164,8 @@ impl<'a> PlanBuilder<'a> {
         Ok(())
     }
 
-    /// Warns of a creation that spreads an existing resource. Only its author knows whether it completes an earlier attempt.
+    /// Warns if a creation extends an existing resource to more broker names. Only the operator knows whether that
+    /// completes an earlier attempt.
     pub fn warn_if_spread<C>(&mut self, resource: &str, mode: WriteMode, edits: &[ResourceEdit<'_, C>]) {
         let existing_on = Vec::from_iter(
             edits.iter().filter(|edit| edit.before.is_some()).map(|edit| self.broker_name(edit.index)),
@@ -196,7 +198,7 @@ impl<'a> PlanBuilder<'a> {
         Ok(())
     }
 
-    /// Records how an edit changes its resource. Of a new one, only the fields that differ from `blank` are shown.
+    /// Records an edit's differences. For a new resource, shows only the fields that differ from `blank`.
     pub fn record_edit<F: ResourceFields>(
         &mut self,
         resource: &str,
@@ -211,7 +213,7 @@ impl<'a> PlanBuilder<'a> {
         }
     }
 
-    /// Records a difference at one broker name. Those of one resource that are the same become one.
+    /// Records a difference at one broker name, merging identical differences of a resource.
     pub fn record(&mut self, verb: ChangeVerb, resource: &str, fields: Vec<String>, index: usize) {
         let broker = self.broker_name(index).to_owned();
         let mut same_resource =
@@ -234,7 +236,7 @@ impl<'a> PlanBuilder<'a> {
         }
     }
 
-    /// Warns if a broker name has not shown the resource that an edit may overwrite.
+    /// Warns if the broker denied reading the resource that an edit may overwrite.
     pub fn warn_if_unread(&mut self, index: usize) {
         if let Some(denial) = &self.states[index].denial {
             self.warn(format!(

@@ -1,7 +1,8 @@
-//! Keeps the order configuration that the name servers have for a topic in step with the topic's write queues, or with the
-//! `orderQueueNums` of a file.
+//! Keeps a topic's order configuration at the name servers in sync with its write queues, or with a file's
+//! `orderQueueNums`.
 //!
-//! Always true: a change that names the write queues compares it at every name server, so a repeat writes what one has refused.
+//! Invariant: a change that sets the write queues compares the configuration at every name server, so a repeat repairs
+//! any that rejected the write.
 
 use futures_util::future::join_all;
 use protocol::body::TopicConfig;
@@ -21,11 +22,12 @@ use crate::topics;
 /// What the change of an ordered topic does to its order configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OrderConfMode {
-    /// It stays as it is, as with RocketMQ's `updateTopicList`.
+    /// Leaves it unchanged, like RocketMQ's `updateTopicList`.
     Keep,
-    /// If the topic has one, it follows the write queues. `order_queue_nums` replaces their number, and creates one.
+    /// Updates an existing configuration to the write queues. `order_queue_nums` overrides the count, and creates a
+    /// missing configuration.
     Follow,
-    /// It is created or replaced, as with RocketMQ's `updateTopic -o`.
+    /// Creates or replaces it, like RocketMQ's `updateTopic -o`.
     Set,
 }
 
@@ -50,7 +52,7 @@ impl PlanBuilder<'_> {
             let is_resized =
                 before.is_none_or(|existing| existing.write_queue_nums != after.write_queue_nums);
             let listed = self.states[*index].order_queues.get(name).map_or(&[None][..], Vec::as_slice);
-            // A name server without a configuration differs only from a stated number.
+            // A missing configuration is stale only if the count is explicit.
             let stale = listed
                 .iter()
                 .find(|listed_queues| listed_queues.map_or(explicit.is_some(), |listed| listed != number));
@@ -68,7 +70,7 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// Producers still choose among the listed queues, so their keys move only now.
+    /// Records a change of the listed queue count. Producers choose among the listed queues, so this remaps their keys.
     fn record_order_conf(&mut self, index: usize, config: &TopicConfig, listed: Option<i32>, number: i32) {
         let listed_text = listed.map_or_else(|| "none".to_owned(), |listed| listed.to_string());
         let line = field_line(ChangeVerb::Update, "orderQueueNums", &listed_text, &number.to_string());
@@ -121,7 +123,8 @@ pub(crate) async fn read_order_confs(
     read.into_iter().try_for_each(|table| table.map(drop))
 }
 
-/// An operator may have chosen other queues with `updateOrderConf`. A change that names no queues to write leaves them.
+/// The topic whose order configuration a change must compare. `None` if it sets no write queues, which preserves a
+/// count chosen with `updateOrderConf`.
 pub(in crate::change) fn topic_to_compare(change: &ResourceChange) -> Option<String> {
     let ResourceChange::Topic(ResourceSpec { name, fields, order_conf: OrderConfMode::Follow, .. }) = change
     else {

@@ -16,7 +16,7 @@ use crate::change::{ResourceChange, ResourceKind, ResourceSpec};
 use crate::session::Session;
 use crate::topics::{self, is_ordered, is_static};
 
-/// Queues of a topic for which no number is given. Source: RocketMQ `UpdateTopicSubCommand`.
+/// Source: RocketMQ `UpdateTopicSubCommand`.
 const DEFAULT_QUEUES: i32 = 8;
 /// All bits of a permission.
 const PERM_MAX: i32 = perm::PRIORITY | perm::READ | perm::WRITE | perm::INHERIT;
@@ -50,7 +50,8 @@ impl ResourceFields for TopicFields {
         TopicConfig::new(name, queues, queues, perm::READ | perm::WRITE)
     }
 
-    /// The read queues only grow, so they must never get a number that the broker name replaces.
+    /// Drops the queue counts that the broker name overrides: read queues only grow, so applying the base count first
+    /// could not be undone.
     fn for_broker(&self, broker: &str) -> Self {
         let mut fields = self.clone();
         let Some(overrides) = fields.brokers.get_mut(broker) else { return fields };
@@ -120,7 +121,8 @@ impl PlanBuilder<'_> {
         self.states.iter().any(|state| state.topics.contains_key(name))
     }
 
-    /// RocketMQ's commands leave this to the broker, whose `validateSystemTopicWhenUpdateTopic` may allow it.
+    /// Rejects a system topic in a strict plan. RocketMQ's commands leave that to the broker's
+    /// `validateSystemTopicWhenUpdateTopic`.
     pub(in crate::change) fn check_not_system_topic(&self, name: &str) -> Result<(), ChangeError> {
         let is_system =
             topics::is_system(name) || self.states.iter().any(|state| state.system_topics.contains(name));
@@ -130,7 +132,7 @@ impl PlanBuilder<'_> {
         Ok(())
     }
 
-    /// Refuses what a broker would, before any other resource of the plan has changed.
+    /// Rejects up front what a broker would reject halfway through the plan.
     fn check_topic(&self, edit: &ResourceEdit<'_, TopicConfig>, fields: &TopicFields) -> Result<(), String> {
         let ResourceEdit { index, before, after } = edit;
         if before.is_none() {
@@ -150,7 +152,7 @@ impl PlanBuilder<'_> {
                 return Err(format!("{field} must be 0 to {max}, got {value}"));
             }
         }
-        // The broker of a command may be RocketMQ's, which has more attributes.
+        // Only strict plans check attributes: a command may target RocketMQ, which has more.
         let is_new =
             |name: &String, value| before.and_then(|existing| existing.attributes.get(name)) != Some(value);
         for (name, value) in
@@ -185,7 +187,7 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// A producer chooses the queue of a key from all write queues of the route, so any change of them moves keys.
+    /// Records the risk of remapped keys: a producer maps keys over all write queues of the route.
     fn record_moved_keys(&mut self, name: &str, edits: &[ResourceEdit<'_, TopicConfig>]) {
         let writable =
             |config: &TopicConfig| if perm::is_writable(config.perm) { config.write_queue_nums } else { 0 };
@@ -212,7 +214,7 @@ impl PlanBuilder<'_> {
     }
 }
 
-/// Takes the queues and permission of topics from their routes, for a broker that has not shown them.
+/// Infers topics' queues and permission from their routes, for a broker that denied the read.
 pub(in crate::change) async fn fill_from_routes(
     session: &Session,
     state: &mut BrokerResourceState,

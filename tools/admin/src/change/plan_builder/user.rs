@@ -1,6 +1,6 @@
 //! Plans the changes of a user and its passwords.
 //!
-//! Always true: the end of a password that clients may sign with is a risk of the plan.
+//! Invariant: revoking a password that clients may still sign with is recorded as a risk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,9 +34,9 @@ pub(crate) struct UserAccount {
     /// A broker shows it only to a super user.
     pub password: Option<Secret>,
     pub former_password: Option<Secret>,
-    /// When the former password ends. A broker shows that to every user who may read the account.
+    /// When the former password expires. Visible to every user who may read the account.
     pub expiry: PasswordExpiry,
-    /// Whether an operator has replaced the expiring password, and not a resource file.
+    /// Whether an operator, rather than a resource file, replaced the former password.
     pub is_replaced_by_hand: bool,
     /// By [`AclRule::key`].
     pub rules: BTreeMap<String, AclRule>,
@@ -55,7 +55,7 @@ impl UserAccount {
         }
     }
 
-    /// Whether this is one of its passwords.
+    /// Whether this is the current or the former password.
     fn has_password(&self, password: &Secret) -> bool {
         self.password.iter().chain(&self.former_password).any(|candidate| candidate == password)
     }
@@ -66,7 +66,7 @@ impl UserAccount {
             || (self.has_password(password) && self.expiry == PasswordExpiry::Never)
     }
 
-    /// What a change into `after` takes away from clients. A new password may end both of those that the broker hides.
+    /// The credentials that a change to `after` revokes. If the broker hides the passwords, a new one may revoke both.
     pub fn revoked_by(&self, after: &Self) -> Option<Revocation> {
         let is_revoked = |password: &Option<Secret>| {
             password.as_ref().is_some_and(|password| !after.has_password(password))
@@ -119,8 +119,8 @@ impl ResourceFields for UserFields {
             if self.is_only_password {
                 (account.password, account.former_password) = (Some(password.clone()), None);
             } else if !account.has_lasting_password(password) {
-                // An expiring password becomes the current one again: a deployment that was rolled back still needs it next week.
-                // No client signs as a disabled user, whose password may have leaked.
+                // An expiring password becomes current again, because a rolled-back deployment still needs it. A
+                // disabled user's password is dropped: no client uses it, and it may have leaked.
                 let previous = account.password.replace(password.clone());
                 account.former_password = previous.filter(|_| !was_disabled);
                 if account.former_password.is_some() {
@@ -131,7 +131,7 @@ impl ResourceFields for UserFields {
         let mut seen_keys = BTreeSet::new();
         for rule in self.rules.iter().flatten() {
             let key = rule.key();
-            // A broker keeps some rules that it would be wrong to write anew.
+            // Leave an unchanged rule alone: a broker may store rules that `normalized` rejects or alters.
             if account.rules.get(&key) != Some(rule) {
                 account.rules.insert(key.clone(), rule.normalized()?);
             }
@@ -190,7 +190,7 @@ impl PlanBuilder<'_> {
         Ok(())
     }
 
-    /// Adds to an edit what depends on its broker name, and drops the rules that a file does not list.
+    /// Adjusts an edit to its broker name, and drops the rules that a file does not list.
     fn finalize_edit(
         &mut self,
         ResourceSpec { mode, fields, .. }: &ResourceSpec<UserFields>,
@@ -201,7 +201,7 @@ impl PlanBuilder<'_> {
         if self.is_strict() && fields.has_password() && self.states[*index].send_limits.is_empty() {
             after.former_password = None;
         }
-        // A file is applied again and again, and must not replace a password that it cannot compare.
+        // A file is applied repeatedly, so it must not replace a password that it cannot compare.
         let is_hidden = before.is_some_and(|existing| existing.password.is_none());
         if is_hidden
             && *mode != WriteMode::Update
@@ -221,8 +221,8 @@ impl PlanBuilder<'_> {
         }
     }
 
-    /// The requests about users change only what they name, so a command needs no permission to read. The two requests that set
-    /// rules do the same, but a white list may have only one.
+    /// Sends a user or ACL update as given. These requests change only what they name, so no read permission is needed.
+    /// Creating and updating an ACL are equivalent, but a white list may allow only one.
     fn update_user_without_read(
         &mut self,
         ResourceSpec { name, mode, fields, .. }: &ResourceSpec<UserFields>,
@@ -240,7 +240,7 @@ impl PlanBuilder<'_> {
                 .cloned()
                 .or_else(|| state.denial.as_ref().map(|_| fields.default_config(name)))?;
             let mut after = before.clone();
-            // The broker judges the values, and ignores a type that it does not know.
+            // The broker validates the values, and ignores an unknown user type.
             let _ = UserFields { user_type: None, ..fields.clone() }.apply_to(&mut after);
             Some((index, before.revoked_by(&after)?))
         });
@@ -298,7 +298,7 @@ impl PlanBuilder<'_> {
             work.push(if *mode == WriteMode::Put { add } else { add.with_ext(REPLACED_BY_HAND, "true") });
         }
         lines.extend(edit_rules(work, verb, name, before, after)?);
-        // A super user becomes a normal one only when it has its rules.
+        // Update the user last, so that a demoted super user already has its rules.
         if user != user_named(name) {
             work.push(user_request(RequestCode::AuthUpdateUser, &user));
         }
@@ -308,7 +308,7 @@ impl PlanBuilder<'_> {
         Ok(())
     }
 
-    /// Has the brokers asked who still signs with what ends at them, by their positions in `holdings`.
+    /// Records the risk that clients still use revoked credentials. `revoked` has indexes into `states`.
     fn guard_revocation(&mut self, user: &str, revoked: impl IntoIterator<Item = (usize, Revocation)>) {
         let mut addresses_by_revocation = BTreeMap::<Revocation, Vec<String>>::new();
         for (index, revoked) in revoked {
@@ -355,7 +355,8 @@ impl PlanBuilder<'_> {
     }
 }
 
-/// Whether a file has a stale secret. If a file has replaced that password, this is a rollback of its deployment instead.
+/// Whether the edit restores a password that an operator replaced, which means that the file's secret is stale.
+/// Restoring one that a file replaced is a normal rollback.
 fn restores_password_replaced_by_hand(
     ResourceEdit { before, after, .. }: &ResourceEdit<'_, UserAccount>,
 ) -> bool {
@@ -366,7 +367,7 @@ fn restores_password_replaced_by_hand(
     })
 }
 
-/// A broker would ignore an unknown word.
+/// Sets one of the `allowed` values. Rejects others, which a broker would ignore.
 fn set_choice(field: &mut String, name: &str, value: Option<&str>, allowed: [&str; 2]) -> Result<(), String> {
     let Some(value) = value else { return Ok(()) };
     let found = allowed.into_iter().find(|choice| choice.eq_ignore_ascii_case(value));
@@ -379,7 +380,7 @@ fn user_named(name: &str) -> UserInfo {
     UserInfo { username: name.to_owned(), ..UserInfo::default() }
 }
 
-/// The request that creates a user. A former password that it has at other broker names expires here as it does there.
+/// The request that creates a user, copying any former password and its expiry from the other broker names.
 fn create_request(user: UserInfo, account: &UserAccount) -> RemotingCommand {
     let mut user = UserInfo { former_password: account.former_password.clone(), ..user };
     if let PasswordExpiry::At(expiry_ms) = account.expiry {

@@ -1,4 +1,5 @@
-//! Commands that several rules suggest. They give each option that differs from a new resource's, or from what the broker has.
+//! Fix commands that several rules suggest. Each passes the options that differ from the defaults or from the broker's
+//! current state.
 
 use std::fmt::Display;
 
@@ -96,7 +97,7 @@ impl Finding {
         self.mqadmin("updateBrokerConfig", &[("-b", &address), ("-k", &key), ("-v", &value)])
     }
 
-    /// Moves a group to an offset of one queue. It is a comment: the group may have moved on since.
+    /// Suggests resetting a group's offset in one queue. Commented out, because the group may have advanced since.
     pub(in crate::doctor) fn suggest_offset_reset(
         &mut self,
         broker: &BrokerSnapshot,
@@ -117,7 +118,7 @@ impl Finding {
         self.mqadmin("resetOffsetByTime", &options).comment_out_last()
     }
 
-    /// Prints the message at an offset of a queue.
+    /// Suggests printing the message at an offset of a queue.
     pub(in crate::doctor) fn suggest_query_message(
         &mut self,
         broker: &BrokerSnapshot,

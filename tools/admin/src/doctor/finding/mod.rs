@@ -9,11 +9,11 @@ use serde::Serialize;
 
 use super::formatting::{one_line, pluralize, shell_quote};
 
-/// The rules whose findings say that a server could not be asked.
+/// The rules that report a server that could not be queried.
 const UNCHECKED_RULES: [&str; 6] =
     ["name-server-down", "broker-down", "no-master", "broker-unreachable", "replica-down", "incomplete"];
 
-/// Stands between a command and the host on which it has to run.
+/// Separates a command from the host on which it has to run.
 pub(super) const HOST_SEPARATOR: &str = "  # on ";
 
 /// How bad a finding is.
@@ -38,7 +38,7 @@ impl Severity {
         }
     }
 
-    /// This severity if `is_certain`, else a note.
+    /// This severity if `is_confirmed`, else a note.
     pub(super) fn or_note_unless(self, is_confirmed: bool) -> Self {
         if is_confirmed { self } else { Self::Note }
     }
@@ -98,22 +98,22 @@ impl<'a> FindingSubject<'a> {
     }
 }
 
-/// One thing that an operator should know. Each of its texts is one line.
+/// A problem or fact that the doctor reports to an operator. Each text is one line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// How bad the finding is.
     pub severity: Severity,
-    /// The name of its rule, which stays the same from release to release.
+    /// The rule's id, which is stable across releases.
     pub rule: &'static str,
-    /// What it is about, in words.
+    /// What the finding is about, as text.
     pub subject: String,
-    /// The consumer group that it is about.
+    /// The affected consumer group.
     pub group: Option<String>,
-    /// The topic that it is about.
+    /// The affected topic.
     pub topic: Option<String>,
-    /// The broker name that it is about.
+    /// The affected broker name.
     pub broker: Option<String>,
-    /// The queue that it is about.
+    /// The affected queue.
     pub queue: Option<u32>,
     /// What is wrong.
     pub summary: String,
@@ -121,7 +121,7 @@ pub struct Finding {
     pub evidence: Vec<String>,
     /// What to do.
     pub advice: String,
-    /// The shell commands that the advice speaks of.
+    /// The shell commands that the advice refers to.
     pub commands: Vec<String>,
 }
 
@@ -147,7 +147,7 @@ impl Finding {
         }
     }
 
-    /// The error for a message whose story cannot be told.
+    /// The finding for a message whose history cannot be looked up.
     pub(crate) fn message_not_found(id: &str, error: &impl Display) -> Self {
         let subject = FindingSubject::server(format!("message {id}"));
         let mut finding = Self::new(Severity::Error, "message-not-found", subject, error);
@@ -173,19 +173,19 @@ impl Finding {
         self
     }
 
-    /// Adds a command that loses messages wholesale, as a comment.
+    /// Adds a command that can lose many messages, commented out.
     pub(super) fn last_resort(&mut self, command: &str) -> &mut Self {
         self.commands.push(one_line(command));
         self.comment_out_last()
     }
 
-    /// Makes the last command a comment, so that pasting all commands neither loses messages nor repeats them.
+    /// Comments out the last command, so that pasting all commands neither loses nor redelivers messages.
     pub(super) fn comment_out_last(&mut self) -> &mut Self {
         self.commands.last_mut().expect("a command was added").insert_str(0, "# ");
         self
     }
 
-    /// Adds a command that has to run on another machine. `pods` needs a line for each new program.
+    /// Adds a command that has to run on `host`. A new program needs an entry in `pods::KUBECTL_EQUIVALENTS`.
     pub(super) fn host_command(&mut self, host: &str, command: &str) -> &mut Self {
         self.commands.push(one_line(&format!("{command}{HOST_SEPARATOR}{host}")));
         self
@@ -210,7 +210,7 @@ impl Display for Finding {
     }
 }
 
-/// The state of what was examined, in one sentence. `whole` is what that is, such as "The cluster".
+/// Summarizes the findings in one sentence about `target`, such as "The cluster".
 pub fn headline(target: &str, findings: &[Finding]) -> String {
     let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
     match (count(Severity::Error), count(Severity::Warning)) {

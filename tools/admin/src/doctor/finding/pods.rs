@@ -1,9 +1,10 @@
-//! The commands of findings on Kubernetes, where a server has no systemd, no packages and no shell.
+//! Rewrites the commands of findings for Kubernetes, where a server has no systemd, packages or shell.
 
 use super::{Finding, HOST_SEPARATOR};
 use crate::doctor::formatting::shell_quote;
 
-/// How a command for a machine begins, and what `kubectl` does with a pod instead. A StatefulSet recreates a deleted pod.
+/// Maps a host command's prefix to its `kubectl` action; `None` drops the command. A StatefulSet recreates a deleted
+/// pod.
 const KUBECTL_EQUIVALENTS: [(&str, Option<&str>); 10] = [
     ("mqbroker -c CONFIGURATION_OF_", Some("describe pod")),
     ("systemctl start ", Some("describe pod")),
@@ -19,14 +20,14 @@ const KUBECTL_EQUIVALENTS: [(&str, Option<&str>); 10] = [
 ];
 
 impl Finding {
-    /// Replaces the commands for hosts that are pods. A doctor that runs in a pod takes every host for one.
+    /// Rewrites the commands for hosts that are pods. A doctor running in a pod assumes that all hosts are.
     pub(in crate::doctor) fn adapt_to_pods(&mut self, is_in_pod: bool) {
         self.commands =
             self.commands.iter().filter_map(|command| adapt_command(command, is_in_pod)).collect();
     }
 }
 
-/// The command to print in place of this one, if there is any.
+/// The command to print instead of `command`; `None` to drop it.
 fn adapt_command(command: &str, is_in_pod: bool) -> Option<String> {
     let equivalent = KUBECTL_EQUIVALENTS.iter().find(|(start, _)| command.starts_with(start));
     let (Some(&(_, action)), Some((_, host))) = (equivalent, command.rsplit_once(HOST_SEPARATOR)) else {

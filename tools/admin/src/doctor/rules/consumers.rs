@@ -33,7 +33,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     check_filter_skips(ctx);
 }
 
-/// Reports the messages that a group has skipped although a member wanted them, or had just left.
+/// Reports messages that a group skipped although they matched the filter of a current or just departed member.
 fn check_filter_skips(ctx: &mut RuleContext<'_>) {
     let mut by_group_topic = BTreeMap::<(&str, &str), Vec<&FilterSkip>>::new();
     let skips = ctx.snapshot.broker_metadata().flat_map(|(_, metadata)| &metadata.messages.filter_skips);
@@ -60,7 +60,7 @@ fn check_filter_skips(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// Names the consumers that a restored broker cannot always move back.
+/// Reports consumers with client-side offsets, which a restored broker cannot always rewind.
 fn check_local_offsets(ctx: &mut RuleContext<'_>, name: &str) {
     let (mut brokers, mut ids) = (BTreeSet::new(), BTreeSet::new());
     for (broker, metadata) in ctx.snapshot.broker_metadata() {
@@ -90,7 +90,8 @@ fn check_duplicate_ids(ctx: &mut RuleContext<'_>, name: &str) {
         let consumers = metadata.consumers.get(name).into_iter().flatten();
         consumers.for_each(|consumer| by_id.entry(&consumer.id).or_default().push(consumer));
         for (id, at_leader) in by_id.into_iter().filter(|(_, connections)| connections.len() > 1) {
-            // One client has a second connection to the replica to which the group's address leads it, but to no other.
+            // A single client has two connections to the replica that the group address leads to, so count at the
+            // replica with the fewest.
             let reports = broker.processes.iter().filter_map(|process| process.diagnostics.as_ref());
             let at_replicas = reports.filter_map(|report| report.consumers.get(name));
             let at_replicas =
@@ -125,7 +126,7 @@ fn check_duplicate_ids(ctx: &mut RuleContext<'_>, name: &str) {
     }
 }
 
-/// Reports members that differ, together with the waits that this causes.
+/// Reports members whose subscriptions differ, and the stalls that this causes.
 fn check_subscriptions<'a>(ctx: &mut RuleContext<'a>, name: &str, group: &ConsumerGroup<'a>) {
     let waits = FilterWait::for_group(ctx.snapshot, name, group);
     let retries_wait = filter_changes(ctx.snapshot, name).iter().any(|change| topic::is_retry(&change.topic));
@@ -139,7 +140,8 @@ fn check_subscriptions<'a>(ctx: &mut RuleContext<'a>, name: &str, group: &Consum
         }
         return;
     }
-    // A gRPC client that has reconnected names its filter only in its receives, and a filter outlasts a member that was killed.
+    // Waits can occur without a visible difference: a reconnected gRPC client sends its filter only in receives, and a
+    // filter outlives a killed member.
     for wait in &waits {
         let subject = FindingSubject::group(name).in_topic(wait.topic);
         let summary = "its members wait for each other, because their filters differ";
@@ -158,7 +160,7 @@ fn report_inconsistent_subscriptions<'e>(
         variants.entry((consumer.is_broadcasting, &consumer.subscriptions)).or_default().push(consumer);
     }
     let mut variants: Vec<_> = variants.into_iter().collect();
-    // The majority is taken to be right; among equals, the one that was there first.
+    // Assume that the majority is right; in a tie, the variant that joined first.
     variants
         .sort_by_key(|(_, members)| Reverse((members.len(), members.iter().map(|one| one.joined_ms).max())));
     let [((majority_broadcasts, majority), majority_members), others @ ..] = &variants[..] else {
@@ -254,7 +256,7 @@ fn check_idle_consumers(ctx: &mut RuleContext<'_>, name: &str, group: &ConsumerG
         let readable = topic_configs(topic).filter(|(_, config)| perm::is_readable(config.perm));
         readable.map(|(_, config)| config.read_queue_nums.unsigned_abs() as usize).sum::<usize>()
     };
-    // Each topic's queues go to the first consumers, so those beyond the widest topic have nothing at all.
+    // Each topic's queues go to the first consumers, so the topic with the most queues decides how many are idle.
     let Some((queues_max, topic)) =
         group.subscribed_topics().into_iter().map(|topic| (queues(topic), topic)).max()
     else {
@@ -304,7 +306,7 @@ fn check_unmatched_filters(ctx: &mut RuleContext<'_>, name: &str, group: &Consum
         let sampled: u32 = all.iter().map(|one| one.sampled).sum();
         let tags: BTreeSet<&str> = all.iter().flat_map(|one| &one.tags).map(String::as_str).collect();
         let is_sql = filter.starts_with(SQL_PREFIX);
-        // Another case, or another separator than `||`.
+        // Look for a typo: wrong letter case, or a separator other than `||`.
         let mut words = filter.split(['|', ',', ';', ' ']).filter(|word| !is_sql && !word.is_empty());
         let is_typo = words.any(|word| tags.iter().any(|tag| tag.eq_ignore_ascii_case(word)));
         let is_stable = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));

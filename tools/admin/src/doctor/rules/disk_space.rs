@@ -13,7 +13,7 @@ use crate::doctor::formatting::{format_duration, format_list, host_of, shell_quo
 use crate::doctor::snapshot::{BrokerSnapshot, ProcessSnapshot};
 
 const HOUR_MS: i64 = 3_600_000;
-/// An advised retention leaves the operator so much time to set the former one again.
+/// How long the operator has to restore the former retention after applying an advised one.
 const RESTORE_WINDOW_MS: i64 = HOUR_MS / 6;
 
 pub(super) fn check(ctx: &mut RuleContext<'_>) {
@@ -26,7 +26,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// The consumer group that has failed, if these are open dead letters.
+/// The consumer group whose dead letters these are; `None` for other messages.
 fn dead_letter_group(unread: &UnreadMessages) -> Option<&str> {
     unread.topic.strip_prefix(DLQ_PREFIX).filter(|_| unread.group == DEAD_LETTERS_GROUP)
 }
@@ -100,7 +100,8 @@ fn disk_of(process: &ProcessSnapshot) -> Option<&DiskFacts> {
     Some(&process.diagnostics.as_ref()?.disk)
 }
 
-/// The leader that refuses sends because it needs this follower. It may be elected, and unable to commit its first entry.
+/// The leader that refuses sends because its quorum needs this full follower. It may be newly elected, and unable to
+/// commit its first entry.
 fn blocked_leader<'a>(broker: &'a BrokerSnapshot, follower: &ProcessSnapshot) -> Option<&'a ProcessSnapshot> {
     let node = &follower.raft.as_ref()?.node;
     broker
@@ -171,7 +172,7 @@ fn check_disk_usage(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, process:
     if blocked.is_some_and(|leader| advise_starting_voters(finding, broker, leader)) {
         return;
     }
-    // The deletion of the whole log would leave such a disk over the limit that it has passed.
+    // If deleting the whole log would still leave the disk over its limit, a shorter retention cannot help.
     let exceeded_limit = [reject_percent, force_clean_percent]
         .into_iter()
         .find(|limit| used > *limit)
@@ -190,12 +191,12 @@ fn check_disk_usage(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, process:
     }
 }
 
-/// Whether `fileReservedTime` has the plus sign with which unread messages outlive it.
+/// Whether `fileReservedTime` starts with `+`, which retains unread messages for longer.
 fn has_minimum_retention(process: &ProcessSnapshot) -> bool {
     process.setting::<String>("fileReservedTime").is_some_and(|hours| hours.starts_with('+'))
 }
 
-/// Names the voters that respond neither to this leader nor to the doctor. Returns whether there are any.
+/// Advises starting the voters that respond to neither this leader nor the doctor. Returns whether there are any.
 fn advise_starting_voters(finding: &mut Finding, broker: &BrokerSnapshot, leader: &ProcessSnapshot) -> bool {
     let peers = leader.raft.iter().flat_map(|status| &status.peers);
     let absent = Vec::from_iter(
@@ -217,7 +218,8 @@ fn advise_starting_voters(finding: &mut Finding, broker: &BrokerSnapshot, leader
 }
 
 fn advise_retention(finding: &mut Finding, broker: &BrokerSnapshot, process: &ProcessSnapshot) {
-    // A full follower has old settings and offsets. The leader reports what is consumed only if it lacks space too.
+    // A full follower has stale settings and offsets. The leader reports its consumed prefix only if it is low on space
+    // too.
     let leader = broker.leader().filter(|_| process.raft.is_some()).unwrap_or(process);
     let hours: i64 = leader.setting("fileReservedTime").unwrap_or(72);
     let consumed = disk_of(leader).filter(|_| leader.is_leader()).and_then(|disk| disk.consumed.as_ref());
@@ -252,7 +254,7 @@ fn advise_retention(finding: &mut Finding, broker: &BrokerSnapshot, process: &Pr
         ),
     });
     let address = shell_quote(&leader.address);
-    // A time without the sign would let unread messages expire from then on.
+    // Keep the `+`, or unread messages would expire from then on.
     let sign = if has_minimum_retention(leader) { "+" } else { "" };
     let set =
         |hours: i64| format!("mqadmin updateBrokerConfig -b {address} -k fileReservedTime -v {sign}{hours}");

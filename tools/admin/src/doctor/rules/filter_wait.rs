@@ -1,4 +1,5 @@
-//! The wait of a consumer group whose members have different filters: which members to stop, and what the group then skips.
+//! Explains why a consumer group whose members have different filters waits: which members to stop, and what the group
+//! then skips.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +15,24 @@ use crate::doctor::snapshot::ClusterSnapshot;
 #[derive(Debug, Default)]
 pub(super) struct FilterWait<'a> {
     pub(super) topic: &'a str,
-    /// The ids of the members, by filter. A filter that a broker only remembers has none.
+    /// Member ids by filter. Empty for a filter whose members have left.
     members: BTreeMap<&'a str, BTreeSet<&'a str>>,
     /// For each filter, the time since its first member joined.
     joined_ms: BTreeMap<&'a str, Option<i64>>,
-    /// The filters that no other one includes.
+    /// The filters that are not a subset of another.
     widest: BTreeSet<&'a str>,
-    /// The time until the first broker ends the wait; `None` if no broker does.
+    /// The time until the wait first times out on a broker; `None` if it has no limit.
     remaining_ms: Option<i64>,
 }
 
-/// The topics in which a group's members leave messages to each other, on each broker.
+/// The topics, per broker, in which a group's members wait at messages that only another member's filter matches.
 pub(super) fn filter_changes<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Vec<&'a FilterChange> {
     let all = snapshot.broker_metadata().flat_map(|(_, metadata)| &metadata.messages.filter_changes);
     all.filter(|change| change.group == name).collect()
 }
 
 impl<'a> FilterWait<'a> {
-    /// The waits of a group, without that in its retry topic, which follows from different topics.
+    /// A group's waits, except in its retry topic, where the cause is members with different topics.
     pub(super) fn for_group(
         snapshot: &'a ClusterSnapshot,
         name: &str,
@@ -98,7 +99,7 @@ impl<'a> FilterWait<'a> {
         }
     }
 
-    /// The widest filter with the most members; among equals, the one that was there first.
+    /// The widest filter with the most members; in a tie, the one that joined first.
     fn filter_to_keep(&self) -> Option<&'a str> {
         let best = self.filters_with_members().max_by_key(|(filter, ids)| {
             (self.widest.contains(filter), ids.len(), self.joined_ms.get(filter).copied())

@@ -11,7 +11,7 @@ use crate::doctor::formatting::{format_duration, format_list};
 use crate::doctor::snapshot::BrokerSnapshot;
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
-/// A client that signs with a former password needs an operator from this long before the expiry. Earlier, a rollout may be running.
+/// Use of a former password is a warning only this close to its expiry. Earlier, a rollout may be running.
 const WARNING_LEAD_MS: i64 = 3 * DAY_MS;
 /// A password counts as in use for this long after a request, so that a nightly job counts too.
 const USE_TTL_MS: i64 = 3 * DAY_MS / 2;
@@ -61,7 +61,7 @@ fn check_user(ctx: &mut RuleContext<'_>, user: &str, reports: &[PasswordReport<'
         finding.advice("give the clients the new password before the former one expires.");
         return;
     }
-    // The drop would lock out a client that signs only now and then, so pasting all commands must not run it.
+    // Commented out, because dropping the password would lock out a client that connects only occasionally.
     finding.advice("when all clients have the new password, you can drop the former one.");
     let cluster = &reports[0].broker.cluster;
     finding.mqadmin("updateUser --dropFormerPassword", &[("-c", cluster), ("-u", &user)]).comment_out_last();

@@ -1,7 +1,7 @@
-//! The commands that would grant what a user was refused.
+//! Suggests the `createAcl` commands that grant what a user was denied.
 //!
-//! Always true: a command names one resource, and no pattern. `createAcl` replaces the user's rule for that resource, so the command
-//! repeats the actions and the addresses that the rule allows.
+//! Invariant: a command names one resource, never a pattern. `createAcl` replaces the user's ACL entry for that
+//! resource, so the command repeats the actions and addresses already allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -18,20 +18,20 @@ use crate::doctor::snapshot::BrokerSnapshot;
 /// The most commands of one finding.
 const COMMANDS_MAX: usize = 10;
 
-/// The rule that a user needs for one resource.
+/// The ACL entry that a user needs for one resource.
 #[derive(Default)]
 pub(super) struct Grant {
     actions: BTreeSet<Action>,
     /// Empty for all addresses.
     hosts: BTreeSet<String>,
-    /// Whether it overrides a restriction that an administrator has written, or allows changes of the cluster.
+    /// Whether the grant overrides an administrator's restriction, or allows cluster changes.
     needs_review: bool,
 }
 
 /// Grants by cluster and resource.
 pub(super) type Grants<'a> = BTreeMap<(&'a str, &'a str), Grant>;
 
-/// What these refusals of one user still lack.
+/// The grants that one user still needs for these refused requests.
 pub(super) fn missing<'a>(refusals: impl Iterator<Item = (&'a BrokerSnapshot, &'a Refusal)>) -> Grants<'a> {
     let mut grants = Grants::new();
     for (broker, refusal) in refusals {
@@ -80,11 +80,11 @@ pub(super) fn advise(finding: &mut Finding, user: &str, grants: &Grants<'_>) {
 }
 
 impl Grant {
-    /// Adds an action that the ACL refuses to this host.
+    /// Adds an action that the ACL denies to `host`.
     fn add(&mut self, acl: &Acl, resource: &Resource, action: Action, host: IpAddr) {
         self.actions.insert(action);
         self.needs_review |= resource.kind == ResourceType::Cluster && action == Action::Update;
-        // A migrated account has such a rule where its right for this resource was narrower than its default.
+        // A migrated account has such an entry if its permission for this resource was narrower than its default.
         self.needs_review |= acl
             .entries(PolicyType::Default)
             .any(|entry| entry.resource == *resource && entry.decision == PolicyDecision::Deny);
@@ -100,7 +100,7 @@ impl Grant {
         }
     }
 
-    /// Keeps what the replaced rule allows, and admits this host.
+    /// Keeps what the replaced entry allows, and adds `host`.
     fn merge_existing(&mut self, replaced: &PolicyEntry, host: IpAddr) {
         self.actions.extend(&replaced.actions);
         self.hosts.extend(replaced.hosts.iter().map(|range| range.text().to_owned()));
@@ -111,7 +111,8 @@ impl Grant {
     }
 }
 
-/// The name comes from a client, and must not become a pattern, a list or another name in `createAcl`.
+/// Parses a client-supplied resource name. Rejects any that `createAcl` would read as a pattern, a list or another
+/// name.
 fn single_resource(text: &str) -> Option<Resource> {
     let is_special = |ch: char| matches!(ch, '*' | ',') || ch.is_whitespace() || ch.is_control();
     Resource::parse(text).filter(|resource| !resource.name.is_empty() && !text.contains(is_special))

@@ -1,4 +1,4 @@
-//! The rule about the address of a Raft group.
+//! The rule for a group address that does not lead to its Raft group.
 
 use super::RuleContext;
 use crate::doctor::finding::FindingSubject;

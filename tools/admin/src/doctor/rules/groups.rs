@@ -32,7 +32,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// For a group that the operator has named.
+/// Checks a group that the operator named on the command line.
 pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
     if !ctx
         .snapshot
@@ -173,7 +173,7 @@ fn check_config_mismatch(ctx: &mut RuleContext<'_>, name: &str, configs: &[Group
     let behaviour =
         |config: &SubscriptionGroupConfig| (config.consume_message_orderly, config.retry_max_times);
     let count = |config| configs.iter().filter(|(_, other)| behaviour(other) == behaviour(config)).count();
-    // A broker that creates a group by itself does so without order.
+    // Prefer the ordered configuration: an auto-created group is unordered.
     let majority = configs
         .iter()
         .map(|(_, config)| *config)
@@ -194,7 +194,7 @@ fn check_config_mismatch(ctx: &mut RuleContext<'_>, name: &str, configs: &[Group
     }
 }
 
-/// gRPC consumers get messages in order only if their group says so.
+/// gRPC consumers get messages in order only if their group has `consumeMessageOrderly`.
 fn check_fifo_without_order(
     ctx: &mut RuleContext<'_>,
     name: &str,

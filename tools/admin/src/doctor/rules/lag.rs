@@ -1,4 +1,4 @@
-//! Rules about why a group's messages wait: no consumer, a blocked queue, a stuck or a slow consumer.
+//! Rules that explain consumer lag: no consumer, a blocked queue, a stuck or a slow consumer.
 
 use std::collections::BTreeSet;
 
@@ -20,18 +20,18 @@ pub(super) const BACKLOG_MIN: i64 = 100;
 /// A lag that grew by less within a minute is noise.
 const GROWTH_MIN: i64 = 10;
 
-/// One queue in which a message waits.
+/// A queue with an unconsumed message.
 #[derive(Clone, Copy)]
 struct LaggingQueue<'a> {
     broker: &'a BrokerSnapshot,
     queue: &'a QueueLag,
     age_ms: i64,
-    /// How long it has not moved while the group had consumers.
+    /// How long the offset has not advanced while the group had consumers.
     stalled_ms: i64,
 }
 
 impl LaggingQueue<'_> {
-    /// The offset of the waiting message.
+    /// The offset of the first unconsumed message.
     fn offset(&self) -> i64 {
         let position = self.queue.message.as_ref().and_then(|message| message.position);
         position.map_or(self.queue.offset, |(_, offset)| offset)
@@ -52,7 +52,8 @@ pub(super) struct GroupTopicLag<'a> {
     is_stable: bool,
 }
 
-/// The newest trouble comes first: the report prints only some findings of a rule, and abandoned groups may be many.
+/// Reports the most recent stalls first: only a few findings per rule are printed, and there may be many abandoned
+/// groups.
 pub(super) fn check(ctx: &mut RuleContext<'_>) {
     let mut cases = Vec::new();
     for (name, group) in ctx.groups {
@@ -69,7 +70,8 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     for group_lag in &cases {
         let GroupTopicLag { name, group, topic, .. } = *group_lag;
         check_offset_range(ctx, group_lag);
-        // `inconsistent-subscriptions` explains this lag. The advice for a blocked queue would skip the message that waits.
+        // `inconsistent-subscriptions` explains this lag. The advice for a blocked queue would skip the awaited
+        // message.
         let is_changing = filter_changes(ctx.snapshot, name).iter().any(|change| change.topic == topic);
         if group_lag.lagging.is_empty() || is_changing {
             continue;
@@ -143,8 +145,8 @@ impl<'a> GroupTopicLag<'a> {
         self.subject().on_broker(&lagging.broker.name).queue(lagging.queue.queue)
     }
 
-    /// For how long its messages have not moved. Among equals, the time since it last consumed one, and the age of the oldest: a
-    /// broker that has restarted has seen no group move.
+    /// A sort key: the stall time, then the time since the last consumption, then the oldest message's age. Ties occur
+    /// after a restart, when the broker has seen no group advance.
     fn stall_age(&self) -> (Option<i64>, Option<i64>, i64) {
         let stalled_ms = self.lagging.iter().map(|lagging_queue| lagging_queue.stalled_ms).max();
         (stalled_ms, self.per_broker.iter().map(|(.., progress)| progress.idle_ms).min(), self.oldest_ms)
@@ -158,7 +160,7 @@ impl<'a> GroupTopicLag<'a> {
             })
     }
 
-    /// Messages a second that are stored and consumed.
+    /// The produce and consume rates, in messages per second.
     fn rates(&self, select: fn(&GroupProgress) -> &Throughput) -> (f64, f64) {
         let throughput = self
             .per_broker
@@ -171,7 +173,7 @@ impl<'a> GroupTopicLag<'a> {
         })
     }
 
-    /// When retention reaches the oldest waiting message, if that ages by `aging` seconds a second.
+    /// The time until the oldest unconsumed message expires, if its age grows by `aging` seconds per second.
     fn expires_in_ms(&self, aging: f64) -> Option<i64> {
         let remaining_ms = |lagging_queue: &LaggingQueue<'_>| {
             Some(
@@ -213,7 +215,7 @@ impl<'a> GroupTopicLag<'a> {
         lagging.queue.holder.as_deref().or_else(|| only.copied())
     }
 
-    /// Reports a message that a consumer has had for this long.
+    /// Reports a delivered message that has been unacknowledged for `ms`.
     fn report_hang<'e>(
         &self,
         ctx: &'e mut RuleContext<'_>,
@@ -232,7 +234,7 @@ impl<'a> GroupTopicLag<'a> {
         finding.suggest_query_message(lagging.broker, self.topic, lagging.queue.queue, lagging.offset())
     }
 
-    /// Adds the command that shows what a consumer does.
+    /// Adds the command that inspects the consumer.
     fn suggest_inspection(&self, finding: &mut Finding, lagging: &LaggingQueue<'a>) {
         match self.owning_client(lagging) {
             Some(client) => finding.mqadmin("consumerStatus", &[("-g", &self.name), ("-i", &client)]),
@@ -315,10 +317,10 @@ fn report_stranded_retries(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<
         .mqadmin("consumerProgress", &[("-g", &group_lag.name), ("-t", &group_lag.topic)]);
 }
 
-/// Reports the ordered queues that wait for one message; false if there are none.
+/// Reports ordered queues that are blocked by one message; false if there are none.
 fn check_blocked(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool {
     let patience_ms = ctx.patience_ms;
-    // An ordered queue that no consumer has popped from waits for its turn, and not for a message.
+    // An ordered queue that nobody has popped from is just waiting for a consumer, not blocked.
     let is_held = |queue: &QueueLag| queue.is_ordered && (queue.holder.is_some() || queue.attempt.is_some());
     let blocked = group_lag
         .lagging
@@ -353,17 +355,17 @@ fn check_blocked(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bo
     !blocked.is_empty()
 }
 
-/// Reports lag that does not move; false if the group is only slow.
+/// Reports stalled lag; false if the group is only slow.
 fn check_stuck(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool {
     let patience_ms = ctx.patience_ms;
     let old = || group_lag.lagging.iter().filter(|lagging_queue| lagging_queue.age_ms >= patience_ms * 3 / 4);
-    // A slow consumer leaves some queues alone for a long time, but moves in others that are just as old.
+    // A slow consumer neglects some queues for long, but advances in others that are just as old.
     if old().next().is_none() || old().any(|lagging_queue| lagging_queue.queue.stalled_ms < patience_ms / 2) {
         return false;
     }
     let is_idle = group_lag.per_broker.iter().all(|(.., progress)| progress.idle_ms >= patience_ms);
     let stalled = group_lag.lagging.iter().filter(|lagging_queue| lagging_queue.stalled_ms >= patience_ms);
-    // A popped message that waits for its next attempt is the subject of `poison-message`.
+    // `poison-message` covers a popped message that awaits its next attempt.
     let is_retried = |queue: &QueueLag| {
         queue.attempt > Some(1) && queue.lag == queue.in_flight && group_lag.lag < GROWTH_MIN
     };
@@ -405,7 +407,7 @@ fn check_stuck(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool
         }
     }
     if let Some(&first) = unfetched.first() {
-        // Consumers learn of new queues with their next routes and their next rebalance.
+        // Consumers learn of new queues only at their next route refresh and rebalance.
         let limit_ms =
             if is_idle && !topic::is_retry(group_lag.topic) { patience_ms } else { patience_ms * 5 / 2 };
         let causes = ["inconsistent-subscriptions", "duplicate-client-id", "group-disabled"];
@@ -441,7 +443,7 @@ fn check_stuck(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool
     true
 }
 
-/// Reports a lag that moves, but too slowly; false if there is none.
+/// Reports a group that advances, but too slowly; false if it keeps up.
 fn check_slow(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool {
     let patience_ms = ctx.patience_ms;
     if group_lag.oldest_ms < patience_ms * 3 / 4 {
@@ -515,7 +517,7 @@ fn check_slow(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool 
     true
 }
 
-/// Reports a popped message that a consumer keeps holding while it finishes later ones.
+/// Reports a popped message that stays unacknowledged while later ones are acknowledged.
 fn check_long_held_message(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) {
     let has_later_acks = |queue: &QueueLag| queue.max - queue.offset > 2 * queue.lag;
     let held = group_lag.lagging.iter().filter(|lagging_queue| {

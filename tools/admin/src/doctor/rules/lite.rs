@@ -1,4 +1,4 @@
-//! Rules about lite topics: what they need of a broker, the parents of lite groups, their lag, and the quotas.
+//! Rules about lite topics: required broker settings, the parent topics of lite groups, lag, and quotas.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +82,7 @@ fn check_binding(
                 )
                 .mqadmin("getBrokerLiteInfo -d", &[("-b", &broker.address())]);
         }
-        // That is the subject of `topic-on-some-brokers`, or the broker that has it did not respond.
+        // `topic-on-some-brokers` covers this, or the broker that has the topic did not respond.
         None if is_elsewhere() || ctx.snapshot.broker_metadata().count() < ctx.snapshot.brokers.len() => {}
         None => {
             let attribute = format!("+{}=LITE", topic::MESSAGE_TYPE);

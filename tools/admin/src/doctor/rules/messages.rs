@@ -17,7 +17,7 @@ use crate::doctor::snapshot::{BrokerMetadata, BrokerSnapshot};
 const POISON_FAILURES: u32 = 3;
 /// The most poison messages of one group that are reported.
 const POISON_MAX: usize = 3;
-/// Dead letters, copies of expired transactions and late commits are news for so long.
+/// How long dead letters, expired transactions and late commits count as recent.
 const RECENT_MS: i64 = 3_600_000;
 
 pub(super) fn check(ctx: &mut RuleContext<'_>) {
@@ -190,7 +190,7 @@ pub(super) fn advise_resuming_checks(finding: &mut Finding, broker: &BrokerSnaps
         .mqadmin("resumeCheckHalfMessage --all", &[("-b", &broker.name)]);
 }
 
-/// A former leader still knows the late commits that it has got.
+/// Merges the reports of all replicas, because a former leader still has the late commits that it received.
 fn check_late_commits(ctx: &mut RuleContext<'_>) {
     let mut all = BTreeMap::<(&str, &str), Vec<&LateCommit>>::new();
     for (broker, _, report) in ctx.snapshot.process_diagnostics() {

@@ -36,14 +36,16 @@ use super::formatting::{one_line, shell_quote};
 use super::snapshot::{BrokerMetadata, BrokerSnapshot, ClusterSnapshot};
 use crate::groups::is_system_group;
 
-/// How the rules judge.
+/// Options for evaluating the rules.
 #[derive(Debug, Clone)]
 pub struct DoctorOptions {
-    /// How long a stall or an outage may last before it is more than a note. The rules' other times are multiples of it.
+    /// How long a stall or an outage may last before it is more than a note. The rules' other thresholds are multiples
+    /// of it.
     pub patience: Duration,
     /// The name servers for `-n` in suggested commands, if these need the option.
     pub name_servers: Option<String>,
-    /// The unknown settings of the console that applies the rules. No request can reach a console to fetch them.
+    /// The unknown settings of the console that evaluates the rules. They are passed in, because consoles cannot be
+    /// queried.
     pub console_unknown_settings: UnknownSettings,
 }
 
@@ -64,11 +66,12 @@ impl DoctorOptions {
     }
 }
 
-/// All findings, the worst first. Among equals, causes stand before their effects.
+/// Returns all findings, the most severe first. Within a severity, causes precede their effects.
 pub fn evaluate(snapshot: &ClusterSnapshot, options: &DoctorOptions) -> Vec<Finding> {
     let groups = consumer_groups(snapshot);
     let mut ctx =
         RuleContext { snapshot, groups: &groups, patience_ms: options.patience_ms(), findings: Vec::new() };
+    // Order matters: causes precede their effects, and `lag` and `refusals` consult earlier findings.
     name_servers::check(&mut ctx);
     raft_diagnosis::check(&mut ctx);
     replication::check(&mut ctx);
@@ -93,6 +96,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot, options: &DoctorOptions) -> Vec<Find
 }
 
 fn finish(mut findings: Vec<Finding>, options: &DoctorOptions) -> Vec<Finding> {
+    // A stable sort keeps the order of the rules within each severity.
     findings.sort_by_key(|finding| Reverse(finding.severity));
     if let Some(name_servers) = &options.name_servers {
         let commands = findings.iter_mut().flat_map(|finding| &mut finding.commands);
@@ -105,7 +109,7 @@ fn finish(mut findings: Vec<Finding>, options: &DoctorOptions) -> Vec<Finding> {
     findings
 }
 
-/// A topic, a group, or a group in a topic.
+/// Restricts findings to a topic, a consumer group, or both.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FindingScope<'a> {
     /// The topic.
@@ -115,8 +119,8 @@ pub struct FindingScope<'a> {
 }
 
 impl FindingScope<'_> {
-    /// The findings that concern this scope: its own, those of the topics that the group consumes or the groups that consume the topic,
-    /// and those of the servers.
+    /// Selects the findings of this scope: its own, those of the group's topics or the topic's groups, and those of the
+    /// servers.
     pub fn select(&self, snapshot: &ClusterSnapshot, findings: &[Finding]) -> Vec<Finding> {
         let groups = consumer_groups(snapshot);
         let consumes = |group: &str, topic: &str| {
@@ -138,7 +142,8 @@ impl FindingScope<'_> {
         findings.iter().filter(is_in_scope).cloned().collect()
     }
 
-    /// All findings of this scope, with those that matter only to an operator who asks about it, such as that it does not exist.
+    /// Returns this scope's findings, plus those that matter only when it is named explicitly, such as that it does not
+    /// exist.
     pub fn evaluate(&self, snapshot: &ClusterSnapshot, options: &DoctorOptions) -> Vec<Finding> {
         let groups = consumer_groups(snapshot);
         let mut ctx = RuleContext {
@@ -156,7 +161,7 @@ impl FindingScope<'_> {
     }
 }
 
-/// One application of the rules.
+/// The state of one evaluation of the rules.
 struct RuleContext<'a> {
     snapshot: &'a ClusterSnapshot,
     groups: &'a ConsumerGroups<'a>,
@@ -182,7 +187,7 @@ impl RuleContext<'_> {
     }
 }
 
-/// The groups of applications that have consumers, offsets or a parent topic, by name.
+/// The non-system groups that have consumers, offsets or a parent topic, by name.
 type ConsumerGroups<'a> = BTreeMap<&'a str, ConsumerGroup<'a>>;
 
 /// One consumer group, on all brokers.
@@ -205,7 +210,7 @@ impl<'a> ConsumerGroup<'a> {
             .collect()
     }
 
-    /// The same, and those in which it has offsets or lite topics, without its retry topic.
+    /// The subscribed topics, plus those in which the group has offsets or lite topics, except its retry topic.
     fn topics(&self) -> BTreeSet<&'a str> {
         let mut topics = self.subscribed_topics();
         topics.extend(self.progress.keys().filter(|name| !topic::is_retry(name)));
@@ -213,7 +218,7 @@ impl<'a> ConsumerGroup<'a> {
         topics
     }
 
-    /// Whether any consumer gets messages of any queue, rather than having queues of its own.
+    /// Whether any consumer uses POP instead of assigned queues.
     fn uses_pop(&self) -> bool {
         self.consumers.values().any(|consumer| consumer.is_grpc)
             || self.progress.values().flatten().any(|(_, _, progress)| progress.is_pop)

@@ -1,4 +1,4 @@
-//! Rules about name servers, and about servers that could not be asked.
+//! Rules about name servers, and about unreachable servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -77,7 +77,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// The advice if a broker runs, but does not get this broker name, or any name.
+/// The advice if the name servers refuse a running broker this broker name, or any name if `None`.
 fn advice_for_refused(
     responding: &[(&str, &NameServerState)],
     broker_name: Option<&String>,
@@ -94,7 +94,7 @@ pub(super) fn subject(address: &str) -> FindingSubject<'static> {
     FindingSubject::server(format!("name server {address}"))
 }
 
-/// Brokers know since when a name server is down, because their connections to it end.
+/// Reports a name server that is down. The duration comes from the brokers, which saw their connections close.
 fn report_down(ctx: &mut RuleContext<'_>, address: &str, failure: &RequestFailure, is_total_outage: bool) {
     let failing =
         ctx.snapshot.process_diagnostics().flat_map(|(.., diagnostics)| &diagnostics.failing_name_servers);
@@ -110,7 +110,7 @@ fn report_down(ctx: &mut RuleContext<'_>, address: &str, failure: &RequestFailur
     advise(finding, failure, address, "mqnamesrv");
 }
 
-/// A process in a crash loop is never away for long enough for the other rules.
+/// Reports a process in a crash loop, which is never down long enough for the other rules.
 fn check_flapping(ctx: &mut RuleContext<'_>) {
     let window_ms = ctx.patience_ms * 30;
     // By address, from the name server that has seen the most dropouts: another one may have restarted.
@@ -195,7 +195,7 @@ fn check_route_consistency(
     }
 }
 
-/// A process that another name server lists.
+/// Reports a process that this name server does not list, but another does.
 fn report_unlisted(
     ctx: &mut RuleContext<'_>,
     address: &str,
@@ -254,7 +254,7 @@ fn check_unreachable(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
         };
         let finding = ctx.add(severity, "broker-unreachable", subject, summary).evidence(&failure.text);
         if matches!(failure.kind, RequestFailureKind::Down | RequestFailureKind::Unreachable) {
-            // A name server forgets a broker as soon as its process ends.
+            // A name server removes a broker as soon as its process exits.
             finding.advice(format!(
                 "it is still registered, so its process probably runs. If clients have reached it before, check whether it hangs, and its \
                  machine, the firewall and the TLS settings. Otherwise set brokerIP1 and listenPort to an address that clients reach: it \
@@ -320,7 +320,7 @@ fn check_name_conflict(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
         let is_master = has_setting("brokerId", "0")
             && has_setting("brokerName", &broker.name)
             && !has_setting("brokerRole", "SLAVE");
-        // RocketMQ's replicas have id 0 in turns.
+        // In RocketMQ's DLedger and controller modes, id 0 moves with the leadership.
         let is_elected =
             has_setting("enableDLegerCommitLog", "true") || has_setting("enableControllerMode", "true");
         match &process.raft {

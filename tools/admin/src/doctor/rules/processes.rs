@@ -14,7 +14,7 @@ use crate::doctor::snapshot::{BrokerSnapshot, ProcessSnapshot};
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// A disk is slow if it was so in this many of the last 30 seconds, or if most messages take this long.
+/// A disk is slow if writes stalled in this many of the last 30 seconds, or if the median put takes `SLOW_PUT_MS`.
 const SLOW_SECONDS: u32 = 8;
 const SLOW_PUT_MS: i64 = 100;
 /// Clocks that differ by more than this move delivery times and invisible times noticeably.
@@ -86,7 +86,7 @@ fn check_slowness(
     let is_slow = disk.slow_seconds >= SLOW_SECONDS;
     let are_puts_slow = process.is_leader() && disk.median_put_ms >= SLOW_PUT_MS;
     if is_slow || are_puts_slow || !slow_disk.is_empty() {
-        // One slow sync is enough to transfer the leadership, and a busy machine has some.
+        // A past leadership transfer alone is a note: one slow sync triggers it, and a busy machine has some.
         let severity = Warning.or_note_unless(is_slow || (are_puts_slow && !ctx.recently_restarted(broker)));
         let summary = if is_slow || !are_puts_slow {
             "the disk is slow"
@@ -136,7 +136,7 @@ fn check_slowness(
     }
 }
 
-/// The replica to which the rank would have this process hand over, if it leads with a slow disk.
+/// The replica that the leader ranking would pick as successor, if this process leads with a slow disk.
 fn transfer_target<'a>(
     broker: &BrokerSnapshot,
     process: &'a ProcessSnapshot,
@@ -162,7 +162,8 @@ fn transfer_target<'a>(
     best.first().map(|best| voters[best.node as usize].node.as_str())
 }
 
-/// The machine of a refused leader is sound. The trouble is over once a leader with the same name servers serves.
+/// Reports a leader that stepped down because a name server refused it. Its machine is healthy. Resolved once a leader
+/// with the same name servers serves.
 fn report_refused_leader(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -243,7 +244,7 @@ fn report_corruption(ctx: &mut RuleContext<'_>, subject: FindingSubject<'_>, add
         .host_command(host_of(address), "journalctl -u mqbroker --grep skipping");
 }
 
-/// Compares each clock with the median of all, this machine's among them.
+/// Compares each clock with the median of all clocks, including this machine's.
 fn check_clocks(ctx: &mut RuleContext<'_>) {
     let clocks = ctx
         .snapshot
@@ -252,7 +253,7 @@ fn check_clocks(ctx: &mut RuleContext<'_>) {
     let clocks: Vec<_> = clocks.collect();
     let mut ranges: Vec<(i64, i64)> = clocks.iter().map(|(.., range)| *range).chain([(0, 0)]).collect();
     ranges.sort_by_key(|(min_ms, max_ms)| min_ms + max_ms);
-    // Of two medians the one nearer to this machine's clock counts.
+    // With two medians, take the one nearer to this machine's clock.
     let medians = [ranges[(ranges.len() - 1) / 2], ranges[ranges.len() / 2]];
     let median =
         medians.into_iter().min_by_key(|(min_ms, max_ms)| (min_ms + max_ms).abs()).unwrap_or_default();
@@ -286,7 +287,7 @@ fn check_clocks(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// Settings that stop a whole broker from taking or delivering messages.
+/// Reports settings that stop a whole broker from accepting or delivering messages.
 fn check_blocking_settings(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, leader: &ProcessSnapshot) {
     let permission = leader.setting("brokerPermission").unwrap_or(perm::READ | perm::WRITE);
     if !perm::is_readable(permission) || !perm::is_writable(permission) {

@@ -1,4 +1,5 @@
-//! Rules about a group that is beyond a limit of a queue: its first offset, its end, or the most unacknowledged messages.
+//! Rules about a group that exceeds a queue's bounds: its minimum offset, its maximum offset, or the limit of
+//! unacknowledged messages.
 
 use super::RuleContext;
 use super::lag::{BACKLOG_MIN, GroupTopicLag};
@@ -10,7 +11,7 @@ pub(super) fn check_offset_range(ctx: &mut RuleContext<'_>, group_lag: &GroupTop
         progress.queues.iter().map(move |queue| (*broker, *progress, queue))
     });
     for (broker, progress, queue) in queues.clone().filter(|(.., queue)| queue.offset > queue.max) {
-        // A follower may show a consumer the latest messages before its leader has applied them.
+        // A follower may expose the latest messages to a consumer before its leader has applied them.
         if queue.offset - queue.max >= BACKLOG_MIN || progress.idle_ms >= ctx.patience_ms / 2 {
             let summary = format!(
                 "its offset {} is beyond the queue's end {}: it may skip new messages",

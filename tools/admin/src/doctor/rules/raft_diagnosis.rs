@@ -1,4 +1,5 @@
-//! Raft groups and replicas that wait. `raft_rules::diagnose` says why and what to do; this file gathers its facts.
+//! Rules about leaderless Raft groups and replicas that cannot serve. Gathers the facts for `raft_rules::diagnose`,
+//! which gives the cause and the remedy.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
 
 fn check_leaderless_group(ctx: &mut RuleContext<'_>, views: &[GroupView], processes: &[ProcessSnapshot]) {
     let Some(mut view) = GroupView::merge(views) else { return };
-    // A follower needs a moment to miss its leader.
+    // A follower needs a moment to notice that its leader is gone.
     for replica in view
         .others
         .iter_mut()
@@ -80,7 +81,8 @@ fn check_leaderless_group(ctx: &mut RuleContext<'_>, views: &[GroupView], proces
 }
 
 fn check_replica_with_leader(ctx: &mut RuleContext<'_>, view: &GroupView, leader: &ReplicaFacts) {
-    // The replicas of a second group with this name reach no member of the first, which cannot be given up while it serves.
+    // A second group with this broker name reaches no member of the first. The first is serving, so suggest no last
+    // resort.
     let is_foreign = view.own.objection.is_some() && view.own.waited_ms > 0;
     let not_bootstrapped =
         diagnose(view).filter(|diagnosis| is_foreign && diagnosis.cause == DiagnosisCause::NotBootstrapped);
@@ -113,7 +115,8 @@ fn check_replica_with_leader(ctx: &mut RuleContext<'_>, view: &GroupView, leader
     add_diagnosis(finding, &diagnosis);
 }
 
-/// The diagnosis has such commands only for the packaged service, because no replica knows the files of another one.
+/// Adds commands that start the absent members. The diagnosis has them only for the packaged service, because no
+/// replica knows another's configuration files.
 fn suggest_starting_absent(finding: &mut Finding, view: &GroupView) {
     let members = view.own.peers.iter().filter(|peer| peer.is_member);
     for peer in members.filter(|peer| view.all().all(|replica| replica.node != peer.node)) {

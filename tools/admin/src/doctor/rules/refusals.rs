@@ -1,4 +1,5 @@
-//! Rules about what brokers and name servers have refused (docs/adr/0064). They run last: a cause that is known explains its refusals.
+//! Rules about requests that brokers and name servers refused (docs/adr/0064). They run last, so that they can omit
+//! refusals that another finding explains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ const SETTING_RULES: [&str; 6] = [
 const OUTAGE_RULES: [&str; 6] =
     ["no-quorum", "no-master", "disk-full", "replica-down", "read-fails", "inconsistent-subscriptions"];
 
-/// A server that has refused.
+/// The server that refused a request.
 #[derive(Clone, Copy)]
 enum RefusingServer<'a> {
     Broker(&'a BrokerSnapshot),
@@ -54,7 +55,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
         matches!(refusal.kind, RefusalKind::Login | RefusalKind::OtherMachine)
             || refusal.ago_ms < ctx.patience_ms * 2
     };
-    // The consoles' probe meets every outage, and its own alert reports that. What is wrong with its user is still a finding.
+    // The console's probe fails in every outage, and has its own alert. Only problems with its user are findings.
     let is_probe = |refusal: &Refusal| {
         refusal.topic == topic::PROBE
             && !matches!(refusal.kind, RefusalKind::Login | RefusalKind::OldPassword)
@@ -124,18 +125,18 @@ impl<'a> RefusalSeries<'a> {
         self.0.iter().filter_map(|(server, _)| server.broker())
     }
 
-    /// Whether the refusals have gone on for longer than a client needs to learn of a change.
+    /// Whether the refusals have lasted longer than a client needs to learn of a change.
     fn is_repeated(&self, ctx: &RuleContext<'_>) -> bool {
         self.0.iter().any(|(_, refusal)| refusal.lasted_ms >= ctx.patience_ms / 2)
     }
 
-    /// Whether they still go on, and have filled more seconds than some failovers or rebalances in a row.
+    /// Whether the refusals are ongoing, and cover more seconds than a few consecutive failovers or rebalances would.
     fn is_persistent(&self, ctx: &RuleContext<'_>) -> bool {
         let is_dense = |refusal: &Refusal| i64::from(refusal.seconds) * 1_000 > ctx.patience_ms / 2;
         self.0.iter().any(|(_, refusal)| is_dense(refusal) && refusal.ago_ms < ctx.patience_ms / 2)
     }
 
-    /// Whether one of their brokers has just restarted or changed its leader.
+    /// Whether a refusing broker has just restarted or changed its leader.
     fn is_after_outage(&self, ctx: &RuleContext<'_>) -> bool {
         self.brokers().any(|broker| {
             let reports = broker.processes.iter().filter_map(|process| process.diagnostics.as_ref());
@@ -144,7 +145,7 @@ impl<'a> RefusalSeries<'a> {
         })
     }
 
-    /// Whether one of these rules has found their cause.
+    /// Whether a finding of one of `rules`, of at least `severity`, explains the refusals.
     fn is_explained(&self, ctx: &RuleContext<'_>, rules: &[&str], severity: Severity) -> bool {
         let Refusal { topic, group, .. } = self.latest();
         let is_match = |named: &Option<String>, own: &str| named.as_ref().is_none_or(|named| named == own);
@@ -181,7 +182,7 @@ impl<'a> RefusalSeries<'a> {
         format!("{} {verb}, from {hosts}, the last {ago} ago", pluralize(count, noun))
     }
 
-    /// What the last client was told.
+    /// Describes the latest refused request and its response.
     fn response(&self) -> String {
         let Refusal { request, code, user, reason, .. } = self.latest();
         let user = if user.is_empty() { String::new() } else { format!(" of user {user}") };
@@ -220,7 +221,8 @@ fn report_logins(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     }
 }
 
-/// During a correct change of a password, clients such as the console use the old one until their restart.
+/// Only a note at first: even in a correct password change, clients such as the console use the old one until they
+/// restart.
 fn report_old_password(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     let severity =
         Warning.or_note_unless(series.0.iter().any(|(_, refusal)| refusal.lasted_ms >= ctx.patience_ms * 6));
@@ -278,14 +280,14 @@ fn report_unknown_topic(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
         .findings
         .iter()
         .any(|finding| finding.rule == "unknown-topic" && finding.topic.as_deref() == Some(name));
-    // A broker that is restarting, or cannot be asked, may have it.
+    // A restarting or unreachable broker may have the topic.
     let is_unsure = snapshot.broker_metadata().count() < snapshot.brokers.len()
         || snapshot.lost.values().any(|lost| lost.ago_ms < ctx.patience_ms);
     let Some(first) = snapshot.brokers.first().filter(|_| !is_unsure && !is_reported) else { return };
     if name.is_empty() || topic::is_optional(name) || topics().any(|existing| existing == name) {
         return;
     }
-    // Tools ask name servers too, but only once, and for the trace topic with each message that they show.
+    // Tools query name servers too, but only once, except for the trace topic: once per message that they show.
     let is_trace = name == topic::TRACE;
     if is_trace && !series.is_persistent(ctx) {
         return;
@@ -344,7 +346,7 @@ fn report_send_limit(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
 }
 
 fn report_late_acks(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
-    // Clients repeat the acknowledgements whose responses they have lost.
+    // Clients retry acknowledgements whose responses were lost.
     let severity = Warning.or_note_unless(series.is_repeated(ctx) && !series.is_after_outage(ctx));
     let (noun, advice) = if series.latest().request == RequestCode::EndTransaction.name() {
         (
@@ -402,7 +404,7 @@ fn report_registration(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     let Refusal { group: broker, reason, code, ago_ms, .. } = series.latest();
     let subject = if broker.is_empty() { series.subject() } else { FindingSubject::broker(broker) };
     if code == SECOND_GROUP {
-        // Without a leader the diagnosis says which group to keep.
+        // Without a leader, the `no-quorum` diagnosis says which group to keep.
         if ctx
             .findings
             .iter()
@@ -410,7 +412,7 @@ fn report_registration(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
         {
             return;
         }
-        // Its leader tries again every two seconds.
+        // The second group's leader retries every two seconds.
         let is_refused = *ago_ms < ctx.patience_ms / 4;
         let summary = if is_refused {
             "a second Raft group claims this name, and the name servers refuse it".to_owned()

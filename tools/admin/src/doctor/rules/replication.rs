@@ -14,9 +14,9 @@ use crate::doctor::formatting::{format_duration, format_list, host_of, size};
 use crate::doctor::snapshot::{BrokerSnapshot, ClusterSnapshot, ProcessSnapshot};
 use crate::peer_address::is_address_of;
 
-/// A replica that lacks so much is behind, if its leader does not say for how long it has been.
+/// The lag at which a replica counts as behind, if its leader does not report for how long.
 const BEHIND_BYTES: i64 = 16 << 20;
-/// Settings that each replica has in its own file, and that should be the same nevertheless.
+/// Per-replica file settings that should nevertheless match.
 const MATCHING_FILE_KEYS: [&str; 16] = [
     "aclEnable",
     "authenticationEnabled",
@@ -85,7 +85,7 @@ fn check_raft_group(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     }
 }
 
-/// A member as its leader sees it.
+/// Checks a member from its leader's view.
 fn check_follower(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -106,7 +106,7 @@ fn check_follower(
     let (down_ms, behind_ms) = (since(|facts| &facts.down_ms), since(|facts| &facts.behind_ms));
     let has_lasted = |ms: Option<i64>| ms.is_none_or(|ms| ms >= ctx.patience_ms);
     let is_planned = is_in_planned_stop(ctx, broker, address);
-    // Behind a slow link a replica is silent for seconds between its responses.
+    // Over a slow link, seconds pass between a replica's responses.
     let is_slow = is_running && !has_lasted(down_ms) && has_lasted(behind_ms) && peer.matched < status.last;
     if peer.alive == "no" && !is_slow {
         let alive = status.peers.iter().filter(|peer| peer.is_voter && peer.alive == "yes").count();
@@ -147,7 +147,7 @@ fn check_follower(
     }
 }
 
-/// The address under which a member is registered, or was last. Without one, the address by which its group knows it.
+/// The member's current or last registered address, or else its address within the group.
 fn address_of<'a>(
     snapshot: &'a ClusterSnapshot,
     broker: &'a BrokerSnapshot,
@@ -171,8 +171,8 @@ fn address_of<'a>(
     absent.into_iter().find(is_own).unwrap_or(in_group)
 }
 
-/// Whether a replica has unregistered so recently that its restart may still be in progress. It stops at once as a follower, but its
-/// process ends only when its replicas of other groups have waited for their clients, for up to `handOverWaitTimeSeconds`.
+/// Whether a replica unregistered so recently that its restart may be in progress. A follower stops at once, but its
+/// process exits only after its replicas of other groups have waited up to `handOverWaitTimeSeconds` for their clients.
 fn is_in_planned_stop(ctx: &RuleContext<'_>, broker: &BrokerSnapshot, address: &str) -> bool {
     let wait_ms = broker.setting::<u32>("handOverWaitTimeSeconds").map_or(0, |wait| i64::from(wait) * 1_000);
     let departures = ctx.snapshot.departed().filter(|(_, departed, _)| *departed == address);
@@ -180,7 +180,7 @@ fn is_in_planned_stop(ctx: &RuleContext<'_>, broker: &BrokerSnapshot, address: &
     stops.any(|ago_ms| ago_ms < wait_ms + ctx.patience_ms)
 }
 
-/// A replica as it sees itself.
+/// Checks a replica's own status.
 fn check_replica_state(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -321,7 +321,7 @@ fn check_master_and_slaves(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     }
 }
 
-/// A master sends an empty slave only its newest segment and what follows.
+/// Reports a slave without its master's oldest segments: an empty slave gets the log only from the newest segment on.
 fn check_slave_log_start(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -332,7 +332,8 @@ fn check_slave_log_start(
     let Some((master_start, slave_start)) = log_start(master).zip(log_start(slave)) else { return };
     let uploaded_to = slave.tiered().and_then(|_| master.tiered()).map_or(0, |tiered| tiered.uploaded_to);
     let missing = slave_start.saturating_sub(master_start.max(uploaded_to));
-    // Each of the two deletes expired segments by itself. What the slave lacks is older than its first message.
+    // Master and slave delete expired segments independently. What the slave is missing is older than its first
+    // message.
     let first_ms = slave.statistic::<i64>("earliestMessageTimeStamp").filter(|ms| *ms > 0);
     let retention_ms = master.setting::<i64>("fileReservedTime").unwrap_or(72).saturating_mul(3_600_000);
     let is_expired = first_ms.is_some_and(|ms| ctx.snapshot.at_ms - ms >= retention_ms);
@@ -351,7 +352,7 @@ pub(super) fn is_in_rolling_restart(ctx: &RuleContext<'_>, broker: &BrokerSnapsh
     broker.restarted_within(ctx.patience_ms * 6)
 }
 
-/// What tells releases apart; a later one is greater.
+/// A sort key for releases; a later one is greater.
 fn release_key(process: &ProcessSnapshot) -> (bool, Vec<u64>, i64) {
     let version = process.runtime.get("brokerVersionDesc").map_or("", String::as_str);
     let numbers = version.split(|one: char| !one.is_ascii_digit()).filter_map(|number| number.parse().ok());

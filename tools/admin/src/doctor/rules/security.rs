@@ -1,5 +1,5 @@
-//! Rules about a server that is open beside secured ones, or accepts an old password. A cluster that is open throughout is taken to
-//! be so on purpose.
+//! Rules about an unsecured server among secured ones, and about old passwords. An entirely unsecured cluster is
+//! assumed to be intentional.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const RULE: &str = "security-differs";
 
 /// One way in which a server is secured.
 struct Protection {
-    /// What a server does without it.
+    /// How a finding describes a server without this protection.
     exposure: &'static str,
     /// Any of these keys turns it on, with this value.
     keys: &'static [&'static str],
@@ -37,7 +37,8 @@ const TLS: Protection =
     Protection { exposure: "serves clients without TLS", keys: &["tls.server.mode"], value: "enforcing" };
 
 impl Protection {
-    /// `None` if that is unknown. `settings-differ` compares the other replicas with the leader.
+    /// Whether the leader has this protection; `None` if unknown. `settings-differ` compares the other replicas with
+    /// the leader.
     fn is_enabled(&self, broker: &BrokerSnapshot) -> Option<bool> {
         let leader = broker.leader().filter(|leader| !leader.diagnostics_unsupported)?;
         Some(self.keys.iter().any(|key| leader.settings.get(*key).is_some_and(|value| value == self.value)))
@@ -84,7 +85,7 @@ fn compare_name_servers(
     }
 }
 
-/// RocketMQ's name servers have no authentication, so this is usual in a cluster that has moved from there.
+/// Only a note: RocketMQ's name servers have no authentication, so this is usual after a migration.
 fn check_open_routes(ctx: &mut RuleContext<'_>) {
     let snapshot = ctx.snapshot;
     let open = snapshot.name_server_facts().filter(|(_, facts)| !facts.requires_authentication);
@@ -129,7 +130,8 @@ fn check_broker_passwords(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     }
 }
 
-/// Such a replica still takes part in its group, so nothing else shows the mistake. The paths themselves may differ.
+/// Reports a Raft port that requires no certificate, unlike its peers'. The replica still works, so nothing else
+/// reveals the mistake. The certificate paths may differ.
 fn check_open_raft_ports(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     const KEY: &str = "tls.replication.trustCertPath";
     let replicas = broker

@@ -1,5 +1,5 @@
-//! Rules about settings that are in force against an operator's expectation: send limits, the values in a group's log, and those
-//! that wait for a restart.
+//! Rules about settings that may surprise an operator: send limits, values overridden by the Raft log, and changes
+//! pending a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 

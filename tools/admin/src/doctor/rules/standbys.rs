@@ -27,7 +27,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// A standby as it sees itself.
+/// Checks a standby's own status.
 fn check_lag(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -56,7 +56,7 @@ fn check_lag(
     finding.mqadmin("raftStatus", &[("-b", &process.address)]);
 }
 
-/// A standby that only its leader reports.
+/// Reports a standby known only from its leader's status.
 fn report_leader_view(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,

@@ -1,5 +1,5 @@
-//! Rules about tiered storage: uploads that fail or are behind, reads that fail, objects that a broker cannot reach, and settings
-//! that are not in force.
+//! Rules about tiered storage: failing or lagging uploads, failing reads, inaccessible objects, and settings that are
+//! not applied.
 
 use diagnostics::TieredFacts;
 use protocol::body::TopicConfig;
@@ -96,7 +96,7 @@ fn report_disabled(
     leader: &ProcessSnapshot,
     tiered: &TieredFacts,
 ) {
-    // An operator who has also removed the object store has given the objects up.
+    // If the operator also removed the object store, the objects were abandoned on purpose.
     let severity = Warning.or_note_unless(tiered.objects > 0 && !tiered.location.is_empty());
     let summary = "tiered storage is disabled: retention deletes segments that are not uploaded";
     let finding = ctx.add(severity, "tiered-disabled", FindingSubject::broker(&broker.name), summary);

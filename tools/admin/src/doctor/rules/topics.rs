@@ -19,10 +19,10 @@ const HOT_MESSAGES_MIN: i64 = 100;
 /// A topic on one broker.
 type TopicOnBroker<'a> = (&'a BrokerSnapshot, &'a BrokerMetadata, &'a TopicConfig);
 
-/// The topics of all groups.
+/// The topics that any group consumes.
 struct ConsumedTopics<'a> {
     topics: BTreeSet<&'a str>,
-    /// Those that connected consumers subscribe to.
+    /// The topics that connected consumers subscribe to.
     subscribed: BTreeSet<&'a str>,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// For a topic that the operator has named.
+/// Checks a topic that the operator named on the command line.
 pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
     let mut served = ctx.snapshot.broker_metadata();
     if !served.any(|(_, metadata)| metadata.topics.contains_key(name)) {
@@ -81,7 +81,7 @@ fn recent_messages(ctx: &RuleContext<'_>, name: &str) -> i64 {
     activity.flat_map(|activity| &activity.recent).sum()
 }
 
-/// A broker that creates topics by itself refuses no mistyped name.
+/// Reports a topic whose name looks mistyped: with topic auto-creation, no send fails.
 fn check_unconsumed(ctx: &mut RuleContext<'_>, name: &str, consumed: &ConsumedTopics<'_>) {
     if consumed.topics.contains(name) {
         return;
@@ -108,7 +108,7 @@ fn check_unconsumed(ctx: &mut RuleContext<'_>, name: &str, consumed: &ConsumedTo
     .advice("check the topic's name and the namespace in its producers, and in those consumers.");
 }
 
-/// Whether two names differ only in their namespace or by a slip of the pen. Numbered topics are meant to differ.
+/// Whether two names differ only in their namespace or by a typo. Numbered topics differ on purpose.
 fn is_mistyped(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|name| name.rsplit('%').next().unwrap_or(name));
     let letters = |name: &str| name.replace(|letter: char| letter.is_ascii_digit(), "");

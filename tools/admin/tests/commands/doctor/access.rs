@@ -1,4 +1,4 @@
-//! Refused permissions, and changes of passwords.
+//! The doctor's findings about denied requests and password changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const INNER_CREDENTIALS: (&str, &str) =
     ("innerClientAuthenticationCredentials", r#"{"accessKey":"inner","secretKey":"old"}"#);
 const OLD_ADMIN: (&str, &str) = ("initAuthenticationUser", r#"{"username":"admin","password":"old"}"#);
 const NEW_ADMIN: (&str, &str) = ("initAuthenticationUser", r#"{"username":"admin","password":"new"}"#);
-/// The test's mqadmin has no user, so the requests that create users and rules need none.
+/// The requests that create users and ACL rules. They are exempt from signing, because the test's mqadmin has no user.
 const UNSIGNED_CODES: &str = "3001,3006";
 
 /// One broker with the user `shop`, and a name server for each of these administrators.
@@ -42,7 +42,8 @@ fn session(cluster: &TestCluster, user: &str, password: &str) -> Session {
     Session::start(Some(&cluster.addresses), None, Some(Credentials::new(user, password)))
 }
 
-/// Waits for a finding of this rule, and returns all findings about access. No refusal ages during a test.
+/// Waits for a finding of `rule`, and returns all findings about access. The long patience keeps refusals from
+/// expiring.
 async fn findings(cluster: &TestCluster, password: &str, rule: &str) -> Vec<Finding> {
     let session = session(cluster, "admin", password);
     let options = DoctorOptions { patience: Duration::from_secs(300), ..DoctorOptions::default() };
@@ -60,7 +61,7 @@ async fn change_password(cluster: &TestCluster, user: &str) {
     session(cluster, "admin", "old").call(&cluster.address(0), request).await.unwrap();
 }
 
-/// Whether a pull of `shop` in the consumer group `billing` passes the check of permissions.
+/// Whether a pull by the user `shop` in the consumer group `billing` is authorized.
 async fn may_pull(cluster: &TestCluster, password: &str, topic: &str) -> bool {
     let request = RemotingCommand::request(RequestCode::PullMessage);
     let request = request.with_ext("topic", topic).with_ext("consumerGroup", "billing");
@@ -120,7 +121,7 @@ async fn a_broker_with_the_old_password_of_the_brokers_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_password_of_the_brokers_is_a_note_while_they_restart() {
     let mut cluster = TestCluster::empty(1);
-    // The test's mqadmin creates a topic and sends.
+    // The whitelist lets the test's mqadmin create a topic and send without credentials.
     let keys = [AUTHENTICATION, INNER_CREDENTIALS, OLD_ADMIN, ("authenticationWhitelist", "10,17,310")];
     let start = cluster.start_params("broker-a", &keys);
     cluster.start_broker(start.clone()).await;

@@ -1,4 +1,4 @@
-//! A cluster in this process, with disks in memory, and the doctor's view of it.
+//! An in-process cluster with in-memory disks, and helpers that run the doctor on it.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct DoctorReport {
 }
 
 impl DoctorReport {
-    /// The findings above a note.
+    /// The findings that are more severe than a note.
     pub fn alarms(&self) -> Vec<&Value> {
         self.findings.iter().filter(|finding| finding["severity"] != "note").collect()
     }
@@ -55,7 +55,7 @@ pub fn name_server_with(port: u16, extra: &[(&str, &str)], disk: Arc<MemDisk>) -
     NameServer::start(config, &Runtime::system(), &Network::Tcp, disk).unwrap()
 }
 
-/// Asks until there is a result. A failure shows the last attempt.
+/// Retries until `attempt` succeeds. Panics with the last error after `WAIT_MAX`.
 pub async fn retry_until_ok<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
     let started = Instant::now();
     loop {
@@ -67,7 +67,7 @@ pub async fn retry_until_ok<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut(
     }
 }
 
-/// A text of a finding.
+/// A string field of a finding.
 pub fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
     finding[field].as_str().unwrap()
 }
@@ -119,7 +119,7 @@ impl TestCluster {
         StartParams { disk: Arc::new(MemDisk::new()), ..StartParams::new(config) }
     }
 
-    /// What the three replicas of broker-a are started with.
+    /// The start parameters of broker-a's three replicas.
     pub fn group_start_params(&self) -> Vec<StartParams> {
         let peers = [0, 1, 2].map(|number| format!("n{number}-127.0.0.1:{}", free_port())).join(";");
         let replica = |id| {
@@ -175,7 +175,7 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until a replica knows the address of its leader, which the leader announces when it begins to serve.
+    /// Waits until a replica knows its leader's broker address, which the leader announces once it serves.
     pub async fn await_leader(&self, address: &str) {
         retry_until_ok(async || {
             let out = self.succeed(&format!("raftStatus --json -b {address}")).await;
@@ -212,7 +212,7 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until nothing is above a note.
+    /// Waits until no finding is more severe than a note.
     pub async fn expect_healthy(&self) {
         retry_until_ok(async || {
             let report = self.doctor("").await;
@@ -221,7 +221,8 @@ impl TestCluster {
         .await;
     }
 
-    /// Runs the commands of a finding, and returns their output. One that moves offsets must be a comment, and runs without its `#`.
+    /// Runs the commands of a finding, and returns their output. A command that resets offsets must be commented out;
+    /// it is run anyway.
     pub async fn run_advice(&self, finding: &Value) -> String {
         let mut out = String::new();
         for command in finding["commands"].as_array().unwrap() {
@@ -259,7 +260,7 @@ impl TestCluster {
     }
 }
 
-/// A consumer of `billing` whose periods are as much shorter as the doctor's patience is.
+/// A consumer of `billing` with intervals scaled down to match the doctor's short patience.
 pub fn billing_config(topic: &str, filter: &str) -> ConsumerConfig {
     let interval = Duration::from_millis(100);
     ConsumerConfig {

@@ -1,4 +1,4 @@
-//! `mqadmin deadLetters` for a group of remoting consumers. `grpc_clients` has the same for gRPC.
+//! `mqadmin deadLetters` for a group of remoting consumers. `grpc_clients` covers gRPC.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 
-/// Two masters, and a consumer of `billing` that wants the tag `t` and pulls nothing.
+/// Two masters, and a consumer of `billing` that subscribes to the tag `t` but never pulls.
 struct DeadLetterFixture {
     cluster: TestCluster,
     session: Session,
@@ -27,7 +27,7 @@ pub async fn rows(cluster: &TestCluster, options: &str) -> (Vec<Value>, bool) {
     (out.lines().map(|line| serde_json::from_str(line).unwrap()).collect(), code == ExitCode::SUCCESS)
 }
 
-/// Checks the results of the rows, without their reasons, and whether the command has succeeded.
+/// Asserts each row's result, ignoring its reason, and the command's exit status.
 pub async fn expect_results(cluster: &TestCluster, options: &str, results: &[&str], succeeds: bool) {
     let (rows, has_succeeded) = rows(cluster, options).await;
     let actual: Vec<&str> = rows.iter().filter_map(|row| text(row, "result").split(':').next()).collect();
@@ -60,7 +60,8 @@ impl DeadLetterFixture {
         }
     }
 
-    /// Sends a message, and makes it a dead letter. All have one unique key, as from a producer that reuses its message object.
+    /// Sends a message and dead-letters it. All messages share a unique key, as if the producer reused its message
+    /// object.
     async fn send_dead_letter(&self, broker: usize, tag: &str, body: &str) {
         let header = SendMessageRequestHeader {
             producer_group: "shop".into(),
@@ -128,7 +129,7 @@ async fn a_resend_closes_its_dead_letters_and_the_next_one_delivers_only_new_one
     expect_results(cluster, "--resend", &["resent"], true).await;
     fixture.expect_retries(0, &["one", "two", "two"]).await;
 
-    // The position is where an interruption before its commit would have left it.
+    // Rewind the dead-letter offset, as if the resend had been interrupted before it committed the offset.
     cluster
         .run("resetOffsetByTime -g CID_RMQ_SYS_DEAD_LETTERS -t %DLQ%billing -b broker-a -q 0 -o 2 -s now")
         .await;
@@ -202,7 +203,7 @@ async fn overlapping_tools_resend_each_dead_letter_once() {
     first.unlock(session).await;
     expect_results(cluster, "--resend", &["resent"; 2], true).await;
 
-    // This tool has read the position before that run. It must neither send the dead letter nor move the position back.
+    // `second` read the offset before that resend. It must neither resend the dead letter nor rewind the offset.
     assert_eq!(
         second.resend(session, &letter, ResendMode::Once).await.unwrap(),
         ResendOutcome::AlreadyResent

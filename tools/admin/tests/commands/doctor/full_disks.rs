@@ -1,4 +1,4 @@
-//! Full disks: each test follows the doctor's advice once, and the cluster then takes messages again.
+//! Full disks: each test follows the doctor's advice once, and the cluster then accepts sends again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,7 +18,7 @@ use super::servers::start_group;
 const SEGMENT_BYTES: u64 = 6 << 20;
 const KEYS: [(&str, &str); 2] = [("cleanResourceInterval", "200"), ("cleanFileForciblyEnable", "false")];
 
-/// A wall clock that is behind by so many hours.
+/// A wall clock that is behind by the given number of hours.
 #[derive(Debug, Default)]
 struct LaggingClock(AtomicI64);
 
@@ -36,7 +36,7 @@ impl Clock for LaggingClock {
     }
 }
 
-/// A group whose log has four segments, with what its replicas were started with, and their disks.
+/// Starts a group whose log has four segments. Also returns the replicas' start parameters and disks.
 async fn filled_group(clock: Arc<LaggingClock>) -> (TestCluster, Vec<StartParams>, [MemDisk; 3]) {
     let disks = [(); 3].map(|()| MemDisk::new());
     let (cluster, params) = start_group(1, |params| {
@@ -71,7 +71,7 @@ fn fill(disk: &MemDisk, percent: u64) {
     disk.set_capacity(Some(disk.space("/".as_ref()).unwrap().used * 100 / percent));
 }
 
-/// Waits for a full disk whose finding has these words.
+/// Waits for a `disk-full` finding that contains `words`.
 async fn await_disk_full(cluster: &TestCluster, words: &str) -> Value {
     retry_until_ok(async || {
         let report = cluster.doctor("").await;
@@ -116,7 +116,7 @@ async fn a_group_whose_disks_are_all_full_gets_a_retention_that_spares_its_consu
         })
         .await;
     };
-    // The position of dead letters is no consumer that could catch up.
+    // The offset that tracks dead letters must not count as a lagging consumer.
     commit(protocol::topic::DEAD_LETTERS_GROUP, 0).await;
     commit("billing", 0).await;
     disks.iter().for_each(|disk| fill(disk, 93));

@@ -1,4 +1,4 @@
-//! The address of a Raft group.
+//! The doctor's findings about a Raft group's address (`raftGroupAddress`).
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::ports::free_port;
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_is_closed_or_leads_to_another_broker_is_reported() {
     let (mut cluster, _) = start_group(1, |_| {}).await;
-    // It registers nowhere, so that no other rule has anything to say about it.
+    // This broker registers with no name server, so that it triggers no other rule.
     cluster.start_broker(cluster.start_params("broker-b", &[("namesrvAddr", "")])).await;
     let set = async |address: String| {
         for replica in (0..3).map(|number| cluster.address(number)) {
@@ -23,7 +23,7 @@ async fn an_address_that_is_closed_or_leads_to_another_broker_is_reported() {
             .await;
         }
     };
-    // A balancer's checks arrive also while no client can reach it.
+    // A load balancer's health checks arrive even while clients cannot reach the balancer.
     for number in 0..3 {
         let mut check = tokio::net::TcpStream::connect(cluster.address(number)).await.unwrap();
         check.write_all(b"GET /readyz?drain=1 HTTP/1.0\r\n\r\n").await.unwrap();

@@ -1,4 +1,4 @@
-//! Troubles of consumers and producers that speak gRPC.
+//! The doctor's findings about gRPC consumers and producers.
 
 use admin::session::Session;
 use auth::{Credentials, SigningKey};
@@ -164,7 +164,7 @@ async fn no_consumer_is_blamed_for_a_message_whose_response_was_lost() {
     cluster.run("updateSubGroup -c DefaultCluster -g billing -o true").await;
     let mut consumer = Consumer::start(&cluster, "c", FilterType::Tag, "*").await;
     send(&consumer.client, "lost", |system| system.message_group = Some("key".to_owned())).await;
-    // The consumer's next connection reads from a pipe that stays empty.
+    // Replace the connection with one that can send, but never receives a response.
     let address = cluster.brokers[0].grpc_addr().unwrap().to_string();
     let (_unread, writer) = Network::Tcp.connect(&address).await.unwrap().into_split();
     let (reader, _idle_writer) = tokio::io::duplex(1);

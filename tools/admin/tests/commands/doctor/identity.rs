@@ -1,4 +1,4 @@
-//! Two claimants of one broker name, and the ways out.
+//! Two contenders for one broker name, and how an operator resolves the conflict.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ async fn stop_all(cluster: &mut TestCluster) {
     }
 }
 
-/// Waits until the broker tells its operator this.
+/// Waits until the broker's `needs_operator` hint contains `words`.
 async fn await_operator_hint(cluster: &TestCluster, broker: usize, words: &str) {
     let needs = || cluster.brokers[broker].needs_operator();
     retry_until_ok(async || needs().filter(|needs| needs.contains(words)).ok_or_else(needs)).await;
@@ -24,7 +24,7 @@ async fn await_operator_hint(cluster: &TestCluster, broker: usize, words: &str) 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_master_of_a_name_is_an_error_at_once() {
     let mut cluster = TestCluster::with_masters(1, &[]).await;
-    // No refusal lasts for that long.
+    // The refusal is far younger than this patience, and must still be an error.
     cluster.patience = 600;
     cluster.start_broker(cluster.start_params("broker-a", &[])).await;
     let finding = cluster.expect_finding("error", "registration-conflict").await;
@@ -39,7 +39,7 @@ async fn the_advice_names_a_superseded_store_that_waits() {
         cluster.start_broker(start).await;
         cluster.succeed(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
         cluster.succeed("sendMessage -t orders -p paid").await;
-        // A new topic makes the master register, which reports its message.
+        // Creating a topic triggers a registration, which tells the name server that the store has a message.
         cluster.succeed(&format!("updateTopic -b {} -t refunds", cluster.address(0))).await;
         cluster.succeed("topicRoute -t refunds").await;
         stop_all(&mut cluster).await;
@@ -117,7 +117,7 @@ async fn a_backup_starts_no_group_if_another_store_has_taken_over_since() {
     cluster.start_broker(params[0].clone()).await;
     let marker = params[1].config.root_dir().join("raft/backup");
     disk::replace_file(&*params[1].disk, &marker, b"").unwrap();
-    // For a name server's word the command would refuse too.
+    // Use no name server: its record would also make the command refuse.
     let mut drill = params[1].clone();
     drill.config.broker.namesrv_addr.clear();
     let refused = force_recovery(&drill, RecoveryOptions::default()).await.unwrap_err();
@@ -155,7 +155,7 @@ async fn a_restored_store_that_has_got_the_name_of_a_lost_group_bootstraps_its_o
     };
     let mut classic = params[0].clone();
     classic.config.raft.enabled = false;
-    // An empty master would not get the group's name.
+    // An empty master would be refused the group's broker name.
     classic.config.broker.broker_name = "source".to_owned();
     cluster.start_broker(classic).await;
     cluster.run(&format!("updateTopic -b {} -t orders", cluster.address(0))).await;
@@ -165,7 +165,7 @@ async fn a_restored_store_that_has_got_the_name_of_a_lost_group_bootstraps_its_o
     disk::replace_file(&*params[0].disk, &marker, b"").unwrap();
     for start in params {
         cluster.start_broker(start).await;
-        // The first one hears of its own claim while it waits for the others.
+        // Let the first replica see its own claim to the name while it waits for the others.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
     send(&cluster).await;

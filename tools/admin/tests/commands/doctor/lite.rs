@@ -12,7 +12,7 @@ use trireme_client::{Message, MessageQueue, Producer, ProducerConfig};
 
 use super::cluster::{TestCluster, retry_until_ok, text};
 
-/// One master with the parent `chat` and its lite group `agents`.
+/// Starts one master with the parent topic `chat` and its lite group `agents`.
 async fn start_lite_cluster(extra: &[(&str, &str)]) -> TestCluster {
     let keys = [&[("enableLmq", "true"), ("enableMultiDispatch", "true")], extra].concat();
     let cluster = TestCluster::with_masters(1, &keys).await;
@@ -45,7 +45,7 @@ async fn call(cluster: &TestCluster, request: RemotingCommand) -> RemotingComman
     response
 }
 
-/// Changes the set of the client `c1`.
+/// Changes the lite subscriptions of the client `c1`.
 async fn subscribe(cluster: &TestCluster, action: LiteSubscriptionAction, names: &[&str]) {
     let change = LiteSubscription {
         action,
@@ -59,7 +59,7 @@ async fn subscribe(cluster: &TestCluster, action: LiteSubscriptionAction, names:
     call(cluster, RemotingCommand::request(RequestCode::LiteSubscriptionCtl).with_body(body.encode())).await;
 }
 
-/// Takes one message as the client `c1`, and returns the time of the delivery.
+/// Pops one message as the client `c1`, and returns the pop time.
 async fn pop(cluster: &TestCluster) -> i64 {
     let header = PopLiteMessageRequestHeader {
         client_id: "c1".into(),
@@ -76,12 +76,12 @@ async fn pop(cluster: &TestCluster) -> i64 {
     response.header::<PopLiteMessageResponseHeader>().unwrap().pop_time
 }
 
-/// Acknowledges the first message of `a`.
+/// Acknowledges the first message of the lite topic `a`.
 async fn acknowledge(cluster: &TestCluster, pop_time: i64) {
     end_delivery(cluster, RequestCode::AckMessage, pop_time).await;
 }
 
-/// Ends the delivery of that message with a request of this code.
+/// Acks or dead-letters the first message of the lite topic `a`, depending on `code`.
 async fn end_delivery(cluster: &TestCluster, code: RequestCode, pop_time: i64) {
     let handle = format!("0 {pop_time} 600000 999 0 broker-a 0 0");
     let mut request = RemotingCommand::request(code).with_ext("extraInfo", &handle);
@@ -106,7 +106,7 @@ async fn metrics(cluster: &TestCluster) -> String {
     page
 }
 
-/// The words of the first line that begins with this one.
+/// The words of the first line whose first word is `first`.
 fn row_cells<'a>(out: &'a str, first: &str) -> Vec<&'a str> {
     let mut lines = out.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     lines.find(|words| words.first() == Some(&first)).unwrap_or_else(|| panic!("no line of {first}: {out}"))

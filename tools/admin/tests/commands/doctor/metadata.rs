@@ -1,4 +1,4 @@
-//! Troubles in the configuration of topics and groups.
+//! The doctor's findings about the configuration of topics and groups.
 
 use std::process::ExitCode;
 

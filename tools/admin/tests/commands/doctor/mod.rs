@@ -1,4 +1,5 @@
-//! `mqadmin doctor`: each trouble is planted at real brokers with real clients, and must cause its finding and no other error.
+//! `mqadmin doctor`: each test injects a problem into real brokers or clients, and expects its finding and no other
+//! error.
 
 mod access;
 mod advice;

@@ -1,4 +1,4 @@
-//! `mqadmin resumeCheckHalfMessage`, and the finding that names it.
+//! `mqadmin resumeCheckHalfMessage`, and the finding that recommends it.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What clients are refused, send limits, and settings that a group's log overrides.
+//! The doctor's findings about refused requests, send limits, and settings that the Raft log overrides.
 
 use std::process::ExitCode;
 
@@ -16,7 +16,7 @@ fn send(topic: &str, bytes: usize) -> RemotingCommand {
         .with_body(vec![b'x'; bytes])
 }
 
-/// Repeats a request until the doctor reports a rule above a note.
+/// Repeats a request until the doctor reports a warning or error for `rule`.
 async fn provoke_finding(
     cluster: &TestCluster,
     address: &str,
@@ -111,7 +111,7 @@ async fn two_masters_of_one_name_are_found_with_one_name_server() {
     cluster.start_broker(cluster.start_params("broker-a", &[])).await;
     let mut permission = 6;
     retry_until_ok(async || {
-        // A change makes a broker register.
+        // A configuration change triggers a registration.
         permission ^= 1;
         for address in [cluster.address(0), cluster.address(1)] {
             cluster
@@ -191,7 +191,7 @@ async fn a_broker_at_its_limit_of_connections_is_checked_at_its_fast_port() {
         .await;
         clients.push(session);
     }
-    // The doctor does not try the fast port of a broker that has stalled beyond its timeout.
+    // Retry: the doctor skips the fast port if the broker stalls beyond the doctor's timeout.
     let report = retry_until_ok(async || {
         let report = cluster.doctor("").await;
         let has_tried = report.findings.iter().any(|one| one["summary"] == "closes new connections");

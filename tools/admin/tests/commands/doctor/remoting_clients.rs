@@ -1,4 +1,4 @@
-//! Troubles of consumers and producers that speak the remoting protocol.
+//! The doctor's findings about remoting consumers and producers.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use trireme_client::{
 
 use super::cluster::{TestCluster, billing_config, retry_until_ok, text};
 
-/// Fails on the body `bad`, and hangs in `hang`.
+/// Fails on the body `bad`, and never returns for `hang`.
 async fn handle(delivery: Delivery) -> ConsumeOutcome {
     match &delivery[0].body[..] {
         b"bad" => ConsumeOutcome::LATER,

@@ -1,4 +1,4 @@
-//! Troubles of one replica of a Raft group that keeps running.
+//! The doctor's findings about a Raft replica that is running but unhealthy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use trireme_client::{Message, Producer, ProducerConfig};
 use super::cluster::{TestCluster, retry_until_ok, text};
 use super::servers::start_group;
 
-/// The number of a replica that does not lead.
+/// The index of a follower.
 async fn find_follower(cluster: &TestCluster) -> usize {
     let leader = || cluster.brokers.iter().position(|broker| broker.parts().has_lease());
     (retry_until_ok(async || leader().ok_or("no leader")).await + 1) % 3
 }
 
-/// Sends messages of this size until the doctor warns by this rule.
+/// Sends messages of `body_bytes` until the doctor reports a warning for `rule`.
 async fn expect_under_load(cluster: &TestCluster, rule: &str, body_bytes: usize) -> Value {
     let client = cluster.client("producer");
     let config = ProducerConfig { compress_bytes_min: usize::MAX, ..ProducerConfig::new("shop") };
@@ -52,14 +52,14 @@ async fn a_replica_whose_queues_differ_is_named() {
     let diverged = find_follower(&cluster).await;
     let ends = BTreeMap::from([("Stray".to_owned(), BTreeMap::from([(0, 5)]))]);
     cluster.brokers[diverged].parts().store.set_queue_ends(&ends).unwrap();
-    // A replica that starts asks for a comparison.
+    // A replica that starts triggers a comparison of the replicas' queues.
     let other = (diverged + 1) % 3;
     cluster.brokers.remove(other).stop().await.unwrap();
     cluster.brokers.push(Broker::start(params[other].clone()).await.unwrap());
     assert_names(&cluster.expect_finding("warning", "replica-diverged").await, diverged);
 }
 
-/// Ends the hang of a disk when it is dropped. A test that fails could not end otherwise.
+/// Unstalls a disk on drop, so that a failing test does not hang.
 struct UnstallGuard<'a>(&'a MemDisk);
 
 impl Drop for UnstallGuard<'_> {
@@ -81,8 +81,8 @@ async fn a_replica_whose_disk_hangs_is_named() {
     assert_names(&expect_under_load(&cluster, "disk-slow", 10).await, hung);
 }
 
-/// Forwards connections. While `is_slow`, it passes 64 KiB towards the server every three seconds, which is longer than a leader
-/// takes a silent member for alive.
+/// Forwards connections. While `is_slow`, it sends the server 64 KiB every three seconds, so the leader considers the
+/// member unresponsive in between.
 async fn slow_proxy(listener: TcpListener, server: String, is_slow: watch::Receiver<bool>) {
     while let Ok((client, _)) = listener.accept().await {
         let Ok(server) = TcpStream::connect(&server).await else { continue };
@@ -106,7 +106,7 @@ async fn slow_proxy(listener: TcpListener, server: String, is_slow: watch::Recei
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_with_a_slow_link_lags_until_the_link_recovers() {
     let (set_slow, is_slow) = watch::channel(false);
-    // The others reach n2 at another address of this machine, where the link listens.
+    // The other replicas reach n2 through the proxy, which listens on another loopback address.
     let (mut cluster, _) = start_group(1, |params| {
         let peers = params[0].config.raft.peers.clone();
         let own = peers.split_once("n2-").unwrap().1;
@@ -120,7 +120,7 @@ async fn a_replica_with_a_slow_link_lags_until_the_link_recovers() {
     .await;
     cluster.patience = 10;
     cluster.succeed(&format!("transferLeader -b {} -i n0", cluster.address(0))).await;
-    // A leader that connects over the slow link would begin with a request that is too large for it.
+    // Connect while the link is fast: the first request of a new connection would be too large for the slow link.
     cluster.succeed("sendMessage -t orders -b broker-a -i 0 -p first").await;
     retry_until_ok(async || {
         (cluster.brokers[2].parts().store.max_offset("orders", 0) > 0).then_some(()).ok_or("n2 lags")

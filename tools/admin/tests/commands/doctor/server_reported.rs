@@ -1,4 +1,4 @@
-//! Troubles that no client notices, and that only the server itself knows.
+//! The doctor's findings about problems that clients cannot see and only the server reports.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const SECURED: [(&str, &str); 3] = [
 ];
 const SLAVE: [(&str, &str); 2] = [("brokerRole", "SLAVE"), ("brokerId", "1")];
 
-/// Waits until an administrator gets a finding of this rule, and returns the worst.
+/// Waits until the doctor, run as the administrator, reports `rule`, and returns the most severe such finding.
 async fn await_admin_finding(cluster: &TestCluster, rule: &str) -> Finding {
     let session = Session::start(Some(&cluster.addresses), None, Some(Credentials::new("admin", "secret-1")));
     retry_until_ok(async || {

@@ -1,4 +1,4 @@
-//! Troubles of brokers, name servers and their machines.
+//! The doctor's findings about brokers, name servers and their machines.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use trireme_client::{ConsumeOutcome, Message, Producer, ProducerConfig, PushCons
 
 use super::cluster::{TestCluster, billing_config, name_server, name_server_with, retry_until_ok, text};
 
-/// A Raft group with a leader and the topic `orders`, and what its replicas were started with.
+/// Starts a Raft group with a leader and the topic `orders`. Also returns the replicas' start parameters.
 pub async fn start_group(
     name_servers: usize,
     change: impl FnOnce(&mut [StartParams]),

@@ -64,7 +64,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
         ("maxMessageSize", "65536"),
         ("fileReservedTime", "0"),
         ("cleanResourceInterval", "50"),
-        // The result does not depend on the free space of the machine's disk.
+        // Make the result independent of the free space on the real disk.
         ("diskMaxUsedSpaceRatio", "95"),
         ("diskSpaceCleanForciblyRatio", "99"),
         ("diskSpaceWarningLevelRatio", "99"),
@@ -82,7 +82,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     cluster.run(&format!("resetOffsetByTime -g billing -t orders -b {address} -q 0 -o 0 -s now")).await;
     fill_a_segment(&cluster).await;
     await_status(&cluster, |status| status["objects"] == 1 && status["behindBytes"] == 0).await;
-    // Retention waits until the list of objects and a checkpoint are on the disk.
+    // Retention waits until the object catalog and a checkpoint are persisted.
     retry_until_ok(async || {
         cluster.run("deleteExpiredCommitLog -c DefaultCluster").await;
         let status = await_status(&cluster, |_| true).await;
@@ -93,7 +93,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     assert!(out.contains("#Uploaded\t1 object, ") && out.contains("#Behind\t0 B\n"), "{out}");
     assert!(metric(&cluster, "tiered_store_provider_upload_bytes_total") > Some(0.0));
 
-    // The group's next message is only in the object store: it waits, and is not lost.
+    // The group's next message is only in the object store. It must count as lag, not as lost.
     let waiting = cluster.expect_finding("warning", "no-consumers").await;
     assert!(text(&waiting, "summary").contains("lag 301,"), "{waiting}");
     assert!(
@@ -103,7 +103,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     let report = cluster.doctor("").await;
     assert!(report.findings.iter().all(|one| one["rule"] != "offset-out-of-range"), "{report:#?}");
 
-    // A shorter retention waits for its command, which first shows what would go.
+    // A shorter retention takes effect only through its command, which first previews the deletions.
     cluster.run(&format!("updateBrokerConfig -b {address} -k tieredStoreFileReservedTime -v 0")).await;
     let plan = cluster.run_advice(&cluster.expect_finding("warning", "tiered-retention-differs").await).await;
     assert!(plan.contains("messages of topic orders") && plan.contains("Nothing was changed"), "{plan}");
@@ -113,7 +113,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
         assert!(out.ends_with("Nothing to do.\n"), "{out}");
     }
 
-    // A file in the place of the directory makes every request fail.
+    // Replacing the directory with a file makes every bucket request fail.
     std::fs::rename(&bucket, &moved).unwrap();
     std::fs::write(&bucket, "").unwrap();
     fill_a_segment(&cluster).await;
@@ -126,7 +126,7 @@ async fn uploads_and_an_outage_of_the_object_store_show_in_the_command_the_docto
     std::fs::rename(&moved, &bucket).unwrap();
     await_status(&cluster, |status| status["objects"] == 2 && status["uploadError"].is_null()).await;
 
-    // Without the object store, retention would overtake the group, which is another error.
+    // Delete the group: without the object store, its unread messages would be gone, which is another error.
     cluster.run("deleteSubGroup -c DefaultCluster -g billing --force").await;
     cluster.run(&format!("updateBrokerConfig -b {address} -k tieredStorageLevel -v DISABLE")).await;
     cluster.run_advice(&cluster.expect_finding("warning", "tiered-disabled").await).await;

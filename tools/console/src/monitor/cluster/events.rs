@@ -1,4 +1,4 @@
-//! Events of the brokers: a new leader, a process that stopped answering or came back. Pure.
+//! Derives events from consecutive polls: a leader change, or a process that became unreachable or came back.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,13 +6,12 @@ use serde::Serialize;
 
 use crate::monitor::cluster::ClusterView;
 
-/// Events kept at most.
 const EVENTS_MAX: usize = 200;
 
-/// One event.
+/// A change in a broker name's leader or in a replica's reachability.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct BrokerEvent {
-    /// When it was seen, in milliseconds since 1970.
+    /// When the event was observed, in Unix milliseconds.
     pub at: i64,
     /// The broker name.
     pub broker: String,
@@ -32,7 +31,7 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    /// Compares a view with the one before.
+    /// Records the events between the previous view and this one.
     pub fn update(&mut self, view: &ClusterView) {
         for broker in &view.brokers {
             if let Some(leader) = broker.leader() {
@@ -67,7 +66,7 @@ impl EventLog {
         }
     }
 
-    /// All kept events, the latest first.
+    /// All retained events, newest first.
     pub fn latest(&self) -> Vec<BrokerEvent> {
         self.entries.iter().rev().cloned().collect()
     }

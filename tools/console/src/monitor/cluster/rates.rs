@@ -1,4 +1,4 @@
-//! Messages a second, computed from counters that only grow. Pure.
+//! Computes message rates from the brokers' monotonic counters.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 pub(crate) struct CounterRates(BTreeMap<String, (i64, [u64; 2])>);
 
 impl CounterRates {
-    /// The rates of a process since the last poll, or `None` at the first. A counter that is smaller than before began again at zero.
+    /// A process's rates since the last poll, or `None` at the first. A counter that has decreased is assumed to have
+    /// restarted at zero.
     pub fn update(&mut self, address: &str, now: i64, counters: [u64; 2]) -> Option<[f32; 2]> {
         let (then, last) =
             self.0.insert(address.to_owned(), (now, counters)).filter(|(then, _)| *then < now)?;

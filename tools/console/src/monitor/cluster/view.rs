@@ -1,8 +1,10 @@
-//! Polls every name server and broker.
+//! Polls every name server and broker, and merges the responses into a [`ClusterView`].
 //!
-//! Always true: one late or lost answer makes the rates unknown, and the other numbers older. A server counts as down when it has missed
-//! several polls in a row. It stays in the view for a while after the name servers have removed it, so that the operator misses it.
-//! Requests go only to addresses that a name server has listed, and to the standbys that a listed leader has named.
+//! Invariants:
+//! - One late or lost response makes the rates unknown, and leaves the other values stale.
+//! - A server counts as down only after several missed polls in a row.
+//! - A server stays in the view for a while after the name servers drop it, so that the operator notices its absence.
+//! - Requests go only to addresses that a name server has listed, and to standbys that a listed leader has reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,17 +22,17 @@ use serde::Serialize;
 use crate::monitor::cluster::rates::CounterRates;
 use crate::monitor::now_ms;
 
-/// An answer that takes longer counts as missed.
+/// A slower response counts as a missed poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Polls in a row that a server misses before it counts as down: less than ten seconds.
+/// Consecutive missed polls after which a server counts as down: less than ten seconds.
 const MISSES_MAX: u32 = 3;
-/// How long a server stays in the view after the last name server has removed it.
+/// How long a server that no name server lists stays in the view after its last response.
 const UNLISTED_TTL_MS: i64 = 10 * 60_000;
 
 /// The cluster at one point in time.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterView {
-    /// When, in milliseconds since 1970; 0 before the first poll.
+    /// The poll time in Unix milliseconds; 0 before the first poll.
     pub at: i64,
     /// The name servers.
     pub name_servers: Vec<NameServerView>,
@@ -46,7 +48,7 @@ impl ClusterView {
             || replicas.into_iter().any(ReplicaView::is_late)
     }
 
-    /// Adds the processes whose departure the name servers have reported to the doctor. No poll asks them.
+    /// Adds the departed processes that the name servers reported to the doctor. They are not polled.
     pub fn add_departed(&mut self, snapshot: &ClusterSnapshot) {
         for (cluster, name, address) in snapshot.absent_processes(UNLISTED_TTL_MS) {
             let at = self.brokers.iter().position(|broker| broker.name == name).unwrap_or_else(|| {
@@ -54,7 +56,7 @@ impl ClusterView {
                 self.brokers.push(BrokerView { cluster, name, ..BrokerView::default() });
                 self.brokers.len() - 1
             });
-            // A Raft group names its members itself.
+            // A Raft group reports its own members.
             let BrokerView { is_raft, replicas, .. } = &mut self.brokers[at];
             if !*is_raft && replicas.iter().all(|replica| replica.address != address) {
                 replicas.push(ReplicaView { address: address.to_owned(), ..ReplicaView::default() });
@@ -63,23 +65,22 @@ impl ClusterView {
     }
 }
 
-/// One name server.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct NameServerView {
     /// `host:port`.
     pub address: String,
-    /// Whether it does not count as down.
+    /// False once the server counts as down.
     pub is_alive: bool,
-    /// When it answered last; 0 when it never did.
+    /// The time of the last response; 0 if there was none.
     pub seen: i64,
-    /// Polls in a row that it has missed.
+    /// The number of consecutive missed polls.
     pub missed: u32,
 }
 
 /// All processes that share a broker name.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct BrokerView {
-    /// The name of its cluster.
+    /// The cluster name.
     pub cluster: String,
     /// The broker name.
     pub name: String,
@@ -87,7 +88,7 @@ pub(crate) struct BrokerView {
     pub is_raft: bool,
     /// The term, in Raft mode.
     pub term: i64,
-    /// Its processes, by name.
+    /// The processes, sorted by name.
     pub replicas: Vec<ReplicaView>,
 }
 
@@ -105,21 +106,21 @@ pub(crate) struct ReplicaView {
     pub name: String,
     /// `host:port`.
     pub address: String,
-    /// Whether it does not count as down.
+    /// False once the process counts as down.
     pub is_alive: bool,
     /// Whether it accepts messages.
     pub is_leader: bool,
-    /// When it answered last.
+    /// The time of the last response.
     pub seen: i64,
-    /// Polls in a row that it has missed. The figures are from the time `seen`.
+    /// The number of consecutive missed polls. The other fields date from `seen`.
     pub missed: u32,
-    /// Its release.
+    /// The release version.
     pub version: String,
     /// The time of its startup.
     pub booted: i64,
-    /// Messages stored a second; `None` if the last poll does not tell.
+    /// Messages stored per second; `None` if unknown at the last poll.
     pub put_rate: Option<f32>,
-    /// Messages delivered a second, likewise.
+    /// Messages delivered per second; `None` if unknown at the last poll.
     pub get_rate: Option<f32>,
     /// The last midnight in its time zone; 0 if it does not report that.
     pub midnight: i64,
@@ -127,24 +128,24 @@ pub(crate) struct ReplicaView {
     pub put_today: u64,
     /// Messages delivered since midnight.
     pub get_today: u64,
-    /// Part of the disk that is used, 0 to 1.
+    /// The used fraction of the disk, 0 to 1.
     pub disk: f32,
     /// Where its log ends, in bytes.
     pub log_end: i64,
-    /// Entries that the leader has and it has not; bytes where there is no Raft group.
+    /// The replication lag: entries in Raft mode, otherwise bytes.
     pub behind: i64,
     /// Store time of the oldest message.
     pub oldest: i64,
     /// Whether it may not vote until it has caught up.
     pub on_probation: bool,
-    /// Whether it only keeps a copy, and never votes.
+    /// Whether it is a non-voting replica.
     pub is_standby: bool,
-    /// Of a standby that has answered: the time since it last had everything, in milliseconds.
+    /// For a standby that has responded: milliseconds since it was last caught up.
     pub lag: Option<i64>,
-    /// The index of its last entry, as it has reported it.
+    /// The last log index that the replica itself reported.
     #[serde(skip)]
     pub last_entry: i64,
-    /// The id in the name servers' last list; `None` for a replica that only its leader knows.
+    /// The broker id that the name servers last listed; `None` for a replica that only its group reports.
     #[serde(skip)]
     pub listed_id: Option<i64>,
 }
@@ -155,32 +156,32 @@ impl ReplicaView {
         self.is_alive && self.missed > 0
     }
 
-    /// Whether it has not answered for so long that the view drops it, unless a name server lists it.
+    /// Whether it has been unresponsive long enough to be dropped, unless a name server lists it.
     fn is_expired(&self, now: i64) -> bool {
         let has_responded = self.seen > 0;
         !self.is_late() && self.listed_id.is_some() && (!has_responded || now - self.seen > UNLISTED_TTL_MS)
     }
 }
 
-/// The answers of one process to one poll.
+/// One process's responses to a poll.
 #[derive(Default)]
 struct PollReport {
     stats: BTreeMap<String, String>,
     raft: RaftReport,
 }
 
-/// Its answer about its Raft group.
+/// A process's response to `RaftStatus`.
 #[derive(Default)]
 enum RaftReport {
-    /// It is in none.
+    /// The process is not in a Raft group.
     #[default]
     None,
-    /// No answer this time.
+    /// The request got no response in time.
     Late,
     Some(Box<RaftStatusBody>),
 }
 
-/// Polls once. `last` is the result of the poll before.
+/// Polls once. `last` is the previous view.
 pub(crate) async fn poll_cluster(
     session: &Session,
     last: &ClusterView,
@@ -218,7 +219,7 @@ fn name_server(address: String, has_responded: bool, last: &ClusterView, now: i6
     NameServerView { address, is_alive: missed < MISSES_MAX, seen, missed }
 }
 
-/// All brokers, from the answers of their processes, and from the last view for those that did not answer.
+/// Builds the broker views from the reports, falling back to `last` for unresponsive processes.
 fn brokers(
     reports: Vec<(BrokerProcess, Option<PollReport>)>,
     last: &ClusterView,
@@ -232,7 +233,7 @@ fn brokers(
         if report.as_ref().is_some_and(|report| matches!(report.raft, RaftReport::Late))
             && before.is_none_or(|one| one.seen == 0)
         {
-            // Without the answer about Raft, a new process would get a wrong name.
+            // Without its Raft status, a new process would be misnamed as a master or slave.
             report = None;
         }
         if report.is_none() && !process.is_listed && before.is_some_and(|before| before.is_expired(now)) {
@@ -259,7 +260,7 @@ fn brokers(
     }
     for (at, broker) in brokers.iter_mut().enumerate() {
         let own_statuses = statuses.iter().filter(|(index, _)| *index == at).map(|(_, status)| status);
-        // The leader knows the members best, and after it the replica with the most recent log.
+        // Take the membership from the leader, or else from the replica with the most recent log.
         let Some(status) = own_statuses.max_by_key(|status| (status.ready, status.term, status.last)) else {
             continue;
         };
@@ -269,7 +270,7 @@ fn brokers(
         }
         add_members(broker, status);
     }
-    // A broker without any listed replica is dropped, with the members that only its leader knew.
+    // Drop a broker name without any listed replica, including members that only its group reported.
     brokers.retain(|broker| broker.replicas.iter().any(|replica| replica.listed_id.is_some()));
     brokers.iter_mut().for_each(reconcile);
     brokers
@@ -279,7 +280,7 @@ fn brokers(
 struct BrokerProcess {
     cluster: String,
     broker: String,
-    /// The id in a name server's last list; `None` if no name server ever listed it.
+    /// The broker id last listed; `None` if no name server ever listed the process.
     id: Option<i64>,
     address: String,
     is_listed: bool,
@@ -335,13 +336,13 @@ async fn poll_process(session: &Session, address: String) -> Option<PollReport> 
     let raft = match raft {
         Ok(raft) => RaftReport::Some(Box::new(raft)),
         Err(error) if error.as_ref().is_none_or(AdminError::is_unavailable) => RaftReport::Late,
-        // A broker without a Raft group refuses this request, and so does RocketMQ's.
+        // A broker without a Raft group refuses this request, and so does RocketMQ.
         Err(_) => RaftReport::None,
     };
     Some(PollReport { stats: stats.ok()?.table, raft })
 }
 
-/// The error is `None` when the answer took too long.
+/// Fetches a response body. The error is `None` on a timeout.
 async fn fetch<B: Body>(
     session: &Session,
     address: String,
@@ -352,11 +353,11 @@ async fn fetch<B: Body>(
     response.map_err(|_| None)?.map_err(Some)
 }
 
-/// The last known state of a process that did not answer this time.
+/// The last known state of a process that missed this poll.
 fn unresponsive_view(process: &BrokerProcess, before: Option<&ReplicaView>) -> ReplicaView {
     let before =
         before.map(|before| ReplicaView { lag: None, put_rate: None, get_rate: None, ..before.clone() });
-    // The leader reports whether a member is up that no name server lists.
+    // For an unlisted member, only the leader's report decides whether it is up.
     let Some(id) = process.id else { return before.unwrap_or_default() };
     let new =
         || ReplicaView { name: classic_name(id), address: process.address.clone(), ..ReplicaView::default() };
@@ -410,7 +411,7 @@ fn responsive_view(
         missed: 0,
         version: text("brokerVersionDesc").replace('_', " "),
         booted: number("bootTimestamp"),
-        // A follower's writes are copies from its leader, not traffic of producers. A new leader's count still has some.
+        // A follower's writes are replication, not producer traffic. A new leader's first rate still includes some.
         put_rate: if is_leader { put_rate.filter(|_| was_leader) } else { Some(0.0) },
         get_rate,
         midnight: number(MIDNIGHT),
@@ -418,7 +419,7 @@ fn responsive_view(
         get_today: totals[1].saturating_sub(count("msgGetTotalTodayMorning")),
         disk: text("commitLogDiskRatio").parse().unwrap_or_default(),
         log_end: number("commitLogMaxOffset"),
-        // As its leader last reported. No leader reports on itself.
+        // Keep the lag that the leader last reported. A leader has none.
         behind: before.filter(|_| !is_leader).map_or(0, |before| before.behind),
         oldest: number("earliestMessageTimeStamp"),
         on_probation,
@@ -433,7 +434,8 @@ fn responsive_view(
 fn record_followers(broker: &mut BrokerView, leader: &RaftStatusBody) {
     drop_former_addresses(broker);
     let is_member = |replica: &ReplicaView| leader.peers.iter().any(|peer| peer.node == replica.name);
-    // A name server lists a standby for a moment before it joins. A removed one does not learn of its removal.
+    // Drop standbys that are not members: one is listed briefly before it joins, and a removed one never learns of its
+    // removal.
     broker
         .replicas
         .retain(|replica| (replica.listed_id.is_some() && !replica.is_standby) || is_member(replica));
@@ -448,7 +450,7 @@ fn record_followers(broker: &mut BrokerView, leader: &RaftStatusBody) {
                 if replica.listed_id.is_none() && replica.lag.is_none() {
                     replica.is_alive = peer.alive == "yes";
                 }
-                // Only the leader knows when a member has moved that no name server lists.
+                // Only the leader knows the new address of an unlisted member.
                 if replica.listed_id.is_none() || (peer.is_standby && !replica.is_alive) {
                     replica.address.clone_from(&peer.broker_address);
                 }
@@ -465,14 +467,15 @@ fn record_followers(broker: &mut BrokerView, leader: &RaftStatusBody) {
     }
 }
 
-/// Keeps each replica of a Raft group at the address where it answered last. Two processes that both answer with one id stay.
+/// Keeps each Raft replica only at the address where it last responded. If two processes respond with one id, both
+/// stay.
 fn drop_former_addresses(broker: &mut BrokerView) {
     let rank = |replica: &ReplicaView| (replica.seen, replica.listed_id.is_some());
     let all = broker.replicas.clone();
     broker.replicas.retain(|own| all.iter().all(|other| other.name != own.name || rank(other) <= rank(own)));
 }
 
-/// One process leads at a time: a process that did not answer stops counting as leader when another reports that it leads.
+/// Drops stale addresses, demotes an unresponsive leader once another process leads, and computes the slaves' lag.
 fn reconcile(broker: &mut BrokerView) {
     if broker.is_raft {
         drop_former_addresses(broker);
@@ -491,10 +494,10 @@ fn reconcile(broker: &mut BrokerView) {
     replicas.sort_by(|one, other| one.name.cmp(&other.name));
 }
 
-/// Gives the listed replicas that have never responded the names that they have in a member's status.
+/// Names the listed replicas that have never responded, using a member's Raft status.
 fn name_unresponsive(broker: &mut BrokerView, status: &RaftStatusBody) {
     for replica in broker.replicas.iter_mut().filter(|replica| replica.seen == 0) {
-        // A process that has never answered has not told its id. A follower registers with its number + 1.
+        // Match by address, or else by broker id: the follower `nK` registers with id K + 1.
         let Some(id) = replica.listed_id else { continue };
         let by_address = status.peers.iter().find(|peer| is_address_of(peer, &replica.address));
         let by_id = || status.peers.iter().find(|peer| peer.node == format!("n{}", id.saturating_sub(1)));
@@ -504,7 +507,7 @@ fn name_unresponsive(broker: &mut BrokerView, status: &RaftStatusBody) {
     }
 }
 
-/// Adds the members that the view lacks. A member whose broker port its group does not know has the address of its Raft port.
+/// Adds the voters that are missing from the view. One whose broker address is unknown is shown with its Raft address.
 fn add_members(broker: &mut BrokerView, status: &RaftStatusBody) {
     for peer in status.peers.iter().filter(|peer| !peer.is_standby) {
         if broker.replicas.iter().all(|replica| replica.name != peer.node) {

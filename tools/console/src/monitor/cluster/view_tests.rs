@@ -1,11 +1,11 @@
-//! The view after a sequence of polls with given answers.
+//! The view after a sequence of polls with given responses.
 
 use protocol::body::{BrokerData, RaftPeerStatus};
 
 use super::*;
 
 impl BrokerView {
-    /// Whether no replica leads: each has answered so, or counts as down.
+    /// Whether every replica has reported that it does not lead, or counts as down.
     fn is_leaderless(&self) -> bool {
         self.leader().is_none() && !self.replicas.iter().any(ReplicaView::is_late)
     }
@@ -36,7 +36,7 @@ fn listed(addresses: &[&str]) -> ClusterInfo {
     ClusterInfo { broker_addr_table: [("b".to_owned(), data)].into(), ..ClusterInfo::default() }
 }
 
-/// A replica's answer. `peers` has the other members' progress, as the leader knows it.
+/// A replica's report. `peers` has each member's match index, as the leader knows it.
 fn raft(node: &str, ready: bool, peers: &[(&str, i64)]) -> PollReport {
     let peer = |(node, matched): &(&str, i64)| RaftPeerStatus {
         node: (*node).to_owned(),
@@ -51,7 +51,6 @@ fn raft(node: &str, ready: bool, peers: &[(&str, i64)]) -> PollReport {
     PollReport { raft: RaftReport::Some(Box::new(status)), ..PollReport::default() }
 }
 
-/// A sequence of polls.
 #[derive(Default)]
 struct Poller {
     view: ClusterView,
@@ -59,7 +58,7 @@ struct Poller {
 }
 
 impl Poller {
-    /// Polls once. `answers` has the answer of each address; the others are late.
+    /// Polls once. Addresses without an entry in `responses` time out.
     fn poll(&mut self, info: Option<ClusterInfo>, responses: Vec<(&str, PollReport)>) -> &BrokerView {
         let (at, mut responses) = (self.view.at + 2000, BTreeMap::from_iter(responses));
         let processes = list_processes(info.into_iter(), &self.view);

@@ -1,4 +1,4 @@
-//! A headless Chromium that a test steers, over the pipes of its remote debugging: no port, no other library.
+//! A headless Chromium that a test drives over the DevTools protocol's pipes: no port, no other library.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -26,7 +26,7 @@ impl Browser {
     pub fn start(directory: &Path) -> Self {
         let pipes = ["orders", "answers"].map(|name| directory.join(name));
         assert!(Command::new("mkfifo").args(&pipes).status().unwrap().success());
-        // Chromium reads orders from descriptor 3 and answers on 4; the shell opens them.
+        // Chromium reads commands from descriptor 3 and responds on 4; the shell opens them.
         let child = Command::new("sh")
             .args(["-c", r#"orders=$1; answers=$2; shift 2; exec "$@" 3<"$orders" 4>"$answers""#, "sh"])
             .args(&pipes)
@@ -77,8 +77,8 @@ impl Browser {
         }
     }
 
-    /// Keeps the errors of scripts, and the requests that the browser refused them. Responses with an error status are how the console
-    /// reports errors.
+    /// Records script errors, and requests that the browser blocked. Ignores HTTP error statuses, with which the
+    /// console reports errors.
     fn record_event(&mut self, event: &Value) {
         match event["method"].as_str() {
             Some("Runtime.exceptionThrown") => self.page_errors.push(event["params"].to_string()),
@@ -92,7 +92,7 @@ impl Browser {
         }
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     pub fn open(&mut self, address: &str) {
         self.call("Page.navigate", &json!({"url": address}));
     }
@@ -122,7 +122,7 @@ impl Browser {
         response["result"]["result"]["value"].as_str().map(str::to_owned)
     }
 
-    /// The text that a script finds, or promises.
+    /// Evaluates a script that returns a string, or a promise of one.
     pub fn read(&mut self, script: &str) -> String {
         self.try_evaluate(&json!({"expression": script, "awaitPromise": true, "returnByValue": true}))
             .unwrap()

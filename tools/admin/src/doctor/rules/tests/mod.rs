@@ -1,4 +1,4 @@
-//! The rules, over snapshots of troubles that are hard to plant.
+//! Tests the rules on hand-built snapshots of faults that are hard to inject.
 
 mod former_passwords;
 mod messages;

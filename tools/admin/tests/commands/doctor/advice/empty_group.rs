@@ -15,13 +15,13 @@ impl GroupFixture {
         self.start(numbers);
     }
 
-    /// Returns when the name server has had a registration with the present state of the group.
+    /// Waits until the name server has received a registration with the group's current state.
     async fn await_registration(&self) {
         self.succeed(&format!("updateTopic -b {} -t registered", self.address(0))).await;
         self.succeed("topicRoute -t registered").await;
     }
 
-    /// Only the standby n2 has its store, and the configuration of the voters does not name it.
+    /// A group in which only the standby n2 still has its store, and the voters' configuration omits n2.
     async fn with_empty_voters_and_a_standby() -> Self {
         let mut group = Self::serving().await;
         group.stop(&[2]).await;
@@ -88,7 +88,8 @@ async fn a_second_group_is_reported_while_the_first_one_serves() {
     assert!(group.lost_messages().await.is_empty());
 }
 
-/// The file of a name server of 0.9.0 that has given the name of group 7, which had messages, to the unused group 8.
+/// The state file of a 0.9.0 name server that reassigned the broker name from group 7, which had messages, to the
+/// unused group 8.
 const GROUPS_OF_0_9_0: &str = r#"{"broker-a": {
     "id": 8, "restoredIn": 0, "generation": 0, "losses": 1, "committed": {"term": 1, "index": 9},
     "is_forgotten": false, "replicas": {}, "outlived": [9], "former": [7],

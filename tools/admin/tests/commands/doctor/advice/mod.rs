@@ -1,4 +1,5 @@
-//! For each state in which a Raft group waits: the doctor's commands are run, and the group serves with what was announced.
+//! Gets a Raft group stuck in each possible way, runs the doctor's commands, and checks that the group recovers with
+//! only the announced data loss.
 
 mod empty_group;
 mod one_replica;
@@ -21,13 +22,13 @@ use super::cluster::{TestCluster, retry_until_ok, text};
 const FIRST_SEGMENT: &str = "/store/commitlog/00000000000000000000";
 const ALL_REPLICAS: [usize; 3] = [0, 1, 2];
 
-/// Three replicas. The "file" in the commands for each is its number.
+/// A Raft group of three replicas. In the doctor's commands, a replica's number stands for its configuration file.
 struct GroupFixture {
     cluster: TestCluster,
     params: Vec<StartParams>,
-    /// The start of a replica that waits for a repair does not end.
+    /// Each start runs in a task, because it never returns while the replica waits for a repair.
     running: BTreeMap<usize, JoinHandle<Broker>>,
-    /// For each message, an entry at or before which the log has it.
+    /// For each acknowledged message, an upper bound of its log index.
     acknowledged: Vec<u64>,
 }
 
@@ -61,7 +62,7 @@ impl GroupFixture {
         group
     }
 
-    /// Three empty replicas of broker-a that name only each other.
+    /// Adds three empty replicas of broker-a that list only each other as peers.
     fn add_replicas(&mut self) {
         for mut start in self.cluster.group_start_params() {
             start.config.start_options = Some(vec!["-c".to_owned(), self.params.len().to_string()]);
@@ -69,7 +70,7 @@ impl GroupFixture {
         }
     }
 
-    /// Every replica has messages 0 to 2.
+    /// A running group in which every replica has messages 0 to 2.
     async fn serving() -> Self {
         let mut group = Self::new();
         group.start(&ALL_REPLICAS);
@@ -79,7 +80,7 @@ impl GroupFixture {
         group
     }
 
-    /// A stopped group in which n1 lacks messages 3 to 5.
+    /// A stopped group in which n1 is missing messages 3 to 5.
     async fn with_n1_behind() -> Self {
         let mut group = Self::serving().await;
         group.stop(&[1]).await;
@@ -131,7 +132,7 @@ impl GroupFixture {
         serde_json::from_str::<Value>(&status).unwrap()["last"].as_u64().unwrap_or(0)
     }
 
-    /// Returns when every running replica has them.
+    /// Sends `count` messages, and waits until every running replica has them.
     async fn send(&mut self, count: usize) {
         let numbers = self.acknowledged.len()..self.acknowledged.len() + count;
         for number in numbers.clone() {
@@ -154,7 +155,7 @@ impl GroupFixture {
         Arc::new(disk)
     }
 
-    /// A start reads the whole log then, and finds its damage. Otherwise a reader does.
+    /// Makes the next start scan the whole log and detect corruption that otherwise only a read would find.
     fn remove_checkpoints(&self, number: usize) {
         let (disk, directory) = (&self.params[number].disk, Path::new("/store/raft/recovery_checkpoints"));
         disk.list(directory)
@@ -193,7 +194,7 @@ impl GroupFixture {
         .await
     }
 
-    /// Runs the commands of a finding, those of its last resort too.
+    /// Runs the commands of a finding, including the commented-out last resort.
     async fn follow_advice(&mut self, finding: &Value) {
         let commands = finding["commands"].as_array().unwrap();
         assert!(!commands.is_empty(), "{finding}");
@@ -203,7 +204,7 @@ impl GroupFixture {
                 self.cluster.run(line).await;
                 continue;
             }
-            // The last resort is for replicas that cannot be started.
+            // This last resort is only for replicas that cannot be started.
             if line.starts_with("mqbroker -c CONFIGURATION_OF_") {
                 continue;
             }
@@ -226,7 +227,7 @@ impl GroupFixture {
         }
     }
 
-    /// The acknowledged messages that the group lacks once it takes new ones.
+    /// Waits until the group accepts sends, and returns the acknowledged messages that it has lost.
     async fn lost_messages(&self) -> Vec<usize> {
         self.succeed("sendMessage -t orders -p after-the-recovery").await;
         let stored = self.succeed("printMsg -t orders").await;
@@ -234,7 +235,8 @@ impl GroupFixture {
         (0..self.acknowledged.len()).filter(|number| !stored.contains(&body(*number))).collect()
     }
 
-    /// Follows the finding. Exactly the `damaged` messages are lost, and those after the entry that it names; returns the latter.
+    /// Follows the advice, and asserts that exactly the `corrupted` messages and those after the announced entry are
+    /// lost. Returns the latter.
     async fn recover(&mut self, finding: &Value, corrupted: &[usize]) -> Vec<usize> {
         let loss = text(finding, "advice").rsplit_once("That loses").unwrap().1;
         assert_eq!(loss.contains("damaged entries"), !corrupted.is_empty(), "{finding}");
@@ -248,7 +250,7 @@ impl GroupFixture {
         later
     }
 
-    /// What `--beginNewGroup` says when it refuses this replica, which then runs again.
+    /// Stops a replica, returns the error with which `--beginNewGroup` refuses it, and restarts it.
     async fn recovery_refusal(&mut self, number: usize) -> String {
         self.stop(&[number]).await;
         let refused = force_recovery(&self.params[number], RecoveryOptions::default()).await.unwrap_err();
@@ -256,7 +258,7 @@ impl GroupFixture {
         refused.to_string()
     }
 
-    /// Waits until `raftStatus` has these words for this replica.
+    /// Waits until `raftStatus` of this replica reports a need for an operator and contains `words`.
     async fn await_status(&self, number: usize, words: &str) {
         retry_until_ok(async || {
             let (_, out) = self.cluster.mqadmin(&format!("raftStatus -b {}", self.address(number))).await;
@@ -451,7 +453,7 @@ async fn corruption_on_every_replica_is_discarded_whether_or_not_startup_detects
     for number in ALL_REPLICAS {
         group.await_status(number, "--salvage").await;
     }
-    // The group usually serves. A replica that has to apply the entry again does not start.
+    // Accept any rule: the group usually serves, but a replica that must reapply the entry fails to start.
     let finding = group.await_any_finding(&["--salvage"]).await;
     group.follow_advice(&finding).await;
     assert_eq!(group.lost_messages().await, [1]);
@@ -513,7 +515,7 @@ async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
     group.succeed(&format!("updateTopic -b {} -t orders", group.address(3))).await;
     assert_eq!(group.lost_messages().await, [0, 1, 2]);
 
-    // Only a group that was refused beside the other one needs a command.
+    // The former group needs a command only if it was refused while the new one was running.
     group.start(&ALL_REPLICAS);
     group.await_finding("registration-conflict", &["a second Raft group"]).await;
     group.succeed(&format!("updateTopic -b {} -t registered-afterwards", group.address(3))).await;
@@ -522,7 +524,7 @@ async fn empty_replicas_get_a_known_name_and_the_former_group_gets_it_back() {
     let finding = group.await_any_finding(&["this one is to have the name"]).await;
     group.follow_advice(&finding).await;
     assert!(group.lost_messages().await.is_empty());
-    // So patient a doctor remembers the refusals.
+    // With this patience, the doctor still reports the past refusals.
     group.cluster.patience = 20;
     assert_eq!(group.await_finding("registration-conflict", &["was last refused"]).await["severity"], "note");
 }

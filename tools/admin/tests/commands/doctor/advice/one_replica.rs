@@ -1,4 +1,4 @@
-//! A member whose store is damaged, or is not the one that its group knows.
+//! A member whose store is corrupt, or is not the store that its group knows.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use doubles::MemDisk;
 
 use super::{ALL_REPLICAS, GroupFixture};
 
-/// n2 votes again: the group serves every message without n0.
+/// Asserts that n2 votes again: the group serves every message without n0.
 async fn assert_n2_is_back(mut group: GroupFixture) {
     group.send(1).await;
     group.stop(&[0]).await;
@@ -21,7 +21,7 @@ async fn a_replica_that_gets_no_repair_copies_the_log_from_the_majority() {
     group.stop(&[2]).await;
     group.corrupt(2, 1);
     group.remove_checkpoints(2);
-    // Its calls get no answer, while those of its leader arrive.
+    // n2's outgoing requests get no response, while the leader's requests still reach it.
     let unresponsive = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
     let [n0, n1] = unresponsive.each_ref().map(|listener| listener.local_addr().unwrap());
     let peers = &mut group.params[2].config.raft.peers;
