@@ -1,5 +1,4 @@
-//! Errors of the harness itself. They are no verdict about the cluster: a run that ends with one of them is a harness failure, and a
-//! harness failure never passes.
+//! Errors of the harness itself. They say nothing about the cluster, but a run that ends with one never passes.
 
 use std::path::PathBuf;
 
@@ -13,10 +12,10 @@ pub enum Error {
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A history could not be kept or read.
+    /// A history could not be written or read.
     #[error(transparent)]
     History(#[from] workloads::Error),
     /// A server could not be configured, started or signalled.
@@ -30,7 +29,7 @@ pub enum Error {
     ToolMissing {
         /// The program.
         tool: String,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A system tool failed.
@@ -41,28 +40,28 @@ pub enum Error {
         /// What it printed.
         output: String,
     },
-    /// A socket of the fault proxy or of the harness could not be made.
+    /// A socket of the fault proxy or the harness could not be opened.
     #[error("socket {address}: {source}")]
     Socket {
-        /// Where.
+        /// The socket's address.
         address: String,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A server of the cluster did not do what it had to in time.
+    /// A server did not reach a state in time.
     #[error("{member} was not {state} within {seconds} s")]
     TimedOut {
         /// Which server.
         member: String,
         /// The state that it did not reach.
         state: &'static str,
-        /// How long.
+        /// The timeout.
         seconds: u64,
     },
-    /// A server ended before the run began.
+    /// A server exited during startup.
     #[error("a server ended while it was starting; see {}", log.display())]
     ExitedAtStartup {
-        /// Its output.
+        /// The server's log.
         log: PathBuf,
     },
     /// A binary under test is not where it should be.

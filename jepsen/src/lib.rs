@@ -1,11 +1,11 @@
-//! Faults on real processes.
+//! Jepsen-style fault tests on real processes.
 //!
-//! A run has one order. A seed gives a [`schedule`] of faults. The [`cluster`] runs real binaries. The workloads of [`workloads`] use it and
-//! record a history, while the [`nemesis`] causes the faults. Their checkers judge the history, and the [`report`] shows the
-//! verdict. The command `jepsen` (`main.rs`) is the only caller.
+//! A seed determines a [`schedule`] of faults. The [`cluster`] runs real binaries. The clients of [`workloads`] use it
+//! and record a history, while the [`nemesis`] injects the faults. Checkers then verify the history, and the [`report`]
+//! shows the verdict. The only caller is the `jepsen` command (`main.rs`).
 //!
-//! Always true: no part of the servers knows that it is under test, a fault that did not really
-//! happen is never counted as survived, and a harness that fails never passes.
+//! Invariants: the servers do not know that they are under test, a fault that did not take effect never counts as
+//! survived, and a harness failure never passes.
 
 pub mod cluster;
 pub mod error;

@@ -1,6 +1,6 @@
-//! `jepsen`: causes faults in real clusters, and reports whether they kept their promises.
+//! `jepsen`: injects faults into real clusters, and reports whether the guarantees held.
 //!
-//! Exit codes: 0 everything valid, 1 something invalid, 2 unknown or the harness failed.
+//! Exit codes: 0 valid, 1 invalid, 2 unknown or a harness failure.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -153,7 +153,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Ctrl-C and SIGTERM end the run in order, so that it removes everything that it created.
+/// Turns Ctrl-C and SIGTERM into a graceful stop, so that the run cleans up.
 fn listen_for_signals(stop: StopSignal) {
     tokio::spawn(async move {
         let Ok(mut terminate) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
@@ -220,7 +220,7 @@ fn test_settings(args: &TestArgs) -> anyhow::Result<TestSettings> {
     })
 }
 
-/// Everything that matrices and tests share.
+/// The settings that all subcommands share.
 fn base_settings(common: &CommonArgs, should_build: bool) -> anyhow::Result<TestSettings> {
     let binaries = match &common.bin_dir {
         Some(directory) => directory.clone(),

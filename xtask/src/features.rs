@@ -1,6 +1,8 @@
-//! One set of features for every command: the tests of one crate use the libraries that `cargo test --workspace` has compiled.
+//! Checks that every cargo command resolves the same features, so that the tests of one crate reuse what
+//! `cargo test --workspace` has compiled.
 //!
-//! Cargo unites the features of the packages that a command selects. `testing/features` asks for those that would differ otherwise.
+//! Cargo unifies the features of the packages that a command selects. `testing/features` enables those that would
+//! otherwise differ.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// Every crate that a narrower command would compile again, as sentences.
+/// A message for each narrower command that would recompile a crate.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let workspace_builds = builds(root, &["--workspace"], WITH_TESTS)?;
     let mut violations = BTreeSet::new();

@@ -66,7 +66,7 @@ const CRATES: &[(&str, u8, Option<&[&str]>)] = &[
 const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
     &[("openraft", "raft-log"), ("bincode", "raft-log"), ("memmap2", "disk")];
 
-/// Every import edge that the design does not allow, as sentences.
+/// A message for each import that the design does not allow.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for (crate_name, _, _) in CRATES {

@@ -1,13 +1,11 @@
-//! Checks the coding rules that can be automated.
-//!
-//! `cargo run -p xtask -- check` reads manifests and sources and fails on an import edge that points upwards, between crates or
-//! between the modules of one, on a file without its `//!` header, on a word that marks unfinished work, and if `cargo install`
-//! would build something else than the workspace does. `cargo test --workspace` runs the same checks.
-//!
-//! `cargo run -p xtask -- features` fails if a command with `-p` would compile a library again.
-//! `cargo run -p xtask -- promises target/debug` holds libraries and programs against those of the last release.
-//! `cargo run -p xtask -- record-promises target/debug` replaces those promises by what they offer today, for a release.
-//! `cargo run -p xtask -- public-items trireme_client` prints what a library offers today.
+//! Checks the coding rules that can be automated. Run as `cargo run -p xtask -- COMMAND`:
+//! - `check` fails on an import that points upwards, between crates or between the modules of one, on a file without a
+//!   `//!` header, on a word that marks unfinished work, and if `cargo install` would build differently from the
+//!   workspace. `cargo test --workspace` runs the same checks.
+//! - `features` fails if a command with `-p` would recompile a library.
+//! - `promises target/debug` checks that libraries and programs are compatible with the last release.
+//! - `record-promises target/debug` records their current interface as the new baseline, for a release.
+//! - `public-items trireme_client` prints a library's public API.
 
 mod features;
 mod folders;

@@ -1,23 +1,22 @@
-//! Planted bugs stay where they belong: mistakes that the fault tests must catch are behind a cargo feature that only
-//! builds of `jepsen planted` and `mqsim planted` turn on.
+//! Keeps planted bugs out of real builds. These deliberate mistakes, which the fault tests must catch, are behind a
+//! cargo feature that only `jepsen planted` and `mqsim planted` enable.
 
 use std::path::Path;
 
 use anyhow::Context;
 
-/// The feature.
 const FEATURE: &str = concat!("planted", "-bugs");
 
-/// The lines of manifests that may name it: where it is made, and the one door to it.
+/// The manifest lines that may name the feature: its definition, and the one feature that forwards to it.
 const ALLOWED: &[(&str, &str)] = &[
     ("disk", concat!("planted", "-bugs = []")),
     ("broker", concat!("planted", "-bugs = [\"disk/planted", "-bugs\"]")),
 ];
 
-/// The callers of cargo that may ask for it.
+/// The callers of cargo that may enable the feature.
 const BUILDERS: &[&str] = &["jepsen/src/run/build.rs", "testing/sim/src/planted/build.rs"];
 
-/// Every place that would let a planted bug into a build that did not ask for one, as sentences.
+/// A message for each place that would let a planted bug into a normal build.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for folder in crate::workspace::crates(root)? {
@@ -41,7 +40,7 @@ pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     Ok(violations)
 }
 
-/// Whether a script does more with the feature than to look whether it compiles.
+/// Whether a script uses the feature for anything but clippy.
 fn builds_with_feature(script: &str) -> bool {
     script.lines().map(str::trim).any(|line| line.contains(FEATURE) && !line.starts_with("cargo clippy "))
 }

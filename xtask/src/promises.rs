@@ -1,8 +1,8 @@
-//! Holds the libraries for programs, and the programs' options and keys, against those of the last release.
+//! Checks that the public libraries, and the programs' options and keys, are compatible with the last release.
 //!
-//! `promises/libraries` has a text for each crate: the public items that programs use, one a line, as `public-api` writes them.
-//! `promises/programs.txt` has a line for each option, command and configuration key: a command line, and a word that its output
-//! must have. Each line must still be true. What is new gets its lines with the next release, from `recording`.
+//! `promises/libraries` has a file for each crate: its public items, one per line, as `public-api` writes them.
+//! `promises/programs.txt` has a line for each option, command and configuration key: a command line, and a word that
+//! its output must contain. Every line must still hold. `recording` adds new ones at the next release.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::Write;
@@ -73,7 +73,7 @@ pub fn output_of(programs: &Path, command: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Has rustdoc describe all crates as JSON. Its warnings are errors, which saves CI a second pass for its lints.
+/// Runs rustdoc with JSON output on all crates. Warnings are errors, which saves CI a second pass for the lints.
 pub fn describe_libraries(root: &Path) -> anyhow::Result<()> {
     // rustdoc writes JSON only as an unstable option, whose format `public-api` knows for the Rust version of Cargo.toml.
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))

@@ -1,4 +1,4 @@
-//! Replaces the lists that `promises` checks by what the programs and libraries offer today.
+//! Records the current interface of the programs and libraries as the baseline that `promises` checks.
 
 use std::collections::HashSet;
 use std::fs;
@@ -14,9 +14,9 @@ const SERVERS: [&str; 4] = ["mqbroker", "mqnamesrv", "mqconsole", "mqproxy"];
 const COMMANDS: [&str; 4] = ["mqbroker import", "mqbroker restore", "mqlocal", "mqlocal testkit"];
 /// The command lines that list subcommands, and the indentation of those.
 const SUBCOMMAND_LISTS: [(&str, &str); 2] = [("mqadmin help", "   "), ("mqbench help", "  ")];
-/// The libraries that are promised whole. Of the others, only the types that their lists already name are.
+/// The libraries whose whole API is promised. In the others, only the types that are already listed are.
 const WHOLE_LIBRARIES: [&str; 2] = ["trireme_client", "trireme_testkit"];
-/// What derived traits add for the compiler's own use, and another toolchain may not.
+/// Compiler-internal items that derives generate, and that differ between toolchains.
 const COMPILER_INTERNALS: [&str; 2] = ["assert_fields_are_eq", "TrivialClone"];
 
 /// `programs` is the directory of the programs.

@@ -1,9 +1,9 @@
-//! A target without tests has `test = false` or `doctest = false`, which saves a build. This rule finds its first test, which
-//! Cargo would skip silently.
+//! Finds tests that Cargo would skip silently, because their target has `test = false` or `doctest = false` to save a
+//! build.
 
 use std::path::Path;
 
-/// Every file with a test that does not run, as sentences.
+/// A message for each file with a test that does not run.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for folder in crate::workspace::crates(root)? {

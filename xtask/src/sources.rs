@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-/// Words that mark unfinished work. Spelt apart, so that this file may name them.
+/// Words that mark unfinished work. Split up, so that this file passes its own check.
 const UNFINISHED_MARKERS: &[&str] =
     &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("unimple", "mented!"), concat!("todo", "!(")];
 
 /// File names that say nothing about the content.
 const VAGUE_FILE_NAMES: &[&str] = &["common", "util", "utils", "helper", "helpers", "misc"];
 
-/// How a file begins that a program wrote. The rules are for files that people edit.
+/// The start of a generated file, which is exempt from the rules.
 const GENERATED_HEADER: &str = "// This file is @generated";
 
-/// Every broken rule, as sentences.
+/// A message for each violation.
 pub(crate) fn violations(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut files = Vec::new();
     for folder in crate::workspace::crates(root)? {

@@ -1,4 +1,4 @@
-//! The running cluster, with which the workloads work and in which the fault injector causes faults.
+//! The running cluster that the workloads use and that the fault injector disturbs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,7 +28,7 @@ const BIND_MOUNT_SCRIPT: &str = "mount --bind \"$0\" \"$1\" && shift && exec \"$
 /// The settings of a run's cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
-    /// The mode.
+    /// The replication and flush mode.
     pub mode: Mode,
     /// Whether the servers have the settings, users and host names of a cluster from `mqadmin initCluster`.
     pub is_generated: bool,
@@ -38,11 +38,11 @@ pub struct ClusterSettings {
     pub queues: u32,
     /// Where `mqbroker` and `mqnamesrv` are.
     pub binaries: PathBuf,
-    /// Where the `mqbroker` of the previous release is, if the brokers begin with it.
+    /// The directory of the previous release's `mqbroker`, if the brokers start on that release.
     pub previous_binaries: Option<PathBuf>,
     /// Where logs and configurations go.
     pub results: PathBuf,
-    /// Network namespaces if the machine supports them, or loopback.
+    /// Whether servers run in network namespaces rather than on loopback.
     pub namespaces: bool,
     /// Size of each store's own file system, if it has one.
     pub image_bytes: Option<u64>,
@@ -56,7 +56,7 @@ pub struct ClusterSettings {
     pub seed: u64,
 }
 
-/// A cluster of real processes. Dropping it removes everything that it made.
+/// A cluster of real processes. Dropping it removes everything that it created.
 #[derive(Debug)]
 pub struct Cluster {
     /// The members and their addresses.
@@ -66,7 +66,8 @@ pub struct Cluster {
     /// The links between its members.
     pub links: Links,
     servers: Vec<Mutex<Process>>,
-    /// The ends of servers that the harness did not cause: how and when, and whether a fault explains it.
+    /// Server exits that the harness did not cause: the member, its status and time, and whether a fault explains the
+    /// exit.
     exits: Mutex<Vec<(Member, String, bool)>>,
     proxies: Mutex<Vec<Proxy>>,
     images: Vec<Mutex<Option<DiskImage>>>,
@@ -79,7 +80,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Makes addresses, disks and configurations, and starts every server. On a tokio runtime.
+    /// Sets up addresses, disks and configurations, and starts every server. Needs a tokio runtime.
     pub fn start(settings: ClusterSettings) -> Result<Self> {
         CleanupLedger::clear_dead_runs()?;
         let previous = settings.previous_binaries.iter().map(|directory| directory.join("mqbroker"));
@@ -175,7 +176,8 @@ impl Cluster {
         self.is_classic.load(Ordering::Relaxed)
     }
 
-    /// Turns the single master, which must not run, into the first replica of a Raft group. The others may start from now on.
+    /// Reconfigures the stopped single master as the first replica of a Raft group, and allows the other replicas to
+    /// start.
     pub fn bootstrap_group(&self) -> Result<()> {
         self.is_classic.store(false, Ordering::Relaxed);
         Ok(self.broker_keys(0).write(&self.config_path(0))?)
@@ -224,16 +226,16 @@ impl Cluster {
         self.server(member).command = self.command(member, release);
     }
 
-    /// Runs a member's command with an option that makes it end by itself.
+    /// Runs a member's command to completion, with a one-shot `option`.
     pub fn run_with_option(&self, member: Member, option: &str) -> Result<()> {
         let server = self.server(member);
         let args = std::iter::once(server.command.get_program()).chain(server.command.get_args());
-        // `command` has made all of them from text.
+        // Lossless: `command` built every argument from a string.
         let args: Vec<&str> = args.filter_map(|word| word.to_str()).chain([option]).collect();
         tool::run(&args).map(drop)
     }
 
-    /// One server, for a fault.
+    /// Locks a member's process.
     pub fn server(&self, member: Member) -> MutexGuard<'_, Process> {
         self.servers[member as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -263,12 +265,12 @@ impl Cluster {
             .collect()
     }
 
-    /// The directory of a member's disk: everything below is lost with the disk.
+    /// The root directory of a member's disk.
     pub fn disk_dir(&self, member: Member) -> PathBuf {
         self.work_dir.join(self.topology.name(member)).join("disk")
     }
 
-    /// A member's `storePathRootDir`, one below the disk: an ext4 root holds `lost+found`.
+    /// A member's `storePathRootDir`: a subdirectory of the disk, because an ext4 root holds `lost+found`.
     pub fn store_dir(&self, member: Member) -> PathBuf {
         self.disk_dir(member).join("store")
     }
@@ -308,12 +310,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notes servers that ended by themselves.
+    /// Records and returns the servers that have exited by themselves.
     pub fn poll_exits(&self, now: u64, explained: bool) -> Vec<Member> {
         self.topology.members().filter(|member| self.poll_exit(*member, now, explained)).collect()
     }
 
-    /// Notes the end of a server that ended by itself. Returns whether it did.
+    /// Records the exit of a server that has exited by itself. Returns whether it has.
     pub fn poll_exit(&self, member: Member, now: u64, explained: bool) -> bool {
         let Some(status) = self.server(member).try_wait() else { return false };
         let exit = (member, format!("{status} at {now} us"), explained);
@@ -342,7 +344,7 @@ impl Cluster {
         Ok(self.topology.members().try_for_each(|member| self.server(member).kill())?)
     }
 
-    /// After a power cut the machine has another boot id. This changes the id for one member alone.
+    /// Gives one member a new boot id, as a reboot after a power cut would.
     pub fn renew_boot_id(&self, member: Member) -> Result<()> {
         let mut rng = Rng::new(self.boot_count.fetch_add(1, Ordering::Relaxed) ^ u64::from(member) << 32);
         let (a, b) = (rng.next_u64(), rng.next_u64());

@@ -1,4 +1,4 @@
-//! The configuration files of a run. Pure text, in RocketMQ's own keys.
+//! Generates the servers' configuration files, with RocketMQ's keys.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ pub enum Retention {
     OnDiskPressure,
 }
 
-/// The keys of the store that depend on the run.
+/// The store settings that vary between runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
     /// Small, so that a run rolls over several files.
@@ -30,7 +30,7 @@ pub struct StoreConfig {
     pub shares_disk: bool,
 }
 
-/// A broker's file.
+/// A broker's configuration.
 pub fn broker(topology: &Topology, member: Member, store: &Path, keys: StoreConfig) -> ServerSettings {
     let host = topology.addresses.member(member);
     let name_servers = topology
@@ -50,7 +50,7 @@ pub fn broker(topology: &Topology, member: Member, store: &Path, keys: StoreConf
     settings.set("autoCreateTopicEnable", true);
     settings.set("defaultTopicQueueNums", topology.queues);
     settings.set("messageDelayLevel", "1s 2s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h");
-    // A run is short. The broker checks back soon with a producer that neither commits nor rolls back, and never gives up.
+    // A run is short, so transaction checks start early, and their limit is too high to be reached.
     settings.set("transactionTimeOut", 1_000);
     settings.set("transactionCheckInterval", 1_000);
     settings.set("transactionCheckMax", 1_000);
@@ -86,7 +86,7 @@ fn set_role(topology: &Topology, member: Member, settings: &mut ServerSettings) 
                 &topology.name(member),
                 &peers(topology, member),
             ));
-            // The workloads' clients update their routes often, so that a stop need not wait as long as for Java's.
+            // The workloads' clients refresh routes more often than Java clients, so a stopping broker can wait less.
             settings.set("handOverWaitTimeSeconds", 5);
         }
         Mode::SingleAsync | Mode::SingleSync => {
@@ -113,7 +113,7 @@ pub fn peers(topology: &Topology, member: Member) -> String {
     launcher::peers(topology.brokers().map(address))
 }
 
-/// A name server's file.
+/// A name server's configuration.
 pub fn name_server(topology: &Topology, member: Member, home: &Path) -> ServerSettings {
     let mut settings = ServerSettings::name_server(Topology::NAME_SERVER_PORT, home);
     settings.set("bindAddress", topology.addresses.member(member));

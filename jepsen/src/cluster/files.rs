@@ -1,4 +1,4 @@
-//! The files of a replica's commit log on the disk.
+//! Reads a replica's commit log from disk.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -19,11 +19,11 @@ pub fn read_log(name: &str, directory: &Path) -> Result<LogContents> {
     Ok(scanner.finish())
 }
 
-/// The end of a log, from its newest file alone.
+/// The end position of a log. Scans only the newest segment that has data.
 pub fn log_end(directory: &Path) -> Result<u64> {
     for (start, path) in segments(directory)?.into_iter().rev() {
         let bytes = read(path)?;
-        // A file that was created ahead of its first record.
+        // Skip a preallocated segment that has no record yet.
         if bytes.iter().take(4).all(|byte| *byte == 0) {
             continue;
         }

@@ -1,7 +1,8 @@
-//! A store's own file system, on a loop-mounted image. It shows what a power cut really leaves, without a device that can lose its cache.
+//! A loop-mounted file system for one store, which simulates power cuts without a special device.
 //!
-//! The image has what the kernel has written, as a disk would. What the kernel still has in memory for the mounted file system is lost with
-//! the power. So a power cut is: kill the process, copy the image as it is, discard the mounted file system, mount the copy.
+//! The image file holds what the kernel has written back, as a disk would; the mounted file system's page cache is what
+//! a power cut loses. So a power cut kills the process, copies the image as it is, discards the mount, and mounts the
+//! copy.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +10,11 @@ use super::ledger::CleanupLedger;
 use super::tool;
 use crate::error::{Error, Result};
 
-/// The journal commits by itself only this often, so that unsynced bytes stay in memory, and the image does not change while it is copied.
+/// The journal's commit interval. It is long so that unsynced bytes stay in memory, and the image does not change while
+/// it is copied.
 const JOURNAL_COMMIT_SECONDS: u32 = 300;
 
-/// Blocks are managed in groups of so many bytes. A group's own tables are at its beginning.
+/// The size of an ext4 block group, which starts with its own metadata.
 const BLOCK_GROUP_BYTES: u64 = 128 << 20;
 
 /// A mounted image.
@@ -32,7 +34,7 @@ impl DiskImage {
             && Path::new("/dev/loop-control").exists()
     }
 
-    /// Makes an image of `bytes` (sparse: it costs what is written) and mounts it at `mount`.
+    /// Creates a sparse image of `bytes` and mounts it at `mount`.
     pub fn create(file: PathBuf, mount: PathBuf, bytes: u64, ledger: &CleanupLedger) -> Result<Self> {
         std::fs::create_dir_all(&mount).map_err(|source| Error::File {
             action: "making",
@@ -70,10 +72,11 @@ impl DiskImage {
         self.replace(fresh)
     }
 
-    /// Moves the files to another disk, on which one of them is unreadable (`lost`, a path under the mount). No server may be running on
-    /// the image. `scratch` holds the files meanwhile.
+    /// Moves the files to a new disk on which reads of `unreadable` (relative to the mount) fail. No server may be
+    /// running on the image. `scratch` holds the files meanwhile.
     ///
-    /// The file is alone at the end of the disk, and the image is cut off there. What is written there later can be read again.
+    /// That file is placed alone at the end of the disk, and the image is truncated before it. Data written there later
+    /// is readable.
     pub fn make_unreadable(&mut self, unreadable: &Path, scratch: &Path) -> Result<()> {
         self.replacements += 1;
         let (file, name) =
@@ -112,7 +115,7 @@ impl DiskImage {
         std::fs::remove_dir_all(scratch).map_err(to_error)
     }
 
-    /// Mounts another image in place of this one, and deletes this one.
+    /// Mounts `new_image` in place of the current image, and deletes the current one.
     fn replace(&mut self, new_image: PathBuf) -> Result<()> {
         self.unmount()?;
         std::fs::remove_file(&self.file).map_err(|source| Error::File {
@@ -151,7 +154,7 @@ fn copy_all(from: &Path, to: &Path) -> Result<()> {
     let (from, to) = (format!("{}/.", from.display()), to.display().to_string());
     tool::run(&["mkdir", "-p", &to])?;
     tool::run(&["cp", "-a", "--sparse=always", &from, &to])?;
-    // The file system chooses their blocks when it writes them.
+    // ext4 allocates blocks only at writeback.
     tool::run(&["sync", "-f", &to]).map(|_| ())
 }
 
@@ -217,7 +220,7 @@ mod tests {
             image.make_unreadable(Path::new("log/2"), &work_dir.path().join("scratch")).unwrap();
             assert!(std::fs::read(mount.join("log/2")).is_err(), "round {round}");
             assert_eq!(std::fs::read(mount.join("log/3")).unwrap(), vec![7; 1 << 20]);
-            // A repair: a good copy takes its name.
+            // Repair the file by renaming an intact copy over it.
             std::fs::copy(mount.join("log/1"), mount.join("log/new")).unwrap();
             std::fs::rename(mount.join("log/new"), mount.join("log/2")).unwrap();
             assert_eq!(std::fs::read(mount.join("log/2")).unwrap(), vec![7; 1 << 20]);

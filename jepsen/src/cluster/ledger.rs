@@ -1,7 +1,7 @@
-//! A list of everything that a run creates on this machine, written before the run creates it.
+//! Records what a run creates on this machine, so that it can be cleaned up after a SIGKILL.
 //!
-//! A run removes all of it at its end, unless SIGKILL ended it. The next run reads the ledgers of dead runs and removes what they list:
-//! processes by id (if the id still runs the program that was started), mounts by path, namespaces by name.
+//! A run normally cleans up after itself. The next run reads the ledgers of dead runs and removes what they list:
+//! processes by id (if that id still runs the same program), mounts by path, and namespaces by name.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -20,7 +20,7 @@ pub struct CleanupLedger {
     write_lock: Mutex<()>,
 }
 
-/// One thing that must be removed.
+/// A resource to clean up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Entry {
     Harness { pid: u32 },
@@ -67,17 +67,17 @@ impl CleanupLedger {
         Ok(ledger)
     }
 
-    /// A process was started.
+    /// Records a started process.
     pub fn record_process(&self, pid: u32, program: &str) -> Result<()> {
         self.write(&Entry::Process { pid, program: program.to_owned() })
     }
 
-    /// Something will be mounted.
+    /// Records a mount point, before it is mounted.
     pub fn record_mount(&self, path: &Path) -> Result<()> {
         self.write(&Entry::Mount { path: path.display().to_string() })
     }
 
-    /// Namespaces and a bridge will be made.
+    /// Records a run's namespaces and bridge, before they are created.
     pub fn record_namespaces(&self, run: u8) -> Result<()> {
         self.write(&Entry::Namespaces { run })
     }

@@ -1,8 +1,7 @@
-//! A cluster of real binaries: its members, their addresses and configuration, and how they are started, stopped, killed, frozen and given
-//! their own disks.
+//! A cluster of real processes: their addresses, configuration, disks and lifecycle.
 //!
-//! Everything that outlives a crash of the harness (processes, mounts, namespaces) is written into a ledger before it is created, and the
-//! next run removes what a dead run left.
+//! Everything that would outlive a crash of the harness (processes, mounts, namespaces) is recorded in a ledger, from
+//! which the next run cleans up.
 
 #[allow(clippy::module_inception)]
 mod cluster;

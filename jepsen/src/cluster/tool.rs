@@ -23,7 +23,7 @@ pub fn run(args: &[&str]) -> Result<String> {
     Err(Error::ToolFailed { command: args.join(" "), output })
 }
 
-/// `ip` with these words.
+/// Runs `ip` with these arguments.
 pub fn ip(args: &[&str]) -> Result<()> {
     let all: Vec<&str> = std::iter::once("ip").chain(args.iter().copied()).collect();
     run(&all).map(|_| ())
@@ -49,7 +49,7 @@ pub fn run_with_input(args: &[&str], input: &str) -> Result<()> {
     Err(Error::ToolFailed { command: args.join(" "), output })
 }
 
-/// A command whose path holds the system's own tools, whatever the caller's path is.
+/// Builds a command with the system directories appended to its `PATH`.
 pub fn command(args: &[&str]) -> Command {
     let mut command = Command::new(args.first().copied().unwrap_or("true"));
     let path = std::env::var("PATH").unwrap_or_default();

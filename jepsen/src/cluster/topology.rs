@@ -1,4 +1,4 @@
-//! Members, addresses and ports of a run. Pure.
+//! The members, addresses and ports of a run. No I/O.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,22 +6,22 @@ use runtime::Runtime;
 use workloads::generated;
 use workloads::view::{ClusterView, Member, Mode};
 
-/// The address range of a run. All addresses contain one number, by which runs side by side differ.
+/// The address range of a run. Concurrent runs have different ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressRange {
-    /// Third number of every address.
+    /// The third octet of every address.
     pub run: u8,
-    /// Addresses of namespaces, or of loopback.
+    /// Whether the addresses are in namespaces rather than on loopback.
     pub namespaces: bool,
 }
 
 impl AddressRange {
-    /// The harness and its proxies.
+    /// The address of the harness and its proxies.
     pub fn harness(self) -> Ipv4Addr {
         self.host(1)
     }
 
-    /// A server.
+    /// A server's address.
     pub fn member(self, member: Member) -> Ipv4Addr {
         self.host(10 + u8::try_from(member).unwrap_or(u8::MAX - 10))
     }
@@ -64,7 +64,7 @@ pub struct Route {
 /// The members and addresses of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
-    /// The mode.
+    /// The replication and flush mode.
     pub mode: Mode,
     /// Whether the servers have the settings, users and host names of a cluster from `mqadmin initCluster`.
     pub is_generated: bool,
@@ -72,11 +72,11 @@ pub struct Topology {
     pub replicas: u32,
     /// How many name servers; their members come after the brokers.
     pub name_servers: u32,
-    /// Where.
+    /// The address range.
     pub addresses: AddressRange,
     /// Name of the topic that workloads use.
     pub topic: String,
-    /// Its queues.
+    /// Queues of the topic.
     pub queues: u32,
 }
 
@@ -136,7 +136,7 @@ impl Topology {
         }
     }
 
-    /// What clients on this machine have to know.
+    /// The cluster as clients on this machine see it.
     pub fn view(&self) -> ClusterView {
         let name_server = |member| SocketAddr::from((self.addresses.member(member), Self::NAME_SERVER_PORT));
         ClusterView {
@@ -152,7 +152,7 @@ impl Topology {
         }
     }
 
-    /// Every link that servers have with each other.
+    /// All links between servers.
     pub fn routes(&self) -> Vec<Route> {
         let mut routes = Vec::new();
         for from in self.brokers() {

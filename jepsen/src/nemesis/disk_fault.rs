@@ -1,5 +1,5 @@
-//! Disks whose contents change while their replica is down: flipped bits, cut files, old copies, an empty directory. Always on one
-//! follower: a minority with damaged disks must cause no error.
+//! Faults that change a disk while its replica is down: bit flips, truncation, stale copies, wipes. Each hits one
+//! follower, because corruption in a minority must cause no error.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -16,13 +16,14 @@ use crate::cluster::{Cluster, Service, files, tool};
 use crate::error::{Error, Result};
 use crate::schedule::DiskFault;
 
-/// A replica that refuses its disk does so within this time.
+/// How long to wait for a replica to reject its disk and exit.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A slave that neither follows nor refuses yet, because the master's log is still the shorter one, does one of them within this time.
+/// How long to wait for a slave to either replicate or report divergence. It does neither while the master's log is
+/// shorter than its own.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The log line of a slave whose log is not a beginning of its master's.
+/// What a slave logs when its commit log is not a prefix of its master's.
 const DIVERGED_LOG_LINE: &str = "this slave needs an empty store";
 
 /// A group that has a majority elects a leader within this time.
@@ -31,13 +32,14 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that was removed or emptied must join again within this time.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A replica restores an unreadable file within this time. Each of its entries costs several reads that fail.
+/// The time limit for repairing an unreadable file. Each entry in it costs several failed reads.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A volume is mounted within this time: before or after the group has taken its replica in.
+/// The longest time that a volume stays unmounted. It may return before or after the group has readmitted the empty
+/// replica.
 const UNMOUNTED_MS_MAX: u64 = 15_000;
 
-/// Kills the member, damages its files and starts it again at once.
+/// Kills the member, corrupts its files, and restarts it.
 pub(super) fn inject(
     injector: &Injector,
     fault: DiskFault,
@@ -84,7 +86,8 @@ pub(super) fn inject(
     Ok(Injection::installed(vec![member], format!("n{member}: {description}"), undo))
 }
 
-/// Restarts a member without its store, and with it again after `mounted_after`. A replica has to become a voter with no command.
+/// Restarts a member without its store, and again with it after `mounted_after`, if given. The replica must become a
+/// voter without an operator's help.
 fn start_empty(injector: &Injector, member: Member, mounted_after: Option<Duration>) -> Result<Injection> {
     let cluster = &injector.cluster;
     let (root, volume) = (cluster.store_dir(member), cluster.disk_dir(member).join("unmounted"));
@@ -112,7 +115,8 @@ fn start_empty(injector: &Injector, member: Member, mounted_after: Option<Durati
     Ok(Injection::installed(vec![member], description, Undo::default()))
 }
 
-/// Whether a replica accepts the leadership in time, which only a voter with the whole log does.
+/// Transfers leadership to `member` and returns whether that succeeds in time, which proves that it is a caught-up
+/// voter.
 fn wait_until_leader(injector: &Injector, member: Member) -> bool {
     let (deadline, name) = (Instant::now() + JOIN_TIMEOUT, injector.cluster.topology.name(member));
     while Instant::now() < deadline && !injector.is_stopping() {
@@ -126,7 +130,7 @@ fn wait_until_leader(injector: &Injector, member: Member) -> bool {
     false
 }
 
-/// A replica may refuse a damaged disk. Then an operator gives it an empty one, and so does this function.
+/// Replaces the member's disk with an empty one, as an operator would, if the member rejects its corrupt disk.
 pub(super) fn rebuild_if_disk_rejected(injector: &Injector, member: Member) -> Result<()> {
     let cluster = &injector.cluster;
     let deadline = Instant::now() + REJECTION_TIMEOUT;
@@ -140,8 +144,7 @@ pub(super) fn rebuild_if_disk_rejected(injector: &Injector, member: Member) -> R
     Ok(())
 }
 
-/// A slave does not follow a master that lost messages which the slave has, and logs it. Then an operator gives the slave an empty store,
-/// and so does this function.
+/// Wipes the slave's store, as an operator would, if the slave logs that it has messages that its master lost.
 pub(super) fn rebuild_if_diverged(injector: &Injector, slave: Member) -> Result<()> {
     let cluster = &injector.cluster;
     let log = cluster.server(slave).log.clone();
@@ -174,14 +177,14 @@ pub(super) fn rebuild(injector: &Injector, member: Member) -> Result<Option<Stri
     }
     let leader = injector.wait_for_leader(ELECTION_TIMEOUT).filter(|leader| *leader != member);
     let Some(leader) = leader else { return Ok(Some("no other replica leads".to_owned())) };
-    // The disk is emptied only when its replica has left the group. Otherwise a fault of another replica would cost the group its majority.
+    // Remove the replica before wiping it. Otherwise a fault on another replica would cost the group its quorum.
     if !remove_member(injector, leader, member) {
         return Ok(Some(format!("n{leader} does not remove n{member}, which keeps its disk")));
     }
     join_empty(injector, leader, member)
 }
 
-/// Empties the disk of a replica that is no member, and adds it to the group. Returns why that failed.
+/// Wipes the disk of a removed replica and adds it to the group. Returns the reason if that failed.
 pub(super) fn join_empty(injector: &Injector, leader: Member, member: Member) -> Result<Option<String>> {
     let cluster = &injector.cluster;
     cluster.server(member).kill()?;
@@ -190,7 +193,7 @@ pub(super) fn join_empty(injector: &Injector, leader: Member, member: Member) ->
     let (deadline, name) = (Instant::now() + JOIN_TIMEOUT, cluster.topology.name(member));
     while Instant::now() < deadline && !injector.is_stopping() {
         let leader = injector.wait_for_leader(ELECTION_TIMEOUT).unwrap_or(leader);
-        // The leader reaches it through their own link.
+        // The proxy address of the link from the leader to this member.
         let address = cluster.topology.route(leader, member, Service::Raft).listen;
         if injector.block_on(injector.probe.add_replica(leader, &name, address)) {
             return Ok(None);
@@ -200,7 +203,7 @@ pub(super) fn join_empty(injector: &Injector, leader: Member, member: Member) ->
     Ok(Some(format!("n{member} was removed and is not taken back")))
 }
 
-/// Asks the current leader to remove the member, until one does.
+/// Removes the member through the current leader, with retries. Returns whether it succeeded.
 fn remove_member(injector: &Injector, leader: Member, member: Member) -> bool {
     let (deadline, name) = (Instant::now() + JOIN_TIMEOUT, injector.cluster.topology.name(member));
     while Instant::now() < deadline && !injector.is_stopping() {
@@ -235,7 +238,7 @@ fn flip_bit(cluster: &Cluster, member: Member, rng: &mut Rng) -> Result<Option<S
     Ok(Some(format!("bit {bit} of byte {position} of {first}..{end} is flipped")))
 }
 
-/// Cuts the newest file of the log somewhere inside its records.
+/// Truncates a segment at a random position in the last quarter of the log.
 fn truncate(cluster: &Cluster, member: Member, rng: &mut Rng) -> Result<Option<String>> {
     let Some((first, end)) = log_range(cluster, member)? else { return Ok(None) };
     let position = end - 1 - rng.below((end - first) / 4 + 1);
@@ -244,7 +247,7 @@ fn truncate(cluster: &Cluster, member: Member, rng: &mut Rng) -> Result<Option<S
     Ok(Some(format!("its log of {first}..{end} ends at {position}")))
 }
 
-/// Makes an old file of the log unreadable. The replica has to restore it from the others by itself, without a new disk.
+/// Makes an old segment unreadable. The replica must repair it from its peers, without a new disk.
 fn make_unreadable(injector: &Injector, member: Member, rng: &mut Rng) -> Result<Injection> {
     let cluster = &injector.cluster;
     if cluster.image(member).is_none() {
@@ -254,7 +257,7 @@ fn make_unreadable(injector: &Injector, member: Member, rng: &mut Rng) -> Result
     let listed = std::fs::read_dir(&directory).map_err(|source| file_error(&directory, source))?;
     let mut files: Vec<_> = listed.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.sort();
-    // The newest file was created ahead, and the broker is writing to the one before it.
+    // The newest segment is preallocated, and the one before it is being written.
     files.truncate(files.len().saturating_sub(2));
     if files.is_empty() {
         return Ok(Injection::skipped(format!("the log of n{member} has no old file")));
@@ -267,7 +270,7 @@ fn make_unreadable(injector: &Injector, member: Member, rng: &mut Rng) -> Result
     }
     cluster.start_member(member)?;
     let description = format!("n{member}: {} cannot be read", path.display());
-    // Until the replica runs again, the next fault could take the last copy of that file.
+    // Wait for the repair, or the next fault could destroy the last copy of that segment.
     let deadline = Instant::now() + REPAIR_TIMEOUT;
     while injector.role(member).is_none() && !injector.is_stopping() {
         if Instant::now() > deadline {
@@ -305,7 +308,7 @@ fn log_range(cluster: &Cluster, member: Member) -> Result<Option<(u64, u64)>> {
     Ok((digest.end > digest.first).then_some((digest.first, digest.end)))
 }
 
-/// The file that contains a position of the log, and the offset in it.
+/// Opens the segment that contains a log position. Also returns the offset within it.
 pub(super) fn open_segment_at(
     cluster: &Cluster,
     member: Member,

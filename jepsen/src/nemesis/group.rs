@@ -1,4 +1,5 @@
-//! Faults of the group itself: replacing a replica, moving to another site, deleting under a lagging one.
+//! Faults that involve the whole Raft group: replica replacement, site moves, bootstrap, and retention while a replica
+//! lags.
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use crate::cluster::Retention;
 use crate::error::Result;
 use crate::schedule::FaultTarget;
 
-/// A master that stops in order has ended within this time.
+/// The time limit for a master's graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// While a group forms on a classic store, so many replicas are killed, each within this time after the last.
+/// How many times a replica is killed while a group bootstraps from a classic store.
 const BOOTSTRAP_KILLS: u32 = 6;
 const KILL_DELAY_MS_MAX: u64 = 1_500;
-/// How long a group that moves works at each site.
+/// How long a moving group runs at each site.
 const TIME_PER_SITE: Duration = Duration::from_secs(1);
 
 /// Takes a running follower out of the group, wipes its disk and lets it join again as a new replica.
@@ -53,7 +54,7 @@ pub(super) fn move_site(injector: &Injector, roles: &ClusterRoles, rng: &mut Rng
     }
 }
 
-/// Makes the single master's store the beginning of a group. Meanwhile random replicas are killed and started again.
+/// Bootstraps a Raft group from the single master's store, while random replicas are killed and restarted.
 pub(super) fn bootstrap(injector: &Injector, rng: &mut Rng) -> Result<Injection> {
     let cluster = &injector.cluster;
     if !cluster.is_classic() {
@@ -101,7 +102,7 @@ pub(super) fn retention_lag(injector: &Injector, roles: &ClusterRoles, rng: &mut
     Ok(Injection::installed(vec![lagging], description, Undo::restart(&[lagging])))
 }
 
-/// The first position that a replica's files hold.
+/// The start position of a replica's oldest segment.
 pub(super) fn log_start(injector: &Injector, member: u32) -> u64 {
     let names = std::fs::read_dir(injector.cluster.commit_log(member)).into_iter().flatten();
     let starts = names.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());

@@ -24,7 +24,7 @@ pub struct Injection {
 }
 
 impl Injection {
-    /// The fault took hold.
+    /// The fault took effect.
     pub fn installed(nodes: Vec<Member>, description: impl Into<String>, undo: Undo) -> Self {
         Self { phase: FaultPhase::Installed, nodes, description: description.into(), undo }
     }
@@ -39,13 +39,13 @@ impl Injection {
         }
     }
 
-    /// The fault was tried, and it is unknown whether it took hold.
+    /// The fault was attempted, but may not have taken effect.
     pub fn indeterminate(nodes: Vec<Member>, reason: impl Into<String>, undo: Undo) -> Self {
         Self { phase: FaultPhase::Indeterminate, nodes, description: reason.into(), undo }
     }
 }
 
-/// Everything that ends a fault; each list may be empty.
+/// The steps that heal a fault. Each list may be empty.
 #[derive(Debug, Default)]
 pub struct Undo {
     /// Members to start.
@@ -54,23 +54,23 @@ pub struct Undo {
     pub resume: Vec<Member>,
     /// Whether the fault affects links.
     pub links: bool,
-    /// Tracers to end.
+    /// `strace` processes to stop.
     pub tracers: Vec<Child>,
-    /// Files that fill disks.
+    /// Files that fill disks, to be deleted.
     pub ballast: Vec<PathBuf>,
-    /// Members whose disks were damaged: if they refuse to run, their disks are replaced.
+    /// Members with corrupted disks. Those that refuse to start get an empty disk.
     pub rebuild: Vec<Member>,
     /// A slave whose master may restart with fewer messages than the slave has: if it refuses to follow, its disk is replaced.
     pub reconcile: Option<Member>,
 }
 
 impl Undo {
-    /// Members that must be started again.
+    /// An undo that only restarts `members`.
     pub fn restart(members: &[Member]) -> Self {
         Self { start: members.to_vec(), ..Self::default() }
     }
 
-    /// Ends the fault with this number.
+    /// Heals the fault with id `fault`.
     pub(super) fn run(self, fault: u32, injector: &Injector) -> Result<()> {
         let cluster = &injector.cluster;
         for mut tracer in self.tracers {

@@ -1,4 +1,4 @@
-//! Carries out the plan: causes each fault, waits, heals it, and notes servers that end by themselves.
+//! Executes a fault plan: injects and heals each fault on schedule, and records unexpected server exits.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,14 +22,15 @@ use crate::schedule::{FaultKind, FaultPlan, FaultTarget, PlannedFault};
 /// How often the injector checks the servers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a plan may wait for leaders in all. Without that, every fault of a leader can fall into an outage that another has caused.
+/// The longest total delay of a plan while it waits for leaders. Without the wait, every leader fault could be skipped
+/// because it falls into an earlier fault's outage.
 const POSTPONEMENT_MAX: Duration = Duration::from_secs(8);
 
-/// In the classic modes.
+/// The master in the classic modes.
 pub(super) const MASTER: Member = 0;
 pub(super) const SLAVE: Member = 1;
 
-/// When a slave's log has not grown for this long, the slave has received everything that was still in the network.
+/// A slave whose log has not grown for this long has received everything that was in flight.
 const SLAVE_IDLE_TIME: Duration = Duration::from_millis(200);
 const SLAVE_POLLS_MAX: u32 = 20;
 
@@ -58,7 +59,7 @@ pub struct Injector {
     recorder: Recorder,
     stop: StopSignal,
     active_names: ActiveFaultNames,
-    /// The findings of faults that demand something while they last.
+    /// Findings of the faults that run their own checks.
     findings: RefCell<Vec<Finding>>,
 }
 
@@ -67,7 +68,7 @@ pub struct Injector {
 pub struct ActiveFaultNames(Arc<std::sync::Mutex<BTreeMap<u32, &'static str>>>);
 
 impl ActiveFaultNames {
-    /// The faults of the moment.
+    /// The names of the active faults, joined by `+`.
     pub fn summary(&self) -> String {
         let names = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         names.values().copied().collect::<Vec<_>>().join("+")
@@ -111,12 +112,12 @@ impl Injector {
         }
     }
 
-    /// What the progress line reads.
+    /// A shared handle to the names of the active faults.
     pub fn active_names(&self) -> ActiveFaultNames {
         self.active_names.clone()
     }
 
-    /// Carries out the plan, then waits until `time` is over; heals everything, whatever happened. Blocking.
+    /// Executes the plan, blocks until `time` has elapsed, and heals all faults, even after an error.
     pub fn run(&self, plan: &FaultPlan, time: Duration) -> Result<Vec<Finding>> {
         let mut active = Vec::new();
         let outcome = self.run_steps(plan, time, &mut active);
@@ -159,7 +160,7 @@ impl Injector {
         Ok(())
     }
 
-    /// Returns `None` if the fault waits for a leader.
+    /// Injects a fault. Returns `None` if it is postponed until there is a leader.
     fn start_fault(&self, step: PlannedFault, may_wait: bool) -> Result<Option<ActiveFault>> {
         let mut rng = Rng::new(step.seed);
         let before = self.recorder.now();
@@ -167,7 +168,7 @@ impl Injector {
         if may_wait && injection.description == NO_LEADER {
             return Ok(None);
         }
-        // The time of recovery begins when the fault took hold.
+        // Recovery time is measured from when the fault took effect.
         let at = if step.kind.is_immediate() { before } else { self.recorder.now() };
         self.record_phase(at, step, injection.phase, &injection.nodes, &injection.description);
         if injection.phase != FaultPhase::Skipped {
@@ -249,7 +250,7 @@ impl Injector {
         Ok(Injection::installed(nodes, description, Undo { links: true, ..Undo::default() }))
     }
 
-    /// Notes the end of the slave's log when its master is dead and the log no longer grows.
+    /// If only the master has died, waits until the slave's log stops growing, and records its end in the history.
     pub(super) fn record_slave_log_end(&self, dead: &[Member]) -> Result<()> {
         if !self.cluster.topology.mode.has_slave() || dead != [MASTER] {
             return Ok(());
@@ -292,7 +293,7 @@ impl Injector {
         }
     }
 
-    /// A broker's role and term, as it reports them; `None` if it does not answer.
+    /// A broker's role and term, as it reports them; `None` if it does not respond.
     pub(super) fn role(&self, member: Member) -> Option<(Role, u64)> {
         self.runtime.block_on(self.probe.role(member))
     }

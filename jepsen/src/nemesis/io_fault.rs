@@ -1,4 +1,4 @@
-//! Disks that fail requests: errors and delays of syncs by a tracer, and a file system that is really full.
+//! I/O faults: sync errors and delays injected with `strace`, and a full file system.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -15,9 +15,9 @@ use crate::schedule::IoFault;
 /// A busy broker syncs within this time.
 const INJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The tracer's mark for a call in which it injected an error.
+/// How `strace` marks a call into which it injected an error.
 const INJECTED: &str = "INJECTED";
-/// The tracer's mark for a call that it delayed.
+/// How `strace` marks a delayed call.
 const DELAYED: &str = "DELAYED";
 
 /// Makes the disk of one member fail requests.
@@ -72,7 +72,7 @@ fn fill_disk(injector: &Injector, member: Member) -> Result<Injection> {
     let disk = injector.cluster.disk_dir(member);
     let ballast = disk.join("ballast");
     let mut free_bytes = df_bytes(&disk, "avail")?;
-    // One file is not enough: the file system frees the blocks of its own tables in steps.
+    // One file is not enough: the file system releases its metadata blocks gradually.
     for part in 0..4 {
         let bytes = free_bytes.saturating_sub(64 << 10).to_string();
         let file = format!("{}{part}", ballast.display());

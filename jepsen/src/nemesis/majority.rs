@@ -1,4 +1,5 @@
-//! Only a majority returns after a power cut, and has to serve with no command (docs/adr/0078).
+//! A fault in which only a majority returns after a power cut, and must serve without an operator's help
+//! (docs/adr/0078).
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -21,19 +22,21 @@ use super::unequal_disks::fill_and_drain;
 use crate::cluster::{Cluster, files, tool};
 use crate::error::Result;
 
-/// `diskSpaceCleanForciblyRatio`, and the segments that fit below it on a small disk.
+/// `diskSpaceCleanForciblyRatio`. On a small disk, `RETAINED_SEGMENTS` fit below it.
 const LIMIT_PERCENT: u64 = 85;
 const RETAINED_SEGMENTS: u64 = 5;
-/// The file that makes a disk small.
+/// The name of the file that takes up space to make a disk small.
 const BALLAST: &str = "ballast";
 const BULK_BYTES: usize = 700_000;
-/// The body of the write that is torn in its middle.
+/// The body size of the write that is torn.
 const TORN_BYTES: usize = 16_384;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Brings two or three disks to their limit, and cuts all power during a write of the leader. A follower with a small disk and the
-/// name server stay down. Two small disks then have to delete the log that they had. Beside a large disk, the group has to keep its
-/// log and refuse sends until the small disk gets space.
+/// Fills two or three disks to their limit, then cuts all power during a write on the leader. The name server and one
+/// follower with a small disk stay down.
+///
+/// If both remaining disks are small, the group must delete its old log. If one is large, the group must retain its log
+/// and reject sends until the small disk has free space.
 pub(super) fn restart_majority_only(
     injector: &Injector,
     roles: &ClusterRoles,
@@ -103,7 +106,8 @@ pub(super) fn restart_majority_only(
     })
 }
 
-/// Writes until a small disk has made the group delete. Returns the position of the messages that the client then leaves waiting.
+/// Writes until the small disk makes the group delete segments, then leaves messages pending. Returns the canary and
+/// their log position.
 async fn fill(injector: &Injector, small: Member) -> Result<(Canary, u64), String> {
     let mut canary = Canary::new(&injector.cluster.topology.view(), BULK_BYTES).await?;
     let before = log_start(injector, small);
@@ -113,7 +117,8 @@ async fn fill(injector: &Injector, small: Member) -> Result<(Canary, u64), Strin
     Ok((canary, pinned_position))
 }
 
-/// Nothing expires, so the log may be no shorter than the disks need. One of its files is prepared ahead, and the queues have grown.
+/// Checks that the members deleted no more than their disks required, since nothing expires. Allows two segments less:
+/// one is preallocated, and the consume queues have grown.
 fn check_retained(injector: &Injector, members: &[Member]) -> Result<(), String> {
     for member in members {
         let retained =
@@ -136,7 +141,7 @@ fn report(injector: &Injector, longest_pause: Result<Duration, String>) {
     injector.add_finding(finding);
 }
 
-/// Fills a member's file system until few segments fit below its limit. Returns the file that does it.
+/// Fills a member's file system until only a few segments fit below its limit. Returns the ballast file.
 fn shrink_disk(cluster: &Cluster, member: Member) -> Result<PathBuf> {
     let (disk, segment_bytes) = (cluster.disk_dir(member), cluster.settings.segment_bytes);
     let used = df_bytes(&disk, "used")?;
@@ -154,7 +159,8 @@ fn shrink_disk(cluster: &Cluster, member: Member) -> Result<PathBuf> {
     Ok(ballast)
 }
 
-/// Cuts the power of all brokers. The leader's disk is left as in the middle of a write that no follower got. Returns whether it is.
+/// Cuts the power of all brokers, and leaves on the leader's disk a torn write that no follower received. Returns
+/// whether there was a write to tear.
 fn cut_power_in_write(injector: &Injector, leader: Member, value: u64) -> Result<bool> {
     let cluster = &injector.cluster;
     let brokers = Vec::from_iter(cluster.topology.brokers());

@@ -1,8 +1,8 @@
-//! The fault injector: carries out a plan of faults on a running cluster, and records the outcome of each: installed, skipped or
-//! indeterminate, and when it was healed.
+//! The fault injector. It executes a fault plan on a running cluster, and records whether each fault was installed,
+//! skipped or indeterminate, and when it was healed.
 //!
-//! It runs on its own thread, which may block. The choice of members and links is pure, in `targets` and `split`. Each kind of fault has
-//! one file that carries it out.
+//! It runs on its own thread and may block. `targets` and `network` choose members and links without I/O; the other
+//! files each implement one kind of fault.
 
 mod disk_fault;
 mod group;

@@ -1,4 +1,4 @@
-//! The effects of partitions and bad links. Pure.
+//! Computes how partitions and link faults affect each link. No I/O.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ fn isolate(side: Vec<Member>, roles: &ClusterRoles, rng: &mut Rng) -> (LinkEffec
     (effect, side, description)
 }
 
-/// The effect of bad links.
+/// The effect of a link fault.
 pub(super) fn degrade_links(fault: LinkFault, roles: &ClusterRoles, rng: &mut Rng) -> LinkPlan {
     let millis = Duration::from_millis;
     let (flow, description) = match fault {
@@ -92,7 +92,7 @@ pub(super) fn degrade_links(fault: LinkFault, roles: &ClusterRoles, rng: &mut Rn
             let leader = roles.leader.ok_or(NO_LEADER)?;
             all.into_iter().filter(|(from, to)| *from == leader || *to == leader).collect()
         }
-        // Only one broker's links are dead: with all of them dead there would be no network at all.
+        // Cut only one broker's links: cutting all would leave no network at all.
         LinkFault::HalfOpen => {
             let one = *rng.pick(&roles.brokers).ok_or("there is no broker")?;
             all.into_iter().filter(|(from, to)| *from == one || *to == one).collect()

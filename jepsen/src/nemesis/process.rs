@@ -1,4 +1,4 @@
-//! Signals: kill, freeze, stop, restart one after the other.
+//! Process faults: kill, pause, graceful stop, and rolling restart.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,16 @@ use super::injector::Injector;
 use crate::error::Result;
 use crate::schedule::Release;
 
-/// A graceful stop that takes longer is not graceful.
+/// How long a server has to exit after SIGTERM before it is killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// A restarted replica must be back within this time. Only then the next one restarts.
+/// How long a rolling restart waits for a restarted replica to respond.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a group runs with each mixture of releases: first the restarted replica follows, then it leads.
+/// How long each mixed-release phase lasts: the restarted replica first follows, then leads.
 const MIXED_RELEASE_TIME: Duration = Duration::from_secs(2);
 
-/// SIGKILL to all targets, in one loop.
+/// Sends SIGKILL to the members.
 pub(super) fn kill(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
     for member in &alive {
@@ -28,7 +28,7 @@ pub(super) fn kill(injector: &Injector, members: &[Member]) -> Result<Injection>
     Ok(injection(&alive, "SIGKILL", Undo::restart(&alive)))
 }
 
-/// SIGSTOP.
+/// Sends SIGSTOP to the members.
 pub(super) fn pause(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
     for member in &alive {
@@ -38,7 +38,7 @@ pub(super) fn pause(injector: &Injector, members: &[Member]) -> Result<Injection
     Ok(injection(&alive, "SIGSTOP", undo))
 }
 
-/// SIGTERM.
+/// Sends SIGTERM to the members.
 pub(super) fn stop(injector: &Injector, members: &[Member]) -> Result<Injection> {
     let alive = alive(injector, members);
     let mut description = "SIGTERM".to_owned();
@@ -51,11 +51,11 @@ pub(super) fn stop(injector: &Injector, members: &[Member]) -> Result<Injection>
     Ok(injection(&alive, &description, Undo::restart(&alive)))
 }
 
-/// Restarts the followers, then the master, each only when the one before is back. With a release, each starts with its programs.
+/// Restarts the brokers one at a time, the leader last. Each restarts on `release`, if given.
 pub(super) fn rolling_restart(injector: &Injector, release: Option<Release>) -> Result<Injection> {
     let roles = injector.roles();
     let mut order: Vec<Member> = roles.brokers.clone();
-    // One that an earlier fault has ended comes first, or the next stop would take the majority away.
+    // Brokers that are already down go first, or the next stop would lose the quorum.
     let running = alive(injector, &order);
     order.sort_by_key(|member| (running.contains(member), Some(*member) == roles.leader));
     let mut description = format!("in the order {order:?}");
@@ -93,7 +93,7 @@ fn transfer_leader_to(injector: &Injector, member: Member) {
     }
 }
 
-/// The members of a list whose processes run; a frozen one can be killed too.
+/// Those of `members` that have a process, even a frozen one.
 pub(super) fn alive(injector: &Injector, members: &[Member]) -> Vec<Member> {
     let is_running = |member: &Member| injector.cluster.server(*member).pid().is_some();
     members.iter().copied().filter(is_running).collect()

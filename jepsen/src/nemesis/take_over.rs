@@ -13,15 +13,16 @@ use super::injector::Injector;
 use crate::cluster::files;
 use crate::error::Result;
 
-/// Within this time a new generation serves, and a superseded replica that runs is retired.
+/// The time limit for a new generation to serve, and for a running superseded replica to retire.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A take-over so much later has the later generation.
+/// The delay between two take-overs that gives the second a higher generation.
 const GENERATION_GAP: Duration = Duration::from_millis(1_100);
-/// A replica saves its group's generation once a second. Until then its store counts as outdated, and may not take over.
+/// A replica persists its group's generation once a second. Until then its store counts as outdated and may not take
+/// over.
 const GENERATION_SAVE_DELAY: Duration = Duration::from_secs(3);
 
-/// Kills all replicas, and lets one take over. With `has_contender`, another has taken over just before. The others then start with their
-/// old stores, and are emptied and added again when they have retired.
+/// Kills all replicas and lets one take over; with `has_contender`, just after another did. The others restart with
+/// their old stores, retire, and are then wiped and added again.
 pub(super) fn take_over(injector: &Injector, has_contender: bool, rng: &mut Rng) -> Result<Injection> {
     let cluster = &injector.cluster;
     if !cluster.topology.mode.is_raft() || cluster.is_classic() {

@@ -1,25 +1,23 @@
-//! The members that a fault strikes, chosen by their current roles and the plan's random numbers. Pure.
+//! Chooses a fault's target members from their current roles and the plan's seed. No I/O.
 
 use workloads::Rng;
 use workloads::view::Member;
 
 use crate::schedule::FaultTarget;
 
-/// Why a fault that is meant for the leader cannot strike.
+/// The reason for skipping a fault that targets the leader.
 pub(super) const NO_LEADER: &str = "there is no leader";
 
-/// The cluster's state when a fault strikes.
+/// The members' roles at the time of an injection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterRoles {
-    /// All brokers.
     pub(super) brokers: Vec<Member>,
-    /// All name servers.
     pub(super) name_servers: Vec<Member>,
-    /// The master, if a broker reports to be one.
+    /// The broker that reports being leader or master, if any.
     pub(super) leader: Option<Member>,
 }
 
-/// The brokers to strike, or why there are none.
+/// The brokers that `target` selects, or why there are none.
 pub(super) fn pick_targets(
     target: FaultTarget,
     roles: &ClusterRoles,

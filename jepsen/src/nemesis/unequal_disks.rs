@@ -1,6 +1,6 @@
-//! What a majority of one small and one large disk owes its clients (docs/operate/full-disk.md, "In a Raft group").
+//! Checks a majority that consists of one small and one large disk (docs/operate/full-disk.md, "In a Raft group").
 //!
-//! One full disk is no majority of all voters, so the group must refuse sends and keep its log.
+//! One full disk is not a majority of all voters, so the group must reject sends and retain its log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,11 +14,13 @@ use workloads::workload::{BrokerClient, Canary, MessageDelay, body};
 use super::injector::Injector;
 use super::io_fault::df_bytes;
 
-/// No refusal may come before `diskSpaceWarningLevelRatio`, less these segments: the leader keeps space for consumers.
+/// `diskSpaceWarningLevelRatio`. Sends may be rejected up to `EARLY_SEGMENTS` before it, because the leader reserves
+/// space for consumers.
 const FULL_PERCENT: u64 = 90;
 const EARLY_SEGMENTS: u64 = 2;
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
-/// Longer than three of retention's checks, at each of which the group could delete, or the small disk evict.
+/// How long the disk stays full: over three retention checks, each a chance for the group to delete or the small disk
+/// to evict.
 const FULL_DURATION: Duration = Duration::from_secs(35);
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 const INVISIBLE_TIME: Duration = Duration::from_secs(3);
@@ -26,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const TOPIC: &str = "Backlog";
 const GROUP: &str = "BacklogReaders";
 
-/// Demands service until the small disk is full. Then demands that a consumer gets every message that was sent meanwhile.
+/// Requires service until the small disk is full, and then that a consumer gets every message sent meanwhile.
 pub(super) async fn fill_and_drain(
     injector: &Injector,
     canary: &mut Canary,
@@ -75,7 +77,7 @@ struct Backlog {
 
 impl Backlog {
     async fn create(view: ClusterView, broker: Member) -> Result<Self, String> {
-        // An earlier fault may have left messages.
+        // Start from the clock, so that values differ from those that an earlier fault left.
         let last_value = view.runtime.unix_ms().unsigned_abs();
         let client = BrokerClient::new(Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view }));
         let deadline = Instant::now() + SERVICE_TIMEOUT;
@@ -92,7 +94,7 @@ impl Backlog {
         }
     }
 
-    /// Returns at a refusal for this member's disk, once no send has succeeded for `lasting`.
+    /// Sends until a send is rejected because the disk of `full` is full, and none has succeeded for `min_duration`.
     async fn send_until_refused(&mut self, full: Member, min_duration: Duration) {
         let mut last_success = Instant::now();
         // The response code is that of any broker that does not serve, so only the remark names the cause.

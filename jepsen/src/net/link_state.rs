@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-/// The state of one direction between two servers. The default carries everything at once.
+/// The state of one direction between two servers. The default is a healthy link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct LinkState {
     /// Nothing passes; bytes wait, as they do in a TCP connection without a network.
     pub cut: bool,
-    /// Each piece arrives this much later.
+    /// The latency added to each chunk.
     pub delay: Duration,
-    /// A random delay of up to this much more.
+    /// The maximum random latency on top of `delay`.
     pub jitter: Duration,
     /// Connections are reset after about this long.
     pub reset_after: Option<Duration>,
-    /// Bytes a second, at most.
+    /// The bandwidth limit.
     pub bytes_per_second: Option<u64>,
 }
 
-/// The part of a flow that a fault adds.
+/// What one fault contributes to a link's state.
 pub type LinkImpairment = LinkState;
 
 impl LinkState {
-    /// A flow that carries nothing.
+    /// A link that carries nothing.
     pub const CUT: Self = Self {
         cut: true,
         delay: Duration::ZERO,
@@ -30,7 +30,7 @@ impl LinkState {
         bytes_per_second: None,
     };
 
-    /// Both flows combined: the worse value of each field.
+    /// Combines two states, taking the worse value of each field.
     pub fn combine(self, other: Self) -> Self {
         let least = |a: Option<u64>, b: Option<u64>| match (a, b) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -49,7 +49,7 @@ impl LinkState {
         }
     }
 
-    /// How long a piece of `bytes` is delayed, given a random number.
+    /// The delay of a chunk of `bytes`. `random` chooses the jitter.
     pub fn delay_for(self, bytes: usize, random: u64) -> Duration {
         let jitter = if self.jitter.is_zero() {
             Duration::ZERO

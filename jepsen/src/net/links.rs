@@ -1,7 +1,6 @@
 //! The directed links between servers, and the faults that affect them.
 //!
-//! Faults overlap. Each adds an [`LinkEffect`] to the links under its own number, and removes it by that number. A link's flow combines all
-//! effects on it.
+//! Faults may overlap. Each adds a [`LinkEffect`] under its id, and a link's state combines all effects on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use workloads::view::Member;
 
 use super::link_state::LinkState;
 
-/// What one fault does to links: a flow for each direction that it touches.
+/// What one fault does to links: `(from, to, state)` for each affected direction.
 pub type LinkEffect = Vec<(Member, Member, LinkState)>;
 
 /// All directed links of a run. Shared with the proxies, which watch them.
@@ -22,7 +21,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Links between every two of `members`, all of them whole.
+    /// Healthy links between every pair of `members`.
     pub fn between(members: u32) -> Self {
         let pairs = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
         let states = pairs
@@ -52,12 +51,12 @@ impl Links {
         self.apply(&effects);
     }
 
-    /// Follows one direction.
+    /// Subscribes to the state of one direction.
     pub fn watch(&self, from: Member, to: Member) -> Option<watch::Receiver<LinkState>> {
         self.states.get(&(from, to)).map(watch::Sender::subscribe)
     }
 
-    /// The directions that carry nothing now.
+    /// The directions that are currently cut.
     pub fn cuts(&self) -> Vec<(Member, Member)> {
         self.states.iter().filter(|(_, state)| state.borrow().cut).map(|(pair, _)| *pair).collect()
     }

@@ -1,8 +1,8 @@
-//! The network between servers: a fault proxy for every directed link, and, as root, a network
-//! namespace for every server.
+//! The network between servers: a fault proxy for every directed link and, when run as root, a network namespace for
+//! every server.
 //!
-//! In a server's configuration, the address of every other server is a port of the proxy, so that delays, cuts and resets need nothing from
-//! the kernel. With namespaces, nftables has the same cuts, for connections that servers open directly.
+//! Each server is configured to reach the others through the proxies, so delays, cuts and resets need no kernel
+//! support. With namespaces, nftables applies the same cuts to direct connections.
 
 mod link_state;
 mod links;

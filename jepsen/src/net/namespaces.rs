@@ -1,7 +1,7 @@
-//! A network namespace for each server, joined by one bridge, as root.
+//! A network namespace for each server, joined by one bridge. Needs root.
 //!
-//! The harness has the bridge's own address, from which clients and proxies reach every server. Names carry the number of the run, so that
-//! runs side by side do not meet.
+//! Clients and proxies reach every server from the bridge's own address. Names include the run number, so concurrent
+//! runs do not collide.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ pub struct Namespaces {
     members: Vec<Member>,
 }
 
-/// The file of firewall rules of one namespace, whole: it is replaced at every change.
+/// The complete nftables script of one namespace, which replaces its previous rules.
 fn rules(cut_from: &[Ipv4Addr]) -> String {
     let mut text =
         String::from("table inet jepsen\ndelete table inet jepsen\ntable inet jepsen {\n chain input {\n");
@@ -35,10 +35,10 @@ impl Namespaces {
         rustix::process::geteuid().is_root() && tool::exists("ip") && tool::exists("nft")
     }
 
-    /// Makes the bridge and one namespace for each member. `run` is the third number of all addresses.
+    /// Creates the bridge and a namespace for each member. `run` is the third octet of all addresses.
     pub fn create(run: u8, members: &[(Member, Ipv4Addr)], harness: Ipv4Addr) -> Result<Self> {
         let bridge = format!("tjb{run}");
-        // The bridge is the lock of the address range: a run that fails to create it has nothing to remove.
+        // Creating the bridge locks the address range. A run that fails here has nothing to clean up.
         tool::ip(&["link", "add", &bridge, "type", "bridge"])?;
         let mut namespaces = Self { run, members: Vec::new() };
         tool::ip(&["addr", "add", &format!("{harness}/24"), "dev", &bridge])?;
@@ -61,7 +61,7 @@ impl Namespaces {
         format!("tj{}-{member}", self.run)
     }
 
-    /// Lets a member receive packets from all addresses but those in `cut_from`.
+    /// Drops packets to `member` from the addresses in `cut_from`, and from no others.
     pub fn cut(&self, member: Member, cut_from: &[Ipv4Addr]) -> Result<()> {
         tool::run_with_input(&["ip", "netns", "exec", &self.name(member), "nft", "-f", "-"], &rules(cut_from))
     }

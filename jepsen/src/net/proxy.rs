@@ -1,8 +1,8 @@
 //! A TCP relay for one directed link: `from` connects here instead of to `to`.
 //!
-//! Bytes of the connection that travel `from → to` obey that flow, and bytes that travel back obey `to → from`, so a one-way cut is one-way
-//! for the connections of both sides. A cut holds bytes back, and they continue when it heals, as TCP's retransmissions would. No bytes are
-//! lost from the middle of a stream: only whole connections break.
+//! Each direction of a connection follows the link state of that direction, whichever side connected. A cut holds bytes
+//! back until it heals, as TCP retransmission would. Bytes are never dropped from the middle of a stream; only whole
+//! connections break.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use workloads::Rng;
 use super::link_state::LinkState;
 use crate::error::{Error, Result};
 
-/// Bytes that one direction may hold while they are delayed.
+/// The most delayed bytes that one direction buffers.
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of one read.
@@ -79,7 +79,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, directions: Direction
                 Ok((stream, _)) => {
                     relays.spawn(relay(stream, target, directions.clone(), Rng::new(rng.next_u64())));
                 }
-                // Neither a lack of descriptors nor a peer that has closed ends the link.
+                // Keep listening after errors such as running out of file descriptors or an aborted connection.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             },
             Some(_) = relays.join_next() => {}
@@ -87,10 +87,10 @@ async fn accept(listener: TcpListener, target: SocketAddr, directions: Direction
     }
 }
 
-/// One connection, until an end or a reset.
+/// Relays one connection until it closes or is reset.
 async fn relay(client: TcpStream, target: SocketAddr, mut directions: Directions, mut rng: Rng) {
     let _ = client.set_nodelay(true);
-    // A connection attempt needs both directions, as a SYN and its answer do.
+    // Connecting needs both directions, as SYN and SYN-ACK do.
     let wait_open = async {
         let _ = directions.forward.wait_for(|state| !state.cut).await;
         let _ = directions.reverse.wait_for(|state| !state.cut).await;
@@ -123,12 +123,12 @@ async fn relay(client: TcpStream, target: SocketAddr, mut directions: Directions
     }
 }
 
-/// Makes the coming close a reset.
+/// Makes closing the stream send an RST.
 fn reset(stream: &TcpStream) {
     let _ = stream.set_zero_linger();
 }
 
-/// Completes when the connection breaks, by chance and by the flows.
+/// Completes when the connection is due for a reset: at a random time around the link's `reset_after`.
 async fn wait_for_reset(
     mut forward: watch::Receiver<LinkState>,
     mut reverse: watch::Receiver<LinkState>,
@@ -158,7 +158,7 @@ async fn wait_for_reset(
     }
 }
 
-/// Carries one direction: reads ahead while pieces wait out their delay.
+/// Relays one direction, reading ahead while earlier chunks are delayed.
 async fn pump(
     from: &mut OwnedReadHalf,
     to: &mut OwnedWriteHalf,

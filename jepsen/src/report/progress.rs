@@ -1,4 +1,4 @@
-//! The output during a run: one line that changes, and lines that stay.
+//! Terminal output during a run.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use workloads::workload::OpCounters;
 
 use crate::nemesis::ActiveFaultNames;
 
-/// Prints a line that stays.
+/// Prints a permanent line over the progress line.
 pub fn print_line(line: &str) {
     let mut out = std::io::stderr().lock();
     let _ = writeln!(out, "\r\x1b[K{line}");
 }
 
-/// The line that changes.
+/// A status line that is redrawn in place.
 #[derive(Debug)]
 pub struct ProgressLine {
     counters: Arc<OpCounters>,
@@ -33,7 +33,7 @@ impl ProgressLine {
         Self { counters, active_faults, started: now, time, last_ok: 0, last_at: now }
     }
 
-    /// Draws the line anew.
+    /// Redraws the line.
     pub fn tick(&mut self) {
         let ok = self.counters.ok.load(Ordering::Relaxed);
         let rate = (ok - self.last_ok) as f64 / self.last_at.elapsed().as_secs_f64().max(0.001);

@@ -1,16 +1,16 @@
-//! The binaries under test: built here, so that a run never tests an old build.
+//! Builds the binaries under test, so that a run never tests a stale build.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Error, Result};
 
-/// The tree that this was built from.
+/// The source tree of this binary.
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Where a build of the servers with planted bugs goes: never beside the real ones.
+/// The target directory for servers with planted bugs, separate from that of the real ones.
 pub fn planted_directory() -> PathBuf {
     target().join("planted")
 }

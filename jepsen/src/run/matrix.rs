@@ -1,4 +1,4 @@
-//! Matrices: many tests, one verdict.
+//! Runs a list of tests and combines their verdicts.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ const SHORT: &[Row] = &[
     (Mode::SingleAsync, WorkloadKind::Log, "kill-all", 16, 1_000),
 ];
 
-/// The kills leave the files of a crash to the current release, shortly before the previous one reads the store.
+/// Nemeses for upgrade tests. The kill makes the current release crash shortly before the previous release reads its
+/// store.
 const UPGRADES: &str = "rolling-upgrade,kill-leader,rolling-rollback";
 
 const NIGHTLY: &[Row] = &[
@@ -87,7 +88,8 @@ const NIGHTLY: &[Row] = &[
 /// Nightly rows with the settings of `mqadmin initCluster`. Consumers of `queue` join and leave.
 const GENERATED: &[Row] = &[(Mode::Raft, WorkloadKind::Queue, "mix", 300, 500)];
 
-/// Runs a matrix. `like` has the settings that the rows leave open. Rows can be chosen by a part of their name, and can get another length.
+/// Runs a matrix. `base` supplies the settings that rows leave open, `only` filters rows by a substring of their name,
+/// and `time` overrides their length.
 pub async fn matrix(
     length: MatrixLength,
     base: &TestSettings,
@@ -139,7 +141,7 @@ fn settings(row: &Row, seed: u64, base: &TestSettings) -> Result<TestSettings> {
 mod tests {
     use super::*;
 
-    /// The time of a test beside its main phase: start, settling, drain, stop, verdict.
+    /// The time that a test takes outside its main phase: startup, settling, drain, shutdown and checks.
     const OVERHEAD_SECONDS: u64 = 16;
 
     #[test]

@@ -1,6 +1,7 @@
-//! When a run lost its leader or master, from its history.
+//! Derives from a history the periods in which the run had no leader or master.
 //!
-//! Every change of a leader counts as a failover. On a busy machine replicas elect without a fault, and a transfer may run out of time.
+//! Every leader change counts as a failover: on a busy machine, elections happen without a fault, and a leadership
+//! transfer may time out.
 
 use workloads::check::{Outage, OutageKind};
 use workloads::history::{Call, FaultPhase, FaultRecord, Operation, Response};
@@ -8,7 +9,8 @@ use workloads::view::Mode;
 
 use crate::schedule::{FaultKind, IoFault};
 
-/// A leader that is cut off says for less than this that it serves, and one that works says it more often, in microseconds.
+/// An isolated leader reports that it serves for less than this long, and a healthy leader is observed more often than
+/// this.
 const LEASE_US: u64 = 1_000_000;
 
 /// The outages of the run's broker name.
@@ -24,13 +26,13 @@ pub(super) fn outages(mode: Mode, operations: &[Operation], faults: &[(u64, Faul
     if !mode.is_raft() {
         outages.extend(faults.iter().filter_map(|(at, record)| master_outage(*at, record, faults)));
     } else if let (Mode::Bootstrapping, Some(first)) = (mode, observations.first()) {
-        // The founding is noted only when it is over.
+        // The bootstrap is recorded as a fault only after it has finished.
         outages.push(Outage { name: 0, kind: OutageKind::Crash, from: 0, to: first.returned });
     }
     outages
 }
 
-/// A request that a serving leader has answered.
+/// A state request to which a serving leader responded.
 struct TermObservation {
     term: u64,
     invoked: u64,
@@ -46,7 +48,7 @@ fn failovers(observations: &[TermObservation]) -> Vec<Outage> {
     observations.iter().zip(observations.iter().skip(1)).filter_map(between).collect()
 }
 
-/// The outage of a classic master that begins with this note.
+/// The outage of a classic master that `record` starts, if any.
 fn master_outage(from: u64, record: &FaultRecord, faults: &[(u64, FaultRecord)]) -> Option<Outage> {
     let has_hit_master = matches!(record.phase, FaultPhase::Installed | FaultPhase::Indeterminate)
         && record.nodes.contains(&0);

@@ -1,8 +1,8 @@
-//! Planted bugs that only a real file system shows: a power cut must reveal each one. `mqsim planted` finds all others.
+//! Planted bugs that only a power cut on a real file system reveals. `mqsim planted` covers all others.
 //!
-//! They are behind the cargo feature `planted-bugs` (`broker/planted-bugs` turns on the one of `disk`, which names them), and the
-//! environment variable `TRIREME_PLANT` chooses one. A build without the feature does not contain a byte of them, builds with it go into
-//! another directory, and no test runs on binaries of the other kind.
+//! They are compiled only with the cargo feature `planted-bugs` (`broker/planted-bugs` enables that of `disk`, which
+//! defines them), and `TRIREME_PLANT` selects one at run time. Such builds go to a separate directory, and each test
+//! checks that it has the right kind of binary.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct PlantedBug {
     pub workload: WorkloadKind,
     /// The fault that shows it.
     pub nemesis: &'static str,
-    /// Seconds of a try.
+    /// The length of one attempt.
     pub seconds: u64,
     /// Operations a second.
     pub rate: u32,
@@ -42,7 +42,7 @@ pub struct PlantedBug {
 const LOST: [(&str, &str); 3] =
     [("log", "lost at the end"), ("log", "lost in the middle"), ("log", "lost at the beginning")];
 
-/// All of them.
+/// All planted bugs that need real processes.
 pub const PLANTED_BUGS: &[PlantedBug] = &[
     PlantedBug {
         name: "entry-unsynced",
@@ -64,7 +64,7 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     PlantedBug {
         name: "directory-unsynced",
         description: "a directory is not synced after a name in it was changed",
-        // With a log that syncs all the time, ext4's journal would keep the names as well.
+        // Not Raft: with a log that syncs constantly, ext4's journal would persist the directory entries too.
         mode: Mode::SingleSync,
         workload: WorkloadKind::Register,
         nemesis: "power-all",
@@ -74,18 +74,16 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     },
 ];
 
-/// Tries with other seeds before a plant counts as not caught.
+/// How many seeds are tried before a planted bug counts as missed.
 const ATTEMPTS_MAX: u64 = 3;
 
-/// How one plant was caught.
+/// How a planted bug was caught.
 struct Detection {
-    /// Checker and anomaly, with how often.
+    /// Each checker and anomaly, with its count.
     anomalies: Vec<String>,
-    /// The try.
     attempt: u64,
-    /// Its seed.
     seed: u64,
-    /// Seconds of load, over all tries.
+    /// Seconds of load, over all attempts.
     seconds: u64,
 }
 

@@ -20,11 +20,11 @@ pub fn results_root() -> PathBuf {
 /// Which faults a test has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Nemesis {
-    /// None.
+    /// No faults.
     None,
-    /// These, one after the other, again and again.
+    /// These faults, one at a time, in a cycle.
     Sequential(Vec<FaultKind>),
-    /// Random faults that overlap, with quiet times.
+    /// Random overlapping faults, with quiet periods.
     Mix,
 }
 
@@ -72,7 +72,7 @@ impl Nemesis {
         }
     }
 
-    /// The names that must have struck for a pass.
+    /// The names of the faults that must be injected for the test to pass.
     pub fn required(&self) -> Vec<String> {
         match self {
             Self::None | Self::Mix => Vec::new(),
@@ -88,7 +88,7 @@ pub struct TestSettings {
     pub workload: WorkloadKind,
     /// The faults.
     pub nemesis: Nemesis,
-    /// The mode.
+    /// The replication and flush mode.
     pub mode: Mode,
     /// Whether the servers have the settings, users and host names of a cluster from `mqadmin initCluster`.
     pub is_generated: bool,
@@ -104,7 +104,7 @@ pub struct TestSettings {
     pub queues: u32,
     /// Where the servers' binaries are.
     pub binaries: PathBuf,
-    /// Where those of the previous release are, for faults that change the release.
+    /// The directory of the previous release's binaries, for upgrade and rollback faults.
     pub previous_binaries: PathBuf,
     /// Where results go.
     pub results: PathBuf,
@@ -114,11 +114,11 @@ pub struct TestSettings {
     pub plant: Option<String>,
 }
 
-/// The longest that ASYNC_FLUSH leaves bytes unsynced: `flushCommitLogThoroughInterval`, and a little.
+/// The longest that ASYNC_FLUSH leaves bytes unsynced: `flushCommitLogThoroughInterval` plus a margin.
 const FLUSH_WINDOW_MS: u64 = 10_500;
 
 impl TestSettings {
-    /// Refuses a mode or a fault that needs other settings than the generated ones.
+    /// Rejects a mode or fault that is incompatible with `--generated`.
     pub fn check(&self) -> Result<()> {
         if self.is_generated && (self.mode != Mode::Raft || self.retention() != Retention::Never) {
             let (mode, nemesis) = (self.mode.name(), self.nemesis.name());
@@ -154,7 +154,7 @@ impl TestSettings {
         )
     }
 
-    /// What the mode promises under these faults, as the table in the README.
+    /// The mode's durability guarantee under these faults, as in the README's table.
     pub fn durability(&self) -> Durability {
         let cuts_power = |matches_target: fn(FaultTarget) -> bool| {
             self.nemesis.kinds().iter().any(|kind| match kind {
@@ -188,10 +188,10 @@ impl TestSettings {
         self.nemesis.kinds().iter().any(|kind| matches!(kind, FaultKind::RollTo(_)))
     }
 
-    /// Size of each store's own file system, if the faults want one.
+    /// The size of each store's own file system, if the faults need one.
     pub fn image_bytes(&self) -> Option<u64> {
         let needs_image = self.nemesis.kinds().iter().any(|kind| kind.needs_image());
-        // Three times the size of the log, for indexes, queues and files that are created ahead.
+        // Three times the log size leaves space for indexes, consume queues and preallocated files.
         needs_image.then_some((self.log_bytes_max() * 3 + (1 << 30)).next_multiple_of(1 << 20))
     }
 

@@ -1,4 +1,4 @@
-//! One test from its first process to its verdict.
+//! Runs one test, from cluster startup to verdict.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,31 +31,31 @@ use crate::schedule::FaultKind;
 /// A cluster has to serve requests within this time.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// After the last fault, lanes continue for this long, to prove that the cluster has recovered.
+/// How long workers continue after the cluster has recovered from the last fault.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
 
-/// If nothing succeeds after the last fault, lanes give up after this time.
+/// How long to wait for a success after the last fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// Replicas must have the same log within this time after the last write.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A lane ends within the time of its last request.
+/// The time limit for workers to finish their last request and stop.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What is known of the cluster when its processes have ended.
+/// What is collected from the cluster for the checkers.
 #[derive(Debug, Default)]
 struct RunArtifacts {
     drains: Vec<Drain>,
     digests: Vec<ReplicaDigest>,
     logs: Vec<ServerLog>,
-    /// What the faults have found while they lasted.
+    /// Findings of the faults that run their own checks.
     findings: Vec<Finding>,
     /// Reasons why something could not be checked.
     harness_errors: Vec<String>,
 }
 
-/// Runs one test. On a tokio runtime with several threads.
+/// Runs one test. Needs a multi-threaded tokio runtime.
 pub async fn test(settings: &TestSettings, stop: &StopSignal) -> Result<(Verdict, PathBuf)> {
     settings.check()?;
     check_planted_bugs(&settings.binaries, settings.plant.is_some())?;
@@ -114,7 +114,8 @@ async fn run_workload(
     Ok(artifacts)
 }
 
-/// Waits for the lanes to end. Returns a doubt for each that panicked: the history lacks what it would have seen.
+/// Waits for the workers. Returns a harness error for each that panicked, because its observations are missing from the
+/// history.
 async fn join_workers(mut workers: JoinSet<()>) -> Vec<String> {
     let mut harness_errors = Vec::new();
     let ended = async {
@@ -170,7 +171,7 @@ async fn wait_until_serving(
     Ok(())
 }
 
-/// The main phase: faults on their own thread, progress here.
+/// The main phase: injects faults on a blocking thread, and draws the progress line.
 async fn inject(
     settings: &TestSettings,
     ctx: &WorkloadContext,
@@ -192,7 +193,7 @@ async fn inject(
     if stop.is_raised() { Err(Error::Interrupted) } else { Ok(findings) }
 }
 
-/// Lets lanes continue until an operation that began after the last fault has succeeded, and a little longer.
+/// Lets the workers run until an operation succeeds after the last fault, and for `SETTLE_TIME` more.
 async fn settle(ctx: &WorkloadContext, stop: &StopSignal) -> Result<()> {
     let mut progress = ProgressLine::new(ctx.counters.clone(), ActiveFaultNames::default(), SETTLE_TIME);
     let started = Instant::now();
@@ -211,7 +212,7 @@ async fn settle(ctx: &WorkloadContext, stop: &StopSignal) -> Result<()> {
     Ok(())
 }
 
-/// Waits for the replicas to agree, ends them, reads their files. Blocking.
+/// Waits for the replicas to converge, kills them, and reads their files. Blocking.
 fn collect_artifacts(cluster: &Cluster, workload: &dyn Workload, artifacts: &mut RunArtifacts) -> Result<()> {
     cluster.poll_exits(u64::MAX, false);
     if !freeze_when_converged(cluster)? {
@@ -239,8 +240,8 @@ fn collect_artifacts(cluster: &Cluster, workload: &dyn Workload, artifacts: &mut
     Ok(())
 }
 
-/// Freezes all replicas at a moment when their logs end at the same place. A graceful stop would not work: each replica that stops may
-/// change the leader, and the others write that into their logs.
+/// Freezes all replicas at a moment when their logs end at the same position. A graceful stop would not work: each stop
+/// may change the leader, which appends to the others' logs.
 fn freeze_when_converged(cluster: &Cluster) -> Result<bool> {
     let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     while Instant::now() < deadline {
@@ -262,7 +263,7 @@ fn is_converged(cluster: &Cluster) -> bool {
     ends.iter().all(|end| end.is_some() && *end == ends[0])
 }
 
-/// All verdicts, from the recorded history.
+/// Runs all checkers on the recorded history.
 fn run_checkers(
     settings: &TestSettings,
     directory: &Path,
@@ -292,7 +293,7 @@ fn run_checkers(
     })
 }
 
-/// What the workload's checkers get.
+/// The input of the workload's checkers.
 fn completed_run<'a>(
     settings: &TestSettings,
     operations: &'a [Operation],
@@ -311,7 +312,7 @@ fn completed_run<'a>(
     }
 }
 
-/// The check for a promise that only some modes make.
+/// Checks the guarantee that is specific to the run's mode.
 fn check_mode_guarantee(
     settings: &TestSettings,
     operations: &[Operation],
@@ -368,7 +369,7 @@ fn write_lines<T: serde::Serialize>(path: &Path, items: &[T]) -> Result<()> {
     })
 }
 
-/// Judges the history of an earlier run again: the workload's checkers and availability.
+/// Reruns the checkers that need only the history and drains of an earlier run.
 pub fn recheck(settings: &TestSettings, directory: &Path) -> Result<(Verdict, Vec<Finding>)> {
     let (operations, faults) = history::pair_events(history::read(&directory.join("history.jsonl"))?)?;
     let path = directory.join("drains.jsonl");
@@ -382,7 +383,7 @@ pub fn recheck(settings: &TestSettings, directory: &Path) -> Result<(Verdict, Ve
     Ok((check::overall(&findings), findings))
 }
 
-/// A directory named after the moment and the test.
+/// Creates a directory named after the current time and the test.
 fn results_directory(settings: &TestSettings) -> Result<PathBuf> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let mut directory = settings.results.join(format!("{}-{}", format_timestamp(seconds), settings.name()));

@@ -1,25 +1,25 @@
-//! The plan of faults: which, when, for how long, and the random numbers that will pick their targets.
+//! The fault plan: which faults, when, and for how long.
 //!
-//! Targets depend on which broker is master when the fault strikes. So the plan has a random number for each step instead of a node: the
-//! same seed and the same roles give the same targets.
+//! Targets depend on which broker leads at the time. So each step has a seed instead of a node: the same seed and roles
+//! give the same targets.
 
 use workloads::Rng;
 
 use super::kind::FaultKind;
 
-/// When faults come.
+/// The timing parameters of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FaultTiming {
     /// Length of the main phase.
     pub time_ms: u64,
-    /// Average time between the beginnings of faults. Each differs by up to half.
+    /// The mean time between the starts of faults. Each interval varies by up to half.
     pub interval_ms: u64,
-    /// Nothing happens before.
+    /// The time before the first fault.
     pub warmup_ms: u64,
 }
 
 impl FaultTiming {
-    /// A rhythm that fits some faults into a run of any length.
+    /// A timing that fits several faults into a run of `time_ms`.
     pub fn for_duration(time_ms: u64) -> Self {
         let interval_ms = (time_ms / 6).clamp(4_000, 20_000);
         Self { time_ms, interval_ms, warmup_ms: (time_ms / 8).min(5_000) }
@@ -37,11 +37,11 @@ pub struct PlannedFault {
     pub kind: FaultKind,
     /// How long until it is undone.
     pub duration_ms: u64,
-    /// Picks targets and strengths.
+    /// The seed for choosing targets and intensity.
     pub seed: u64,
 }
 
-/// All faults of a run, in the order of their beginning.
+/// All faults of a run, ordered by start time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultPlan {
     /// The steps.
@@ -65,7 +65,7 @@ impl FaultPlan {
         Self { steps }
     }
 
-    /// Random faults that overlap, with quiet times between groups of them.
+    /// Bursts of random overlapping faults, with quiet periods between them.
     pub fn mixed(kinds: &[FaultKind], timing: FaultTiming, rng: &Rng) -> Self {
         let mut rng = rng.fork("mix");
         let mut steps = Vec::new();
@@ -87,7 +87,7 @@ impl FaultPlan {
     }
 }
 
-/// A random number from half to one and a half of `middle`.
+/// A random number from 0.5 to 1.5 times `mean`.
 fn jittered(rng: &mut Rng, mean: u64) -> u64 {
     mean / 2 + rng.below(mean + 1)
 }

@@ -1,13 +1,13 @@
 //! Every fault that the harness knows, by the name that the command line uses.
 
-/// The replicas that a fault strikes, by their role when it strikes.
+/// The replicas that a fault targets, by their role at injection time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultTarget {
     /// The current master.
     Leader,
-    /// One that is not the master.
+    /// A replica other than the master.
     Follower,
-    /// Any one.
+    /// A random replica.
     One,
     /// The smallest majority, the master among them.
     Majority,
@@ -28,7 +28,7 @@ pub enum PartitionKind {
     OneWay,
 }
 
-/// A kind of bad links.
+/// A way to degrade links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LinkFault {
     /// 50 to 250 ms of delay with jitter, on every link.
@@ -45,12 +45,12 @@ pub enum LinkFault {
     Throttled,
 }
 
-/// How files on disk are damaged while their replica is down.
+/// How a replica's files are corrupted while it is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DiskFault {
-    /// One bit in the kept part of the log is flipped.
+    /// One bit in the durable part of the log is flipped.
     BitFlip,
-    /// The newest log file loses its end.
+    /// The log is truncated.
     Truncate,
     /// The whole directory is replaced by an older copy.
     Stale,
@@ -58,27 +58,27 @@ pub enum DiskFault {
     Wipe,
     /// The directory is empty for one start, and then returns.
     Unmount,
-    /// One file of the log cannot be read any more: the disk answers EIO.
+    /// Reads of one segment fail with EIO.
     Unreadable,
 }
 
 /// How a disk fails requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IoFault {
-    /// `fdatasync` and `fsync` answer EIO.
+    /// `fdatasync` and `fsync` fail with EIO.
     SyncError,
-    /// Writes answer ENOSPC: the file system is really full.
+    /// The file system is full, so writes fail with ENOSPC.
     Full,
     /// Each sync takes 300 ms more.
     SlowSync,
 }
 
-/// Which programs a broker runs.
+/// The release that a broker runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Release {
-    /// Those under test.
+    /// The release under test.
     Current,
-    /// Those of the release before.
+    /// The previous release.
     Previous,
 }
 
@@ -91,11 +91,11 @@ pub enum FaultKind {
     Pause(FaultTarget),
     /// A network split.
     Partition(PartitionKind),
-    /// Bad links.
+    /// Degraded links.
     Links(LinkFault),
     /// SIGKILL, and the loss of all unsynced bytes.
     PowerCut(FaultTarget),
-    /// SIGKILL, files damaged, started again.
+    /// SIGKILL, file corruption, and a restart.
     Disk(DiskFault),
     /// The disk of a replica fails requests.
     Io(IoFault, FaultTarget),
@@ -103,7 +103,7 @@ pub enum FaultKind {
     Stop(FaultTarget),
     /// SIGTERM and start, one replica after the other.
     RollingRestart,
-    /// The same, and each replica comes back with this release. A run with this fault begins with the previous one.
+    /// A rolling restart onto this release. A run with this fault starts on the previous release.
     RollTo(Release),
     /// A replica leaves the group with its disk and a new one takes its place.
     Replace,
@@ -120,7 +120,7 @@ pub enum FaultKind {
     Bootstrap,
     /// All replicas are killed, one takes the group over, and the others return with their old stores.
     TakeOver {
-        /// Whether one of the others has taken it over too.
+        /// Whether a second replica takes over too.
         has_contender: bool,
     },
 }
@@ -208,12 +208,12 @@ impl FaultKind {
         )
     }
 
-    /// Whether the design allows a process to end by itself during this fault.
+    /// Whether a server is allowed to exit by itself during this fault.
     pub fn may_cause_exit(self) -> bool {
         matches!(self, Self::Io(..) | Self::Disk(_))
     }
 
-    /// Whether it takes hold when its injection begins. The others have taken hold when it ends.
+    /// Whether the fault takes effect at the start of its injection rather than at the end.
     pub fn is_immediate(self) -> bool {
         matches!(
             self,
@@ -230,7 +230,7 @@ impl FaultKind {
         )
     }
 
-    /// How long it lasts by default, in milliseconds, around the interval that the run asks for.
+    /// The fault's mean duration, given the plan's interval.
     pub fn default_duration_ms(self, interval_ms: u64) -> u64 {
         match self {
             Self::RollingRestart

@@ -16,7 +16,7 @@ const LONG_LIST_ITEMS: i64 = 100_000;
 /// Nesting beyond what a reader should follow.
 const NESTING_DEPTH: usize = 10_000;
 
-/// What is extreme about a value, and how it is made.
+/// The description of an extreme value, and its constructor.
 type Extreme<T> = (&'static str, fn() -> T);
 
 /// Texts, and numbers as texts: for fields of a header and members of a body.
@@ -79,7 +79,7 @@ impl<'a> HostileRequest<'a> {
         Self { description, make: Box::new(make) }
     }
 
-    /// Makes the request, which may take a megabyte.
+    /// Builds the request, which may be a megabyte long.
     pub fn request(self) -> RemotingCommand {
         (self.make)()
     }
@@ -123,7 +123,7 @@ pub fn variants(valid: &RemotingCommand) -> Vec<HostileRequest<'_>> {
 
 /// Length of a text in a request that also has a long list.
 const COMBINED_TEXT_BYTES: usize = 100_000;
-/// Length of that list.
+/// Length of a list in a request that also has a long text.
 const COMBINED_LIST_ITEMS: i64 = 10_000;
 
 /// Copies of a valid request with several extremes at once: all numbers at a limit, each list long, and each long text with each long
@@ -165,7 +165,7 @@ pub fn combinations(valid: &RemotingCommand) -> Vec<HostileRequest<'_>> {
     variants
 }
 
-/// Every field and member that is a number now has this value.
+/// Sets every numeric field and member to `number`.
 fn with_numbers(valid: &RemotingCommand, number: i64) -> RemotingCommand {
     fn change(value: &mut Value, number: i64) {
         match value {
@@ -186,7 +186,7 @@ fn with_numbers(valid: &RemotingCommand, number: i64) -> RemotingCommand {
     request
 }
 
-/// Repeats the first item of the list at this place many times, each with other numbers and names.
+/// Repeats the first item of the list at `path` many times, each with other numbers and names.
 fn with_long_list(valid: &RemotingCommand, path: &[usize]) -> RemotingCommand {
     fn numbered(value: &Value, number: i64) -> Value {
         match value {
@@ -206,10 +206,10 @@ fn with_long_list(valid: &RemotingCommand, path: &[usize]) -> RemotingCommand {
     valid.clone().with_body(body.to_json())
 }
 
-/// The way to a member: positions in objects and lists.
+/// The path to a member: indexes into objects and lists.
 type JsonPath = Vec<usize>;
 
-/// The places of all members; of a list only those of its first item.
+/// The paths of all members; in a list, only those of the first item.
 fn json_paths(body: &Value) -> Vec<JsonPath> {
     fn walk(value: &Value, path: &JsonPath, all: &mut Vec<JsonPath>) {
         let children: Vec<&Value> = match value {

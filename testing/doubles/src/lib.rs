@@ -1,4 +1,4 @@
-//! What tests and simulations use in place of a disk, an object store and a hostile client. No shipped code depends on this crate.
+//! Test doubles for a disk, an object store and a hostile client. No shipped code depends on this crate.
 
 pub mod hostile;
 mod mem_disk;

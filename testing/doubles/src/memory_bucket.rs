@@ -35,7 +35,7 @@ pub enum Fault {
     Full,
     /// Deletions are refused.
     AppendOnly,
-    /// A write or a deletion takes effect, and fails.
+    /// A write or a deletion takes effect, but its response is lost.
     Unanswered,
     /// A read returns the first half of its bytes.
     Short,

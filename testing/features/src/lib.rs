@@ -1,4 +1,6 @@
-//! Gives every command the features that dependencies have in `cargo test --workspace`, so that no library is compiled twice.
+//! Enables, for every cargo command, the dependency features of `cargo test --workspace`, so that no library is
+//! compiled twice.
 //!
-//! Cargo unites the features of the packages that a command selects. This one is a default member, for `cargo run`, and the tests
-//! of every member depend on it, for `-p`. No shipped code does, so packages and `cargo install` do not get these features.
+//! Cargo unifies the features of the packages that a command selects. This crate is a default member, for `cargo run`,
+//! and a dev-dependency of every member, for `-p`. No shipped code depends on it, so packages and `cargo install` do
+//! not get these features.

@@ -1,4 +1,4 @@
-//! What administrators write about users: a file of accounts, one of the tools, a user and a policy as bodies.
+//! Fuzzes the parsers of account files, `tools.yml`, users and policies.
 #![no_main]
 
 use auth::{Acl, Credentials, HostPattern, HostRange, PlainAcl, Resource, User};

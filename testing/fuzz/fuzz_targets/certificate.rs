@@ -1,4 +1,4 @@
-//! Certificates and keys as they may stand in a half-written file.
+//! Fuzzes certificate and key parsing, as for a half-written file.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! SQL92 filters: an expression and, behind the separator of properties, the value of `a`.
+//! Fuzzes SQL92 filters. The input is an expression, a property separator, and the value of `a`.
 #![no_main]
 
 use filter::Expression;

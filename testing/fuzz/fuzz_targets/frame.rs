@@ -1,4 +1,4 @@
-//! Whatever arrives on a socket: frames are taken off until the bytes end or are refused; what was read is written and read again.
+//! Fuzzes frame decoding, and checks that decoded frames round-trip.
 #![no_main]
 
 use bytes::BytesMut;

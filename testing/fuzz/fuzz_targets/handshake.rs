@@ -1,5 +1,5 @@
-//! Any bytes to a port that takes plain connections and TLS: plain bytes arrive unchanged, and of bytes that begin like a
-//! handshake nothing arrives, because a client that does not read the server's answer cannot complete one.
+//! Fuzzes a permissive TLS port. Plaintext must arrive unchanged. Input that starts like a handshake must deliver
+//! nothing, because a client that never reads cannot complete one.
 #![no_main]
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,4 @@
-//! A header alone, JSON or binary by the first byte, and then every kind of custom header read from its fields.
+//! Fuzzes header decoding (the first byte selects JSON or binary) and the custom headers.
 #![no_main]
 
 use bytes::{BufMut, BytesMut};

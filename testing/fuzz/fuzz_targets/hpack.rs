@@ -1,4 +1,4 @@
-//! Any block of headers to the server for gRPC.
+//! Fuzzes the gRPC server's HPACK decoding.
 #![no_main]
 
 #[path = "../../../crates/grpc/tests/transport/support/mod.rs"]

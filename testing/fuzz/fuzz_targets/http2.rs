@@ -1,4 +1,4 @@
-//! Any frames to the server for gRPC.
+//! Fuzzes the gRPC server with HTTP/2 frames.
 #![no_main]
 
 #[path = "../../../crates/grpc/tests/transport/support/mod.rs"]

@@ -1,4 +1,4 @@
-//! Any request, as the permission check reads it: what it asks for, and whether it is signed.
+//! Fuzzes the permission and signature checks of a request.
 #![no_main]
 
 use auth::{Credentials, PlainAcl, permission, required_accesses};

@@ -1,6 +1,8 @@
-//! Permissions: RocketMQ's broker and ours have the same users, get the same random requests, and must make the same decisions.
+//! Differential test of permissions: RocketMQ's broker and ours get the same users and random requests, and must make
+//! the same decisions.
 //!
-//! One Java process (`testing/interop/java/acl`) asks both, with RocketMQ's own client and signature, and prints every difference.
+//! One Java process (`testing/interop/java/acl`) calls both, with RocketMQ's own client and signature, and prints every
+//! difference.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -15,7 +17,7 @@ use crate::server::Flavour;
 use crate::test_env::TestEnv;
 use crate::{RunContext, ports, prepare};
 
-/// The configuration of a 5.x cluster's brokers. Ours reads RocketMQ's own lines.
+/// The auth settings of a 5.x broker. Ours accepts the same lines.
 const USERS: [(&str, &str); 8] = [
     ("authenticationEnabled", "true"),
     (
@@ -39,7 +41,7 @@ const USERS: [(&str, &str); 8] = [
 /// The super user and its password.
 pub(crate) const ADMINISTRATOR: &str = "administrator:12345678";
 
-/// Accounts of RocketMQ 4.
+/// The number of RocketMQ 4 accounts.
 const ACCOUNTS: usize = 30;
 
 /// The settings of brokers whose clients sign in as users.
@@ -53,7 +55,7 @@ pub(crate) fn name_server_user_settings() -> Vec<(&'static str, String)> {
     user_settings().into_iter().filter(|(key, _)| keys.contains(key)).collect()
 }
 
-/// The settings of brokers whose clients have accounts of RocketMQ 4. There is one, the administrator's.
+/// The broker settings for RocketMQ 4 ACLs, with only an administrator's account.
 pub(crate) fn single_account_settings(directory: &Path) -> anyhow::Result<Vec<(&'static str, String)>> {
     let file = directory.join("plain_acl.yml");
     std::fs::write(&file, "accounts:\n- accessKey: administrator\n  secretKey: 12345678\n  admin: true\n")?;
@@ -62,7 +64,7 @@ pub(crate) fn single_account_settings(directory: &Path) -> anyhow::Result<Vec<(&
     Ok(accounts.into_iter().chain(inner).collect())
 }
 
-/// Plays the row with this many requests.
+/// Runs the row with `requests` random requests.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,

@@ -1,11 +1,10 @@
-//! Certificates for the brokers of one row, signed by an authority of their own.
+//! Generates a CA and a broker certificate for one row.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
-/// Where they are.
 #[derive(Debug)]
 pub(crate) struct CertificateFiles {
     pub(crate) authority: PathBuf,
@@ -13,7 +12,7 @@ pub(crate) struct CertificateFiles {
     pub(crate) key: PathBuf,
 }
 
-/// Makes them in this directory.
+/// Generates the files in `directory`.
 pub(crate) fn write(directory: &Path) -> anyhow::Result<CertificateFiles> {
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

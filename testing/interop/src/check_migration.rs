@@ -1,4 +1,4 @@
-//! `mqadmin checkMigration` on a cluster of RocketMQ's with a broker name in each mode.
+//! Tests `mqadmin checkMigration` on a RocketMQ cluster that has one broker name in each mode.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -24,7 +24,7 @@ pub(crate) const BROKERS: [(&str, Flavour); 4] = [
     ("RocksDB", Flavour::Java("5.5.0")),
 ];
 
-/// The keys that the stage sets for every broker, and that have no effect in Trireme.
+/// The keys that [`TestEnv`] sets for every broker, and that have no effect in Trireme.
 const IGNORED: [&str; 4] =
     ["maxHashSlotNum", "maxIndexNum", "osPageCacheBusyTimeOutMills", "waitTimeMillsInSendQueue"];
 
@@ -37,7 +37,6 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     )]
 }
 
-/// Plays the row.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -143,7 +142,7 @@ fn report(run: &RunContext, env: &TestEnv<'_>) -> anyhow::Result<(Option<i32>, V
     Ok((output.status.code(), lines))
 }
 
-/// The level and the first word of each finding above a note.
+/// The level and the first word of each finding more severe than `note`.
 fn findings(lines: &[Value], broker: &str) -> BTreeSet<String> {
     let own = lines
         .iter()

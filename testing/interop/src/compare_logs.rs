@@ -1,4 +1,4 @@
-//! Whether two stores hold the same commit log, byte by byte.
+//! Compares the commit logs of two stores byte by byte.
 
 use std::collections::BTreeMap;
 use std::fs::File;

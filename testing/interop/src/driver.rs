@@ -1,4 +1,5 @@
-//! The process that drives the unmodified client, in Java or Go: its output, its requests to the stage, and its time limit.
+//! Runs a driver: a process that executes scenarios with an unmodified Java or Go client. It reports results on
+//! standard output, and can request actions from [`TestEnv`].
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -15,24 +16,24 @@ use crate::report::{self, CheckResult};
 use crate::test_env::{DELAY_LEVELS, TestEnv};
 use crate::{RunContext, prepare};
 
-/// The clients' default of `setUseTLS`.
+/// Makes `setUseTLS` default to true.
 const USE_TLS: &str = "-Dtls.enable=true";
 
 /// How long a driver may go without a result or a request. Its scenarios have deadlines for each of their steps.
 const WAIT_MAX: Duration = Duration::from_secs(420);
 
-/// The task of one process.
+/// What one driver process runs.
 #[derive(Debug)]
 pub(crate) struct DriverTask<'a> {
     /// The client's version.
     pub(crate) client: &'a str,
-    /// Whether it writes headers in RocketMQ's own binary form.
+    /// Whether the client uses binary headers.
     pub(crate) is_binary: bool,
-    /// Whether it speaks TLS, and nothing else.
+    /// Whether the client uses TLS.
     pub(crate) has_tls: bool,
-    /// Names of topics and groups begin with this.
+    /// The prefix of topic and group names.
     pub(crate) prefix: &'a str,
-    /// Scenarios; those joined by commas run side by side, words one after the other.
+    /// The scenarios. Entries run in sequence; comma-separated names within an entry run concurrently.
     pub(crate) groups: &'a [String],
     /// Further options of the scenarios.
     pub(crate) options: &'a [(&'a str, String)],
@@ -51,7 +52,7 @@ impl<'a> DriverTask<'a> {
     }
 }
 
-/// Runs a driver to its end; returns its checks, one per scenario, none missing.
+/// Runs a driver to completion, and returns one check per scenario.
 pub(crate) fn run_driver(
     run: &RunContext,
     row: &str,
@@ -105,7 +106,7 @@ fn command(
         let mut command = Command::new(prepare::go_binary(&run.root));
         command.args(["--namesrv", &env.namesrv(), "--broker", &env.broker_address()?]);
         command.args(["--prefix", task.prefix]);
-        // The client keeps the offsets of broadcasting consumers there. They must not outlive their brokers.
+        // The client stores broadcast offsets in its home. They must not outlive the brokers.
         command.env("HOME", directory);
         command
     } else {
@@ -157,7 +158,7 @@ fn handle_line(
     checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
     let Ok(message) = serde_json::from_str::<Value>(line) else {
-        // A library that prints before the driver takes over standard output.
+        // A library may print before the driver takes over standard output.
         return Ok(());
     };
     if let Some(request) = message["ask"].as_str() {

@@ -1,21 +1,21 @@
-//! What our broker and RocketMQ's show of the same messages, field by field. The driver writes a table down for each
-//! (`FieldTable.java`); here they are compared, and every difference must have its reason.
+//! Compares, field by field, what consumers see of the same messages on our broker and on RocketMQ's. The driver writes
+//! a table for each (`FieldTable.java`); every difference needs a listed reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use anyhow::{Context, ensure};
 
-/// What the checksum of its properties adds to one of our records (docs/design/storage.md#every-read-is-verified).
+/// The bytes that the checksum adds to our records (docs/design/storage.md#every-read-is-verified).
 const CHECKSUM_BYTES: usize = 23;
 
-/// What one broker showed: the value of each field, by kind of message and name.
+/// One broker's field values, by message kind and field name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FieldTable(BTreeMap<(String, String), String>);
 
-/// A difference that stays.
+/// An accepted difference.
 struct KnownDifference {
-    /// The kind of message begins with this.
+    /// A prefix of the message kind.
     kind: &'static str,
     /// The field, as the driver calls it.
     field: &'static str,
@@ -61,14 +61,13 @@ const KNOWN_DIFFERENCES: &[KnownDifference] = &[
     KnownDifference { kind: "transaction", field: "storeSize", reason: "the same" },
 ];
 
-/// What a comparison found.
 #[derive(Debug, Default)]
 pub(crate) struct FieldComparison {
-    /// Fields that either broker shows.
+    /// The number of fields compared.
     pub(crate) fields: usize,
     /// Differences without a reason, a line each.
     pub(crate) unexplained: Vec<String>,
-    /// Differences that stay, as a table for the reader.
+    /// The accepted differences, as a printable table.
     pub(crate) explained: String,
 }
 
@@ -86,7 +85,7 @@ impl FieldTable {
         Ok(Self(table))
     }
 
-    /// Compares what ours shows with what RocketMQ's does. Our records are longer by their checksum.
+    /// Compares our table with RocketMQ's. Our records are longer by their checksum.
     pub(crate) fn compare(&self, rocketmq: &Self) -> FieldComparison {
         let all: BTreeSet<_> = self.0.keys().chain(rocketmq.0.keys()).collect();
         let mut comparison = FieldComparison { fields: all.len(), ..FieldComparison::default() };

@@ -22,10 +22,10 @@ pub(crate) const NODE: &str = "for Node.js 1.0.8";
 pub(crate) const RUST: &str = "for Rust 5.0.0";
 /// RocketMQ's client for Java.
 pub(crate) const JAVA: &str = "5.2.0";
-/// The oldest client for Java here, which knows no priorities.
+/// The oldest Java client tested; it has no message priorities.
 const OLD_JAVA: &str = "5.0.7";
 
-/// The topics of the scenarios, and what each takes.
+/// The topics of the scenarios, with their message types.
 const TOPICS: [(&str, &str); 6] = [
     ("GrpcNormal", "NORMAL"),
     ("GrpcFifo", "FIFO"),
@@ -58,7 +58,7 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     ]
 }
 
-/// Plays the row: a check for each scenario of the client's program.
+/// Runs the row, with a check for each scenario of the client's program.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -86,7 +86,7 @@ pub(crate) fn run_row(
     let all = endpoints.join(";");
     let mut scenarios = SCENARIOS.to_vec();
     scenarios.extend((row.client != OLD_JAVA).then_some("priorities"));
-    // A hand-over first: it needs all replicas.
+    // The leadership transfer comes first, because it needs all replicas.
     scenarios.extend(["hand-over", "leader-kill"].iter().filter(|_| mode == BrokerTopology::Group));
     let mut client = match row.client {
         PYTHON => {

@@ -1,4 +1,4 @@
-//! Rows in which a RocketMQ cluster moves in with `mqbroker import`, by the steps of docs/migration.md.
+//! Rows that migrate a RocketMQ cluster with `mqbroker import`, following docs/migration.md.
 //!
 //! The scenario `move-in` keeps its clients running, and requests each step with `import <step>`.
 
@@ -28,7 +28,8 @@ pub(crate) enum SourceMode {
     Pair,
     /// Three replicas.
     DLedger,
-    /// The same. The leader is killed, loses the last units of some queues, and leads again: it assigns those offsets twice.
+    /// Three replicas. The leader is killed, loses the last units of some queues, and leads again, so it assigns those
+    /// offsets twice.
     CrashedDLedger,
     /// A master and a slave, whose controller runs in the name server. The third replica of the new group is a new machine.
     Controller,
@@ -71,7 +72,7 @@ impl Migration {
     }
 }
 
-/// RocketMQ ignores the first key.
+/// Settings for both implementations. RocketMQ ignores `grpcServerPort`.
 pub(crate) fn common_keys() -> [(&'static str, String); 2] {
     [("grpcServerPort", "0".to_owned()), ("mappedFileSizeCommitLog", (8 << 20).to_string())]
 }
@@ -124,7 +125,7 @@ pub(crate) fn run_row(
         keys.extend(common_keys());
         let mut server =
             env.broker(&name, migration.java.clone(), port, &env.path().join(format!("store-{name}")), &keys);
-        // Otherwise each port of a broker makes a key pair, which takes most of its start: minutes on a busy machine.
+        // Otherwise each broker port generates a key pair at startup, which takes minutes on a busy machine.
         server.jvm_options = &["-Dtls.server.mode=disabled"];
         migration.brokers.push((name, server.settings.clone()));
         servers.push(server);
@@ -150,7 +151,7 @@ pub(crate) fn run_row(
     ensure!(checks.iter().all(|check| check.violations.is_empty()), "the way back stands on what just broke");
     roll_back(env, &migration)?;
     run_scenarios(run, row, env, checks, "v", &["move-back"], &options)?;
-    // The controller's keys end a start in any case.
+    // Our broker refuses to start with the controller's keys anyway.
     if origin != SourceMode::Controller {
         let leader = env.execute("leader")?;
         let server = env.server(&leader)?;
@@ -302,10 +303,11 @@ fn roll_back(env: &mut TestEnv<'_>, migration: &Migration) -> anyhow::Result<()>
     env.add_all(servers)
 }
 
-/// Clears the last two units of the queues of half messages and of popped ones. A kill alone has that effect only now and then.
+/// Zeroes the last two units in the queues of half messages and of popped messages. A kill alone does that only
+/// occasionally.
 fn lose_last_units(store: &Path) -> anyhow::Result<()> {
     const UNIT_BYTES: usize = 20;
-    // With this file RocketMQ would rebuild the queues from the whole of so short a log.
+    // With this file, RocketMQ would rebuild the queues from all of such a short log.
     std::fs::remove_file(store.join("abort"))?;
     for topic in std::fs::read_dir(store.join("consumequeue"))? {
         let topic = topic?;
@@ -325,7 +327,7 @@ fn lose_last_units(store: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From DLedger's checkpoint.
+/// Reads the commit index from DLedger's checkpoint.
 fn committed_index(server: &Server) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(server.store.join(format!("dledger-{}/checkpoint", server.name)))?;
     Ok(text.lines().find_map(|line| line.strip_prefix("committedIndex=")).context("no index")?.parse()?)
@@ -346,8 +348,8 @@ pub(crate) fn run_and_capture(command: &mut Command) -> anyhow::Result<(bool, St
     ))
 }
 
-/// Runs the import again and again, and kills each run a little later than the one before, until one ends by itself and has
-/// printed `wanted`. Returns its output, and the number of kills.
+/// Runs the import repeatedly, killing each run a little later, until one finishes and prints `expected`. Returns its
+/// output and the number of kills.
 fn import_with_kills(server: &Server, expected: &str) -> anyhow::Result<(String, u32)> {
     let (mut delay, mut kills) = (Duration::from_millis(5), 0);
     loop {

@@ -1,4 +1,4 @@
-//! The commands with which docs/migration.md moves a RocketMQ master and its slave, with accounts, into a Raft group.
+//! Migrates a RocketMQ master and its slave, with accounts, to a Raft group, using the commands of docs/migration.md.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,7 +23,7 @@ pub(crate) fn keys(env: &TestEnv<'_>, number: usize) -> anyhow::Result<Vec<(&'st
         ("brokerId", &*number.to_string()),
         ("brokerRole", if number == 0 { "SYNC_MASTER" } else { "SLAVE" }),
     ];
-    // The scenario's long delay outlasts the rehearsals and the move.
+    // The scenario's long delay must outlast the rehearsals and the cut-over.
     let levels = DELAY_LEVELS.replace("12s", "90s");
     Ok(PRESERVED_SETTINGS
         .into_iter()
@@ -38,7 +38,7 @@ fn write_accounts(env: &TestEnv<'_>, name: &str) -> anyhow::Result<Vec<(&'static
     acl::single_account_settings(&prepare::rocketmq_home(&env.path().join(name))?.join("conf"))
 }
 
-/// Moves the pair. Returns how much was imported.
+/// Migrates the pair. Returns a summary of the import.
 pub(crate) fn cut_over(env: &mut TestEnv<'_>, migration: &Migration) -> anyhow::Result<String> {
     let (_, printed) = mqadmin(env, &["checkMigration"])?;
     ensure!(
@@ -62,7 +62,7 @@ pub(crate) fn cut_over(env: &mut TestEnv<'_>, migration: &Migration) -> anyhow::
         command
     };
 
-    // A file that forgets the master's settings is not ready.
+    // The rehearsal must reject a file that omits the master's settings.
     let mut incomplete = env.server("n0")?.settings.clone();
     PRESERVED_SETTINGS[..2].iter().for_each(|(key, _)| incomplete.remove(key));
     incomplete.write(&file("forgetful"))?;

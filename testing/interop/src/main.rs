@@ -1,9 +1,13 @@
-//! Unmodified RocketMQ clients and servers against ours: `testing/interop/run` starts this.
+//! Interoperability tests of unmodified RocketMQ clients and servers against ours. `testing/interop/run` starts this.
 //!
-//! A run is a matrix of rows. Each row has its own servers, ports and directory, and one or more Java processes that drive the unmodified
-//! client (`testing/interop/java/driver`). Always true: a row waits for conditions with a deadline and never for time, it ends every process that
-//! it started by its id, and it removes its directory unless something failed. `--reference` puts RocketMQ's own servers where ours would
-//! be, which proves that a failure is ours; `--lie KIND` makes the driver misread what it sees, which proves that every scenario can fail.
+//! A run is a matrix of rows. A row is one test configuration, with its own servers, ports and directory, and one or
+//! more processes that drive the client (`testing/interop/java/driver`).
+//!
+//! Invariant: a row waits for conditions with a deadline rather than for fixed times, ends its processes by their ids,
+//! and removes its directory unless it failed.
+//!
+//! `--reference` substitutes RocketMQ's servers for ours, to show whether a failure is ours. `--lie KIND` makes the
+//! driver falsify what it observes, to show that every scenario can fail.
 
 mod acl;
 mod certificates;
@@ -87,7 +91,7 @@ struct Options {
     keep: bool,
 }
 
-/// What every row needs of this run.
+/// The settings shared by all rows.
 #[derive(Debug)]
 pub(crate) struct RunContext {
     /// The workspace root, where `target/` and `interop/` are.
@@ -96,9 +100,9 @@ pub(crate) struct RunContext {
     pub(crate) binaries: PathBuf,
     /// Whether RocketMQ's own servers run where the matrix says "ours".
     pub(crate) reference: bool,
-    /// How the driver misreads what it sees, if it should.
+    /// How the driver falsifies its observations (`--lie`), if at all.
     pub(crate) lie: Option<String>,
-    /// The scenarios asked for by name.
+    /// The scenarios selected by name.
     pub(crate) scenarios: Option<String>,
     /// Keep directories even when all went well.
     pub(crate) keep: bool,
@@ -127,7 +131,7 @@ fn selected_rows(options: &Options) -> Vec<MatrixRow> {
         .filter(|row| options.filter.as_ref().is_none_or(|filter| row.name.contains(filter.as_str())))
         // RocketMQ's filter is the reference already.
         .filter(|row| !(options.reference && matches!(row.plan, RowPlan::Filter { .. })))
-        // This process compares what both brokers show, so that a driver that misreads both alike changes nothing.
+        // The comparison runs in this process, so a driver that falsifies both sides alike goes unnoticed.
         .filter(|row| !(options.lie.is_some() && matches!(row.plan, RowPlan::Fields)))
         // These rows have no counterpart among RocketMQ's servers, and unit tests show that their checks can fail.
         .filter(|row| {
@@ -167,7 +171,7 @@ fn run(options: &Options) -> anyhow::Result<bool> {
     Ok(report::print_summary(&outcomes, started.elapsed(), run.lie.is_some()))
 }
 
-/// Removes the rows of the Go client where they cannot be played, and prints the reason.
+/// Removes the Go client's rows if they cannot run, and prints the reason.
 fn without_go(mut rows: Vec<MatrixRow>, is_lying: bool) -> Vec<MatrixRow> {
     let reason = if is_lying {
         "its driver does not lie"
@@ -181,7 +185,7 @@ fn without_go(mut rows: Vec<MatrixRow>, is_lying: bool) -> Vec<MatrixRow> {
     rows
 }
 
-/// A few workers take rows from one list. The table keeps the matrix's order.
+/// Runs the rows on `workers` threads. The results keep the matrix's order.
 fn run_rows(run: &RunContext, rows: Vec<MatrixRow>, workers: usize) -> Vec<RowResult> {
     let count = rows.len();
     let pending = Mutex::new(rows.into_iter().enumerate());
@@ -211,7 +215,7 @@ mod tests {
 
     const NIGHTLY: &str = include_str!("../../../.ci/nightly");
 
-    /// The rows that no step of this script runs against our servers with an honest driver.
+    /// The rows that no step of `script` runs without `--lie` or `--reference`.
     fn rows_without_step(script: &str) -> Vec<String> {
         let mut uncovered: Vec<_> =
             matrix::KINDS.iter().flat_map(|(_, rows)| rows()).map(|row| row.name).collect();

@@ -1,6 +1,6 @@
-//! The matrix: which servers are tested with which clients, and what each row checks.
+//! The test matrix: which servers are tested with which clients, and what each row checks.
 //!
-//! Pure: it only names things. Rows that need a mode beyond the classic single master are asked for with `--with`.
+//! Rows that need more than a classic single master are selected with `--with`.
 
 use crate::scenarios::{
     CONCURRENT, GO_IN_A_GROUP, GO_KINDS_IN_A_PAIR, GO_SCENARIOS, KINDS_IN_A_PAIR, MIXED_CONCURRENT,
@@ -19,7 +19,7 @@ pub(crate) enum StopMode {
 }
 
 impl StopMode {
-    /// The word for it in requests and names.
+    /// The mode's name in driver requests and row names.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Stop => "stop",
@@ -28,7 +28,7 @@ impl StopMode {
     }
 }
 
-/// What rows call the Go client, where others name a version of the Java client.
+/// The `client` of rows that use the Go client; other rows give a Java client version.
 pub(crate) const GO: &str = "go";
 
 /// The sample files with which a row starts brokers.
@@ -36,7 +36,7 @@ pub(crate) const GO: &str = "go";
 pub(crate) enum SampleSource {
     /// `conf/` of this repository.
     Trireme,
-    /// RocketMQ's distribution, where 4.9.7 and 5.3.3 have the same.
+    /// RocketMQ's distribution; the files are identical in 4.9.7 and 5.3.3.
     RocketMq,
 }
 
@@ -50,14 +50,14 @@ impl SampleSource {
     }
 }
 
-/// The brokers of a row about tools.
+/// The brokers of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BrokerTopology {
     /// One master.
     Single,
     /// A master and its slave.
     Pair,
-    /// Three replicas of ours, and one master of RocketMQ's: a group looks like one broker.
+    /// A Raft group of three replicas. The tools rows compare it with one RocketMQ master.
     Group,
 }
 
@@ -71,19 +71,19 @@ pub(crate) enum RowPlan {
         concurrent: &'static [&'static str],
         sequential: &'static [&'static str],
     },
-    /// One store directory goes from broker to broker, and each checks all that those before it wrote.
+    /// Brokers open the same store in turn, and each must serve what its predecessors wrote.
     HandOver { brokers: [Flavour; 3], end: StopMode },
     /// A slave follows a master, and their commit logs are compared.
     Replica { master: Flavour, slave: Flavour },
     /// A slave of ours joins a master under load, takes its place, and becomes a group.
     Migrate { from: Flavour },
-    /// A RocketMQ cluster of this version moves in with `mqbroker import`, and back.
+    /// A RocketMQ cluster of this version is migrated with `mqbroker import`, then rolled back.
     Import { origin: import::SourceMode, version: &'static str },
-    /// Two masters, with a slave each or without, from sample files as they are; one master dies and returns.
+    /// Two masters, with or without slaves, from unmodified sample files; one master dies and returns.
     Masters { samples: SampleSource, mode: &'static str },
-    /// A master with its slave, and clients that go on when the master comes back.
+    /// A master with its slave; clients must continue after the master restarts.
     Pair { scenarios: &'static [&'static str] },
-    /// Three replicas, and clients that go on while leaders die.
+    /// Three replicas; clients must continue while leaders die.
     Group { flavour: Flavour, scenarios: &'static [&'static str] },
     /// Leaders of one group die under load, and the failed sends are counted; with or without a second broker name for
     /// producers.
@@ -91,7 +91,7 @@ pub(crate) enum RowPlan {
     /// RocketMQ's `mqadmin` and ours, on RocketMQ's servers and on ours, must print what RocketMQ's tool prints for its
     /// own.
     Tools { mode: BrokerTopology },
-    /// Our broker and RocketMQ's get every kind of message, and show the same of it.
+    /// Every kind of message must have the same fields on our broker and on RocketMQ's.
     Fields,
     /// RocketMQ's broker of this version and ours have the same users and decide the same random requests.
     Acl { version: &'static str, requests: u32 },
@@ -117,10 +117,9 @@ pub(crate) enum RowPlan {
     RustClient { broker: Flavour, mode: BrokerTopology },
 }
 
-/// One row of the matrix.
+/// One test configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct MatrixRow {
-    /// What it is called.
     pub(crate) name: String,
     /// The version of the client that drives it.
     pub(crate) client: &'static str,
@@ -128,7 +127,6 @@ pub(crate) struct MatrixRow {
     pub(crate) is_binary: bool,
     /// Whether clients and brokers speak TLS, brokers among themselves with certificates.
     pub(crate) has_tls: bool,
-    /// What it does.
     pub(crate) plan: RowPlan,
 }
 
@@ -137,17 +135,17 @@ impl MatrixRow {
         Self { name: name.into(), client, is_binary: false, has_tls: false, plan }
     }
 
-    /// The same with binary headers.
+    /// This row with binary headers.
     fn binary(self) -> Self {
         Self { name: format!("{}, binary headers", self.name), is_binary: true, ..self }
     }
 
-    /// The same with TLS.
+    /// This row with TLS.
     pub(crate) fn tls(self) -> Self {
         Self { name: format!("{}, TLS", self.name), has_tls: true, ..self }
     }
 
-    /// The flavour that is started where the row names another.
+    /// The flavour to start for `named`: with `--reference`, RocketMQ replaces Trireme.
     pub(crate) fn effective_flavour(&self, named: &Flavour, reference: bool) -> Flavour {
         if reference && *named == Flavour::Trireme { Flavour::reference(self.client) } else { named.clone() }
     }
@@ -161,7 +159,7 @@ impl MatrixRow {
             .collect()
     }
 
-    /// The packages of ours that the row starts.
+    /// Our Cargo packages that the row runs.
     pub(crate) fn packages(&self, reference: bool) -> Vec<&'static str> {
         let (namesrv, brokers) = self.servers();
         let is_trireme = |named: &Flavour| self.effective_flavour(named, reference) == Flavour::Trireme;
@@ -216,10 +214,10 @@ const JAVA_4: Flavour = Flavour::Java("4.9.7");
 const JAVA_5: Flavour = Flavour::Java("5.3.3");
 const TRIREME: Flavour = Flavour::Trireme;
 
-/// Rows that are asked for by name.
+/// Builds the rows of one kind.
 type RowsFn = fn() -> Vec<MatrixRow>;
 
-/// Every kind of rows. A run has the first kind unless it asks for the quick rows.
+/// All kinds of rows. `classic` runs by default, unless `--quick` is given.
 pub(crate) const KINDS: &[(&str, RowsFn)] = &[
     ("classic", classic_rows),
     ("replica", replica_rows),
@@ -254,7 +252,7 @@ pub(crate) fn matrix(quick: bool, with: &[String]) -> Vec<MatrixRow> {
     [if quick { quick_rows() } else { classic_rows() }, rows_of_kinds(with)].concat()
 }
 
-/// Some of the classes of a suite. Its tests wait most of the time, so that parts of it run side by side.
+/// A shard of a suite's test classes. The tests mostly wait, so shards run concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SuitePart {
     /// Counted from 1.
@@ -263,7 +261,7 @@ pub(crate) struct SuitePart {
     pub(crate) count: usize,
 }
 
-/// The parts of RocketMQ's own tests.
+/// The number of shards of RocketMQ's own tests.
 const SUITE_PARTS: usize = 6;
 
 fn suite_rows() -> Vec<MatrixRow> {

@@ -1,7 +1,7 @@
-//! The metrics pages of RocketMQ's broker and of ours after the same operations: ours must have all that RocketMQ's has.
+//! Compares our metrics page with RocketMQ's after the same operations.
 //!
-//! Lines about the scenario's own topics and groups must be there with the same labels, and counts with the same values. Of
-//! everything else the names must be there, with the same names of labels. Ours may have more.
+//! Series about the scenario's topics and groups must have the same labels, and counters the same values. For all
+//! others, the metric and label names must exist. Ours may have more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,10 +11,10 @@ use anyhow::{Context, ensure};
 
 use crate::report::CheckResult;
 
-/// What the names of the scenario's topics and groups begin with.
+/// The name prefix of the scenario's topics and groups.
 const SCENARIO_PREFIX: &str = "tools-tools-say-";
 
-/// Figures whose values are equal after the same operations. The others are times, or depend on when they are read.
+/// Metrics whose values must be equal. The others are durations, or depend on the scrape time.
 const COUNTERS: [&str; 11] = [
     "rocketmq_messages_in_total",
     "rocketmq_messages_out_total",
@@ -29,12 +29,12 @@ const COUNTERS: [&str; 11] = [
     "rocketmq_broker_permission",
 ];
 
-/// Figures that ours does not have: RocketMQ's library describes itself, ours has no POP consumers, and it does not know when its timers
-/// are due without reading all of them.
+/// Metrics that ours need not have: the exporter's self-description, POP metrics, and timer due times, which would take
+/// a scan of all timers.
 const EXCLUDED: [&str; 4] =
     ["otel_scope_info", "target_info", "rocketmq_pop_", "rocketmq_timer_message_snapshot"];
 
-/// One line: a name, and its labels in their order.
+/// A metric name and its labels.
 type Series = (String, BTreeMap<String, String>);
 
 /// One check for the whole page.
@@ -87,14 +87,14 @@ fn parse(page: &str) -> BTreeMap<Series, f64> {
 
 /// Parses one line. No compared label contains a comma or a quote.
 fn parse_line(line: &str) -> Option<(Series, f64)> {
-    // Some exporters write a time behind the value.
+    // Some exporters write a timestamp after the value.
     let end = line.rfind('}').map_or_else(|| line.find(' '), |end| Some(end + 1))?;
     let value = line[end..].split_whitespace().next()?.parse().ok()?;
     let (name, labels) = line[..end].split_once('{').unwrap_or((&line[..end], ""));
     let labels = labels.trim_end_matches('}').split(',').filter_map(|label| {
         let (name, value) = label.split_once('=')?;
         let value = value.trim_matches('"');
-        // 1024 and 1024.0 are one bound.
+        // 1024 and 1024.0 are the same bucket bound.
         let bound = (name == "le").then(|| value.parse::<f64>().ok()).flatten();
         let value = bound.map_or_else(|| value.to_owned(), |bound| bound.to_string());
         // RocketMQ's library writes its own name on each line.

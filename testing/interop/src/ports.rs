@@ -6,7 +6,7 @@ use launcher::PortAllocator;
 
 static PORTS: LazyLock<Mutex<PortAllocator>> = LazyLock::new(Mutex::default);
 
-/// A broker's port, with the ports beside it: fast (− 2), HA (+ 1), Raft (+ 2) and metrics (+ 3).
+/// Allocates a broker's port and its neighbours: fast (− 2), HA (+ 1), Raft (+ 2) and metrics (+ 3).
 pub(crate) fn allocate() -> anyhow::Result<u16> {
     Ok(PORTS.lock().unwrap_or_else(PoisonError::into_inner).take([], &[-2, 1, 2, 3])?)
 }

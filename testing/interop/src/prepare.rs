@@ -1,6 +1,6 @@
-//! What a row needs before it plays: class paths, the compiled driver, our own release binaries.
+//! Builds what rows need: class paths, the compiled drivers, and our release binaries.
 //!
-//! Maven runs only when one of its results is missing or older than its source. All results are in `testing/interop/java/target`, which git
+//! Maven runs only when an artifact is missing or stale. Artifacts go to `testing/interop/java/target`, which git
 //! ignores.
 
 use std::collections::BTreeSet;
@@ -69,7 +69,7 @@ fn build_trireme(root: &Path, packages: &BTreeSet<&str>) -> anyhow::Result<()> {
     run_checked(&mut command)
 }
 
-/// RocketMQ's own servers, or its proxy.
+/// Downloads the jars of RocketMQ's servers or proxy.
 fn fetch_class_path(root: &Path, name: &str, version: &str) -> anyhow::Result<()> {
     let pom = root.join("testing/interop/java").join(name).join("pom.xml");
     let artifact = target(root, &format!("{name}-{version}")).join("lib");
@@ -108,7 +108,7 @@ fn compile(root: &Path, name: &str, version: &str, extra: &[String]) -> anyhow::
     std::fs::write(&artifact, version).with_context(|| format!("writing {}", artifact.display()))
 }
 
-/// The driver of the Go client, compiled by the Go toolchain, which keeps what it needs in its own cache.
+/// Compiles the Go client's driver. The Go toolchain does its own caching.
 fn build_go_driver(root: &Path) -> anyhow::Result<()> {
     print_line("compiling the driver of the Go client …");
     let mut command = Command::new("go");
@@ -187,7 +187,7 @@ pub(crate) fn class_path(root: &Path, name: &str) -> String {
     format!("{}:{}/*", artifact.join("classes").display(), artifact.join("lib").display())
 }
 
-/// A ROCKETMQ_HOME with the logging files that 4.9 wants.
+/// Creates a ROCKETMQ_HOME with the logging configuration that 4.9 requires.
 pub(crate) fn rocketmq_home(directory: &Path) -> anyhow::Result<PathBuf> {
     let home = directory.join("home");
     std::fs::create_dir_all(home.join("conf"))?;
@@ -200,7 +200,8 @@ pub(crate) fn rocketmq_home(directory: &Path) -> anyhow::Result<PathBuf> {
     Ok(home)
 }
 
-/// A JVM for a short life on a small machine: little memory, the quick compiler only, its home in `directory`.
+/// A `java` command for a short run on a small machine: a small heap, the C1 compiler only, and its home in
+/// `directory`.
 pub(crate) fn java(directory: &Path, home: &Path, heap: &str) -> Command {
     let mut command = Command::new("java");
     command

@@ -33,7 +33,7 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     vec![row("a master", BrokerTopology::Single), row("a group", BrokerTopology::Group)]
 }
 
-/// Plays the row: a check for each scenario of `testing/interop/java/simple`.
+/// Runs the row, with a check for each scenario of `testing/interop/java/simple`.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -63,7 +63,7 @@ pub(crate) fn run_row(
     run_checks(run, row, env, &mut java, "simple.log", checks)
 }
 
-/// Starts the proxy and waits until its port answers.
+/// Starts the proxy and waits until it accepts connections.
 fn start(run: &RunContext, env: &TestEnv<'_>, port: u16) -> anyhow::Result<Process> {
     let directory = env.path().join("proxy");
     std::fs::create_dir_all(&directory)?;

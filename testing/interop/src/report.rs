@@ -3,27 +3,25 @@
 use std::io::Write;
 use std::time::Duration;
 
-/// One promise of one row, kept or broken.
+/// The result of one check.
 #[derive(Debug)]
 pub(crate) struct CheckResult {
     /// The scenario or comparison.
     pub(crate) name: String,
-    /// How each broken promise was broken; empty when all were kept.
+    /// Empty if the check passed.
     pub(crate) violations: Vec<String>,
-    /// Figures worth a look, as text.
+    /// Measurements to print.
     pub(crate) details: String,
     /// How long it took.
     pub(crate) millis: u64,
 }
 
-/// One row, played.
+/// The result of one row.
 #[derive(Debug)]
 pub(crate) struct RowResult {
-    /// The row's name.
     pub(crate) row: String,
-    /// Everything it checked.
     pub(crate) checks: Vec<CheckResult>,
-    /// Why it could not go on, when it could not.
+    /// The error that aborted the row, if any.
     pub(crate) error: Option<String>,
     /// How long it took.
     pub(crate) elapsed: Duration,
@@ -42,7 +40,7 @@ pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-/// Prints the end of one check.
+/// Prints the result of one check.
 pub(crate) fn print_check(row: &str, check: &CheckResult) {
     let status = if check.violations.is_empty() { "ok  " } else { "FAIL" };
     let seconds = Duration::from_millis(check.millis).as_secs_f64();
@@ -52,7 +50,7 @@ pub(crate) fn print_check(row: &str, check: &CheckResult) {
     }
 }
 
-/// Prints the table; returns whether the run passed. When the driver lied, passing means that all noticed.
+/// Prints the table; returns whether the run passed. With `--lie`, passing means that every check failed.
 pub(crate) fn print_summary(outcomes: &[RowResult], elapsed: Duration, lied: bool) -> bool {
     print_line("");
     let width = outcomes.iter().map(|outcome| outcome.row.chars().count()).max().unwrap_or(0);
@@ -80,7 +78,7 @@ pub(crate) fn print_summary(outcomes: &[RowResult], elapsed: Duration, lied: boo
     }
     print_line(&format!("\n{:.0} s in all", elapsed.as_secs_f64()));
     if lied {
-        // With a driver that misreads, a scenario passes if it notices that.
+        // With `--lie`, a scenario passes by detecting the falsification.
         (passed, failed) = (failed, passed);
     }
     print_line(&format!("{passed} passed, {failed} failed"));

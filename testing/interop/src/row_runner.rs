@@ -1,4 +1,4 @@
-//! Plays one row: sets its servers up, drives the client, compares, and cleans up.
+//! Runs one row: starts its servers, drives the client, compares, and cleans up.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::{
 /// Messages and bytes of the load that a slave follows: more than two commit-log segments in all.
 const REPLICA_LOAD: (u32, u32) = (900, 24_000);
 
-/// Plays the row to its end. Errors become part of the outcome.
+/// Runs the row to completion. Errors become part of the result.
 pub(crate) fn run_row(run: &RunContext, row: &MatrixRow) -> RowResult {
     let started = Instant::now();
     let mut checks = Vec::new();
@@ -106,7 +106,7 @@ fn scenario_groups(run: &RunContext, concurrent: &[&str], sequential: &[&str]) -
     groups
 }
 
-/// Each broker stores its own chapter of messages, and must serve all chapters before it.
+/// Each broker writes a generation of messages to the shared store, and the next broker must serve it.
 fn run_store_hand_over(
     run: &RunContext,
     row: &MatrixRow,
@@ -120,7 +120,8 @@ fn run_store_hand_over(
     // Message ids hold the broker's port, so that all brokers of this store must have the same.
     let port = ports::allocate()?;
     let mut previous: Option<(usize, &Flavour)> = None;
-    // The manual asks for this setting where RocketMQ 4 may open the store: it reads one ended transaction from each record.
+    // The manual requires this setting if RocketMQ 4 may open the store: it reads only one resolved transaction per
+    // record.
     let has_version_4 = brokers.contains(&Flavour::Java("4.9.7"));
     let keys = Vec::from_iter(has_version_4.then(|| ("transactionOpMsgMaxSize", "20".to_owned())));
     for (nth, flavour) in brokers.iter().enumerate() {
@@ -159,15 +160,15 @@ fn run_store_hand_over(
     Ok(())
 }
 
-/// Whether the reader finds by key what the writer indexed. Our index has a format of its own, and RocketMQ's broker does not dispatch
-/// messages again that its checkpoint calls dispatched; ours builds its index from any log.
+/// Whether `reader` can query by key what `writer` indexed. Our index has its own format, and RocketMQ does not reindex
+/// messages before its checkpoint. Ours builds its index from any log.
 fn index_carries_over(writer: &Flavour, reader: &Flavour) -> bool {
     *reader == Flavour::Trireme || *writer != Flavour::Trireme
 }
 
-/// RocketMQ 4.9 rebuilds the units of delayed messages that a crash took with the hash of their tags where the time of
-/// their delivery belongs, and so delivers them at once. (Ours keeps the units of the last second in memory, its own
-/// broker keeps them in mapped pages, which survive a kill.)
+/// Whether `reader` delivers delayed messages early after a crash. RocketMQ 4.9 rebuilds lost consume queue units with
+/// the tag hash in place of the delivery time. A kill loses our last second of units, which are in memory; RocketMQ's
+/// are in mapped pages and survive.
 fn loses_delays(reader: &Flavour) -> bool {
     *reader == Flavour::Java("4.9.7")
 }
@@ -193,7 +194,7 @@ fn generation_options<'a>(
     ]
 }
 
-/// Drives the client on the nth broker of a row; a broken check ends the row.
+/// Runs scenarios on the row's `nth` broker. A failed check ends the row.
 #[expect(
     clippy::too_many_arguments,
     reason = "the words of one sentence: who drives what with which options"
@@ -326,7 +327,7 @@ fn run_migrate(
     drive(run, row, env, checks, &generation_prefix(1), &["store-check"], &written, 2)
 }
 
-/// How many messages the group of a chapter had consumed, by its manifest.
+/// The sum of the committed offsets in a generation's manifest.
 fn committed_sum(manifest: &std::path::Path) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(manifest)?;
     let offsets = text.lines().filter_map(|line| line.strip_prefix("o\t")?.split('\t').nth(1));
@@ -360,7 +361,7 @@ fn run_masters(
     }
     let options = [("slaves", yes_no(!pairs.is_empty())), ("sync", yes_no(mode.ends_with("-sync")))];
     run_scenarios(run, row, env, checks, "m", &["master-away"], &options)?;
-    // The driver misreads messages, not files.
+    // `--lie` falsifies messages, not files, so these checks could not fail.
     let comparable = if run.lie.is_none() { pairs } else { Vec::new() };
     for (master, slave) in comparable {
         checks.push(check_same_logs(row, env, master, &slave, &format!("logs of {master} and its slave")));
@@ -409,7 +410,7 @@ fn collect_fields(
     FieldTable::parse(&std::fs::read_to_string(&file)?)
 }
 
-/// Plays these scenarios with the row's client on the servers of the stage.
+/// Runs these scenarios with the row's client against the servers of `env`.
 pub(crate) fn run_scenarios(
     run: &RunContext,
     row: &MatrixRow,
@@ -474,7 +475,7 @@ fn run_group(
     run_scenarios(run, row, env, checks, "g", scenarios, &[])
 }
 
-/// Settings of a broker that serves its figures.
+/// The settings that enable a broker's metrics page.
 pub(crate) fn metrics_settings(port: u16) -> [(&'static str, String); 2] {
     [("metricsExporterType", "PROM".to_owned()), ("metricsPromExporterPort", metrics_port(port).to_string())]
 }
@@ -495,7 +496,7 @@ pub(crate) fn replicas(
     named_replicas(env, flavour, BROKER_NAME, "", first, &[])
 }
 
-/// The replicas of a broker name. Their servers are called n0 to n2 behind `prefix`.
+/// The replicas of a broker name. Their servers are named `prefix` plus n0 to n2.
 pub(crate) fn named_replicas(
     env: &TestEnv<'_>,
     flavour: &Flavour,

@@ -1,4 +1,4 @@
-//! The rows in which a group loses its majority just as a client makes a request whose error it would misread.
+//! Rows in which a group loses its quorum during a request whose error the client could misinterpret.
 
 use crate::matrix::{GO, MatrixRow, RowPlan};
 use crate::server::Flavour;

@@ -1,4 +1,4 @@
-//! Which scenarios of the drivers rows play: words with commas run side by side, the others one after the other.
+//! The lists of driver scenarios that rows run.
 
 /// Independent scenarios, which run side by side in one JVM.
 pub(crate) const CONCURRENT: &[&str] = &[
@@ -66,7 +66,7 @@ pub(crate) const MIXED_CONCURRENT: &[&str] = &[
     "admin-namesrv",
 ];
 
-/// The same, for a broker that comes and goes.
+/// Sequential scenarios for a broker and a name server of different implementations.
 pub(crate) const MIXED_SEQUENTIAL: &[&str] = &["admin-write-perm", "namesrv-restart", "restart-clean"];
 
 pub(crate) const QUICK: &[&str] = &[
@@ -95,7 +95,7 @@ pub(crate) const QUICK: &[&str] = &[
     "admin-offsets",
 ];
 
-/// Those of the quick ones that RocketMQ's own tests do not cover.
+/// The [`QUICK`] scenarios that RocketMQ's own tests do not cover.
 pub(crate) const NOT_IN_SUITE: &[&str] = &[
     "request-reply",
     "retry-dlq",
@@ -128,7 +128,7 @@ pub(crate) const GO_SCENARIOS: &[&str] = &[
     "go-sql",
 ];
 
-/// The same in a group: one word runs them side by side.
+/// The Go client's scenarios for a Raft group. Comma-separated names run concurrently.
 pub(crate) const GO_IN_A_GROUP: &[&str] = &[
     "go-send,go-batch,go-order,go-delay,go-tags,go-push,go-broadcast,go-orderly,go-pull,go-retry-dlq,go-request,go-admin,go-transactions,go-timer,go-sql",
     "go-leader-kill",

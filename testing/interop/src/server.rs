@@ -1,4 +1,4 @@
-//! One server process: ours or RocketMQ's own, name server or broker, started, ended, paused by its id.
+//! A name server or broker process, ours or RocketMQ's.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,18 +17,17 @@ const WAIT_MAX: Duration = Duration::from_secs(360);
 pub(crate) enum Flavour {
     /// `mqnamesrv` and `mqbroker` of this workspace.
     Trireme,
-    /// RocketMQ's own, of this version: Maven Central has 4.9.7 and 5.3.3 whole.
+    /// RocketMQ of this version. Maven Central has complete artifacts for 4.9.7 and 5.3.3.
     Java(&'static str),
 }
 
 impl Flavour {
-    /// RocketMQ's own servers that are as old as this client.
+    /// The RocketMQ servers with this client's major version.
     pub(crate) fn reference(client: &str) -> Self {
         Self::Java(if client.starts_with('4') { "4.9.7" } else { "5.3.3" })
     }
 }
 
-/// What the process is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServerRole {
     /// `mqnamesrv`.
@@ -40,11 +39,10 @@ pub(crate) enum ServerRole {
 /// A server's files, and the name server with which it registers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ServerContext<'a> {
-    /// The run it belongs to.
     pub(crate) run: &'a RunContext,
-    /// The row's directory; the server makes one of its own name in it.
+    /// The row's directory, in which the server creates a subdirectory.
     pub(crate) directory: &'a Path,
-    /// Where its messages go.
+    /// The store directory.
     pub(crate) store: &'a Path,
     /// The port of the name server.
     pub(crate) namesrv: u16,
@@ -55,26 +53,22 @@ pub(crate) struct ServerContext<'a> {
 pub(crate) struct Server {
     /// Its name in scenarios and logs: namesrv, broker, slave, n0 …
     pub(crate) name: String,
-    /// Its implementation.
     pub(crate) flavour: Flavour,
-    /// What it is for.
     pub(crate) role: ServerRole,
-    /// Where it listens.
     pub(crate) port: u16,
     /// Its name server's port; its own when it is one.
     pub(crate) namesrv: u16,
-    /// Its configuration.
     pub(crate) settings: ServerSettings,
     /// The configurations of further brokers in its process.
     pub(crate) extra_brokers: Vec<ServerSettings>,
-    /// Options of its JVM, while it is RocketMQ's.
+    /// JVM options, used only for a RocketMQ flavour.
     pub(crate) jvm_options: &'static [&'static str],
-    /// Where its store lies.
+    /// The store directory.
     pub(crate) store: PathBuf,
     directory: PathBuf,
     root: PathBuf,
     binaries: PathBuf,
-    /// That of its last start.
+    /// The most recently started process.
     process: Option<Process>,
 }
 
@@ -119,7 +113,7 @@ impl Server {
         &self.binaries
     }
 
-    /// Starts the process and waits until it answers (a broker: until the name server lists it).
+    /// Starts the process and waits until it is ready. A broker is ready when the name server lists it.
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
         ensure!(!self.is_running(), "{} runs already", self.name);
         let mut result = self.start_once();
@@ -175,13 +169,13 @@ impl Server {
         if self.role == ServerRole::Broker {
             let address = format!("\"{}\"", self.address());
             ensure!(info.contains(&address), "the name server does not list {address}");
-            // A slave or follower may leave this request to its master, but its port must accept connections.
+            // Only connect: a slave or follower may forward a request to its master.
             drop(std::net::TcpStream::connect(("127.0.0.1", self.port))?);
         }
         Ok(())
     }
 
-    /// Asks the process to end, and waits until it has.
+    /// Sends SIGTERM, and waits for the exit.
     pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
         ensure!(
             self.running_process()?.stop(WAIT_MAX)?,
@@ -196,7 +190,7 @@ impl Server {
         Ok(self.process.as_mut().map_or(Ok(()), Process::kill)?)
     }
 
-    /// Its process; an error if it does not run.
+    /// The process; an error if it is not running.
     pub(crate) fn running_process(&mut self) -> anyhow::Result<&mut Process> {
         let process = self.process.as_mut().filter(|process| process.pid().is_some());
         process.with_context(|| format!("{} does not run", self.name))

@@ -7,8 +7,8 @@ use crate::server::Flavour;
 use crate::test_env::TestEnv;
 use crate::{RunContext, acl, ports};
 
-/// Servers that accept only signed requests, and clients that sign, in every mode, also while a leader dies. Clients of RocketMQ
-/// 5 are users, those of RocketMQ 4 have accounts.
+/// Runs signing clients against servers that require signatures, including while a leader dies. RocketMQ 5 clients use
+/// users, and RocketMQ 4 clients accounts.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,

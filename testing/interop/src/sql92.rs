@@ -33,7 +33,7 @@ const VALUES: [&str; 42] = [
     "é", "\u{663}", "\u{ff15}", "1_0",
 ];
 
-/// Numbers, and a few that are none.
+/// Numeric literals, some of them invalid.
 #[rustfmt::skip]
 const NUMBERS: [&str; 24] = [
     "0", "1", "2", "5", "10", "1L", "5l", "-1", "-5", "- 2147483648", "2147483647", "2147483648", "9223372036854775807",
@@ -45,14 +45,14 @@ const TEXTS: [&str; 14] = [
     "''", "'1'", "'abc'", "'b'", "'b''c'", "'true'", "'é'", "'a'", "'1.5'", "TRUE", "false", "true", "NULL", "'it''s",
 ];
 
-/// Words with which a text may be damaged.
+/// Tokens that mutations insert.
 #[rustfmt::skip]
 const WORDS: [&str; 36] = [
     "AND", "or", "NOT", "not", "BETWEEN", "IN", "IS", "NULL", "CONTAINS", "startswith", "ENDSWITH", "TRUE", "=", "<>", "<",
     "<=", ">", ">=", "(", ")", ",", "+", "-", "--", "-- x\n", "/* * */", "/*", "'", "''", "#", "\\", "\t", "\u{c}", "é", ".", "!=",
 ];
 
-/// Plays the row with this many decisions.
+/// Runs the row with `cases` evaluations.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &str,
@@ -83,7 +83,7 @@ pub(crate) fn run_row(
                 Err(_) => 'S',
             };
             *counts.entry(rocketmq).or_insert(0_u32) += 1;
-            // The comparison must notice a driver that misreads one answer.
+            // With `--lie`, falsify one result, which the comparison must notice.
             let rocketmq = if run.lie.is_some() && violations.is_empty() { '?' } else { rocketmq };
             if trireme != rocketmq && violations.len() < SHOWN_MAX {
                 violations.push(format!(
@@ -174,7 +174,7 @@ fn pick<const N: usize>(rng: &mut Rng, from: &[&'static str; N]) -> &'static str
     from[rng.usize(..N)]
 }
 
-/// Writes a condition that is mostly right.
+/// Writes a random condition that is usually valid.
 fn condition(rng: &mut Rng, depth: u32, out: &mut String) {
     let join = |rng: &mut Rng, operator: &str, out: &mut String| {
         condition(rng, depth - 1, out);
@@ -249,7 +249,7 @@ fn operand(rng: &mut Rng, depth: u32, out: &mut String) {
     }
 }
 
-/// Mostly a value that can be compared by order.
+/// Writes an operand that is usually numeric.
 fn number(rng: &mut Rng, depth: u32, out: &mut String) {
     match rng.u8(..20) {
         0..=12 => out.push_str(pick(rng, &NAMES)),
@@ -258,7 +258,7 @@ fn number(rng: &mut Rng, depth: u32, out: &mut String) {
     }
 }
 
-/// Puts a word in, takes a letter out, or cuts the text.
+/// Inserts a token, deletes a character, or truncates the text.
 fn mutate(rng: &mut Rng, text: &mut String) {
     let positions: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
     let Some(at) = positions.get(rng.usize(..=positions.len())).copied() else {

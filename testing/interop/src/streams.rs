@@ -1,4 +1,4 @@
-//! Static topics: the jobs of `rocketmq-streams` and RocketMQ's `mqadmin`, before and after a broker has ended.
+//! Tests static topics with `rocketmq-streams` jobs and RocketMQ's `mqadmin`, before and after a broker stops.
 
 use crate::matrix::{MatrixRow, RowPlan};
 use crate::report::CheckResult;
@@ -45,7 +45,7 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     ]
 }
 
-/// Plays the row: a check for each step of `testing/interop/java/streams`.
+/// Runs the row, with a check for each step of `testing/interop/java/streams`.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,

@@ -22,7 +22,7 @@ pub(crate) const VERSION: &str = "5.5.0";
 /// RocketMQ's own delay levels: its tests wait for them.
 const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
 
-/// Plays the row: a check for each test. Three broker names are masters, or groups of three replicas.
+/// Runs the row, with a check for each test. Each of three broker names is a master or a Raft group.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -44,7 +44,7 @@ pub(crate) fn run_row(
                 vec![env.broker(name, flavour.clone(), ports::allocate()?, &store, &settings(name))]
             }
         };
-        // Any replica will do: it forwards requests that only the leader may answer.
+        // Any replica will do: it forwards leader-only requests.
         brokers.extend(servers.first().map(|server| format!("{name}:{}", server.port)));
         env.add_all(servers)?;
     }
@@ -71,8 +71,9 @@ fn settings(name: &str) -> [(&'static str, String); 4] {
     ]
 }
 
-/// Runs a Java program that prints a line for each check, and `DONE` behind the last. A line `ASK …` is a request to the stage, whose
-/// answer goes to the program's standard input. Its error output goes into the file `log` of the row's directory.
+/// Runs a client program that prints a line for each check, and then `DONE`. A line `ASK …` is a request to
+/// [`TestEnv::execute`], whose response goes to the program's standard input. Standard error goes to the file `log` in
+/// the row's directory.
 pub(crate) fn run_checks(
     run: &RunContext,
     row: &MatrixRow,
@@ -90,7 +91,7 @@ pub(crate) fn run_checks(
     for line in BufReader::new(stdout).lines() {
         let line = line?;
         is_done |= line.starts_with("DONE ");
-        // The tests that were asked for by name are in other parts.
+        // The selected tests may all be in other shards.
         has_none |= run.scenarios.is_some() && line == "DONE 0 classes";
         if let Some(request) = line.strip_prefix("ASK ") {
             let response =

@@ -32,14 +32,14 @@ pub(crate) struct TestEnv<'a> {
     directory: TempDir,
     servers: BTreeMap<String, Server>,
     namesrv: u16,
-    /// TLS settings of every broker of ours.
+    /// The TLS settings of every Trireme broker.
     tls: Vec<(&'static str, String)>,
     /// The cluster that this row imports.
     pub(crate) migration: Option<import::Migration>,
 }
 
 impl<'a> TestEnv<'a> {
-    /// An empty stage.
+    /// An environment without servers.
     pub(crate) fn new(run: &'a RunContext) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("trireme-interop-").tempdir()?;
         Ok(Self {
@@ -52,7 +52,7 @@ impl<'a> TestEnv<'a> {
         })
     }
 
-    /// From now on brokers of ours speak TLS: among themselves with certificates, with clients as `mode` says.
+    /// Enables TLS for Trireme brokers created later: mutual TLS among themselves, and `mode` for clients.
     pub(crate) fn enable_tls(&mut self, mode: &str) -> anyhow::Result<()> {
         let files = certificates::write(self.path())?;
         self.tls = vec![
@@ -107,7 +107,7 @@ impl<'a> TestEnv<'a> {
         self.add(server)
     }
 
-    /// A broker with the settings that every row needs. `more` overrides them.
+    /// A broker with the settings that every row needs. `extra` overrides them.
     pub(crate) fn broker(
         &self,
         name: &str,
@@ -140,15 +140,16 @@ impl<'a> TestEnv<'a> {
         ]);
         self.localize(&mut all, store, port);
         if matches!(server.flavour, Flavour::Java(version) if version.starts_with('5')) {
-            // Its timer log is allocated ahead, and delay levels do not use it.
+            // RocketMQ preallocates its timer log, which delay levels do not use.
             all.set("mappedFileSizeTimerLog", 4 << 20);
             if self.run.reference {
-                // With lists later than `transactionTimeOut`, it leaves copies of ended transactions. Only ours ends those.
+                // If op batches are written later than `transactionTimeOut`, RocketMQ leaves copies of resolved
+                // transactions, which only ours resolves.
                 all.set("transactionOpBatchInterval", 100);
             }
         }
         if server.flavour == Flavour::Trireme {
-            // Several rows run side by side. The port above speaks gRPC as well.
+            // Rows run concurrently, so avoid the fixed gRPC port. The main port speaks gRPC too.
             all.set("grpcServerPort", 0);
         }
         all.set_all(extra).set_all(if server.flavour == Flavour::Trireme { &self.tls[..] } else { &[] });
@@ -190,14 +191,14 @@ impl<'a> TestEnv<'a> {
         Ok(broker.context("no broker on this stage")?.address())
     }
 
-    /// Starts a server and keeps it by its name.
+    /// Starts a server and registers it by name.
     pub(crate) fn add(&mut self, mut server: Server) -> anyhow::Result<()> {
         let started = server.start();
         self.servers.insert(server.name.clone(), server);
         started
     }
 
-    /// Keeps a server that is started already.
+    /// Registers a server without starting it.
     pub(crate) fn register(&mut self, server: Server) {
         self.servers.insert(server.name.clone(), server);
     }
@@ -210,7 +211,7 @@ impl<'a> TestEnv<'a> {
         retrying("the routes of the system topics", || wire::route(self.namesrv, "SELF_TEST_TOPIC")).map(drop)
     }
 
-    /// Keeps several servers that must start together: a replica group has no leader before its second member.
+    /// Starts and registers servers concurrently, since a Raft group has no leader until it has a quorum.
     pub(crate) fn start_together(&mut self, servers: Vec<Server>) -> anyhow::Result<()> {
         let names: Vec<String> = servers.iter().map(|server| server.name.clone()).collect();
         std::thread::scope(|scope| {
@@ -232,12 +233,12 @@ impl<'a> TestEnv<'a> {
         self.servers.get_mut(name).with_context(|| format!("no server is called {name}"))
     }
 
-    /// Takes a server off the stage.
+    /// Drops a server.
     pub(crate) fn remove(&mut self, name: &str) {
         self.servers.remove(name);
     }
 
-    /// Takes a server off the stage, to start it again as another one.
+    /// Unregisters a server and returns it, so that it can be reconfigured.
     pub(crate) fn detach(&mut self, name: &str) -> Option<Server> {
         self.servers.remove(name)
     }
@@ -317,7 +318,7 @@ impl<'a> TestEnv<'a> {
         })
     }
 
-    /// The last words of every server that printed some.
+    /// The last log lines of every server.
     pub(crate) fn log_tails(&self) -> String {
         let mut text = String::new();
         for server in self.servers.values() {
@@ -342,7 +343,7 @@ pub(crate) fn metrics_port(port: u16) -> u16 {
     port + 3
 }
 
-/// Repeats `look` until it succeeds, or the time is up.
+/// Retries `attempt` until it succeeds or [`WAIT_MAX`] passes.
 pub(crate) fn retrying<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {

@@ -53,7 +53,7 @@ pub(crate) fn run_row(
     if !row.has_tls {
         compared.push(metrics_page::compare(&reference.path().join(METRICS), &env.path().join(METRICS))?);
     }
-    // Three replicas are three lines where a master is one.
+    // A group prints three lines where a master prints one.
     compared.retain(|check| mode != BrokerTopology::Group || !lists_replicas(&check.name));
     compared.iter().for_each(|check| report::print_check(&row.name, check));
     checks.extend(compared);
@@ -132,7 +132,7 @@ fn read(directory: &Path) -> anyhow::Result<BTreeMap<String, BTreeMap<String, St
     Ok(printed)
 }
 
-/// Where the other three combinations print something else than RocketMQ's tool on RocketMQ's servers.
+/// How the other three combinations differ from RocketMQ's tool on RocketMQ's servers.
 fn differences(on_rocketmq: &BTreeMap<String, String>, on_trireme: &BTreeMap<String, String>) -> Vec<String> {
     let printed =
         |by_tool: &BTreeMap<String, String>, tool: &str| by_tool.get(tool).cloned().unwrap_or_default();
@@ -148,7 +148,7 @@ fn differences(on_rocketmq: &BTreeMap<String, String>, on_trireme: &BTreeMap<Str
         .collect()
 }
 
-/// The lines that only one of them has.
+/// The lines that only one output has.
 fn difference(reference: &str, other: &str) -> Option<String> {
     let is_missing = |lines: &str, line: &&str| !lines.lines().any(|known| known == *line);
     let missing = reference.lines().filter(|line| is_missing(other, line)).map(|line| format!("- {line}"));

@@ -20,7 +20,7 @@ const RAFT_TRANSFER_LEADER: i32 = 10_104;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// The name server's answer to "which brokers are there", as text: its map keys are bare numbers.
+/// The name server's cluster info, as text because its map keys are unquoted.
 pub(crate) fn cluster_info(port: u16) -> anyhow::Result<String> {
     call(port, GET_BROKER_CLUSTER_INFO)
 }
@@ -43,7 +43,7 @@ pub(crate) fn topics(port: u16) -> anyhow::Result<String> {
     call(port, GET_ALL_TOPIC_CONFIG)
 }
 
-/// One figure of a broker's runtime information.
+/// One value of a broker's runtime information.
 pub(crate) fn runtime_stat(port: u16, name: &str) -> anyhow::Result<u64> {
     let body = call(port, GET_BROKER_RUNTIME_INFO)?;
     let table: serde_json::Value = serde_json::from_str(&body).context("runtime information is not JSON")?;
@@ -52,7 +52,7 @@ pub(crate) fn runtime_stat(port: u16, name: &str) -> anyhow::Result<u64> {
     Ok(value.trim().parse()?)
 }
 
-/// The port of the broker that the name server lists as id 0 of this broker name.
+/// The port of the first broker with id 0 in `cluster_info`.
 pub(crate) fn master_port(cluster_info: &str) -> Option<u16> {
     let start = ["{0:\"", ",0:\"", "\"0\":\""]
         .iter()
@@ -66,7 +66,7 @@ pub(crate) fn create_topic(port: u16, name: &str, attributes: &str) -> anyhow::R
     create_topic_with_queues(port, name, attributes, 4)
 }
 
-/// The same with this many queues.
+/// Like [`create_topic`], with `queues` queues.
 pub(crate) fn create_topic_with_queues(
     port: u16,
     name: &str,
@@ -96,12 +96,12 @@ pub(crate) fn create_lite_group(port: u16, name: &str, parent: &str, model: &str
     call_with(port, UPDATE_AND_CREATE_GROUP, &serde_json::json!({}), &group.to_string()).map(drop)
 }
 
-/// Makes the leader of a group hand over to another replica.
+/// Transfers a group's leadership to another replica.
 pub(crate) fn transfer_leader(port: u16) -> anyhow::Result<()> {
     call(port, RAFT_TRANSFER_LEADER).map(drop)
 }
 
-/// What a controller says about the brokers of a name that are in sync.
+/// The controller's SyncStateSet for a broker name, as text.
 pub(crate) fn sync_state_set(port: u16, broker_name: &str) -> anyhow::Result<String> {
     call_with(port, 1004, &serde_json::json!({ "brokerName": broker_name }), "")
 }
@@ -118,7 +118,7 @@ fn call_with(port: u16, code: i32, fields: &serde_json::Value, body: &str) -> an
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// A connection on which nothing waits for longer than this.
+/// Connects, with `wait_max` as the connect, read and write timeout.
 pub(crate) fn connect(port: u16, wait_max: Duration) -> anyhow::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), wait_max)?;
     stream.set_read_timeout(Some(wait_max))?;

@@ -1,6 +1,7 @@
-//! `mqload client`: so many messages through the Rust client, as an application sends and consumes them.
+//! `mqload client`: sends or consumes a fixed number of messages through the Rust client, as an application would.
 //!
-//! A load fails unless each message was acknowledged or received. Its time includes the start of the producer or consumer.
+//! A load fails unless each message was acknowledged or received. Its time includes the start of the producer or
+//! consumer.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -137,7 +138,7 @@ async fn transact(client: &Client, options: &Options) -> anyhow::Result<()> {
     stream::iter(0..options.messages).map(Ok).try_for_each_concurrent(options.in_flight, commit_one).await
 }
 
-/// The messages of the right size that a consumer has received. One that comes twice counts once.
+/// The distinct messages of the expected size that a consumer has received.
 struct ReceivedSet {
     positions: HashSet<(i32, u64)>,
     messages: usize,

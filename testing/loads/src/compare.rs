@@ -1,4 +1,4 @@
-//! Echo server and broker in turn, in one run: only their ratio survives a noisy machine.
+//! Measures the echo server and the broker alternately, because only their ratio is stable on a noisy machine.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Plain connections and TLS in turn, to a broker whose port takes both: a row each, and the medians' ratio.
+/// Alternates plaintext and TLS against a permissive port. Prints a row for each, and the median ratio.
 pub(crate) async fn run_tls(
     broker: SocketAddr,
     pid: u32,

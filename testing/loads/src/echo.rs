@@ -1,5 +1,5 @@
-//! The yardstick for all servers: reads the same frames and answers each with a reply of the usual size, and does
-//! nothing else. What a broker reaches is quoted as a share of this.
+//! The baseline server: it reads the same frames and returns a fixed response of the usual size. A broker's throughput
+//! is quoted as a fraction of this.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The load itself: so many connections, so many sends in flight on each, for so long.
+//! The closed-loop send load: a fixed number of connections and of sends in flight, for a fixed time.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -42,7 +42,6 @@ pub(crate) struct SendOptions {
     pub(crate) topic: String,
 }
 
-/// The results.
 pub(crate) struct LoadResult {
     pub(crate) messages: u64,
     pub(crate) refused: u64,
@@ -53,7 +52,6 @@ pub(crate) struct LoadResult {
 }
 
 impl LoadResult {
-    /// Nothing counted yet.
     pub(crate) fn new(seconds: u64, server_cpu: Duration) -> anyhow::Result<Self> {
         let (elapsed, latency) = (Duration::from_secs(seconds), Histogram::new(3)?);
         Ok(Self { messages: 0, refused: 0, elapsed, server_cpu, latency })
@@ -88,7 +86,7 @@ pub(crate) struct WorkerStats {
     pub(crate) refused: u64,
 }
 
-/// Runs the load against one address and accounts the CPU of `pids`.
+/// Runs the load against one address, and measures the CPU time of `pids`.
 pub(crate) async fn run(server: SocketAddr, pids: &[u32], load: &SendOptions) -> anyhow::Result<LoadResult> {
     let (start, end) = cpu::measurement_window(load.warmup, load.seconds);
     let mut workers = Vec::new();
@@ -104,7 +102,7 @@ pub(crate) async fn run(server: SocketAddr, pids: &[u32], load: &SendOptions) ->
     Ok(result)
 }
 
-/// A connection that does not delay small writes.
+/// Connects with `TCP_NODELAY`.
 pub(crate) async fn connect(server: SocketAddr, tls: bool) -> anyhow::Result<Stream> {
     let tls = Tls { client: tls.then(ClientTls::trusting_everybody), server: None };
     let network = Network::Tcp.with_tls(tls, Tls::default());
@@ -123,7 +121,7 @@ async fn run_worker(
     let (mut reader, mut writer) = stream.into_split();
     let mut worker = WorkerStats { latency: Histogram::new(3)?, messages: 0, refused: 0 };
     let mut sent_at = vec![Instant::now(); load.in_flight];
-    // Whether the next answer in a slot is to a half message.
+    // Whether each slot's next response is for a half message.
     let mut awaits_half = vec![load.transactions; load.in_flight];
     let mut out = BytesMut::with_capacity(64 * 1024);
     let mut input = BytesMut::with_capacity(64 * 1024);

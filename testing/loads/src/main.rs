@@ -1,4 +1,5 @@
-//! `mqload`: the loads of this project's own benchmarks, and a raw echo server to hold results against. No package has it.
+//! `mqload`: the loads of this project's own benchmarks, and an echo server as a baseline. It is not shipped in any
+//! package.
 //!
 //! The scripts of `tools/bench` run most of them, and its README has the methods.
 #![allow(clippy::print_stdout)]

@@ -1,7 +1,7 @@
-//! Consumers that pop and acknowledge each message: so many connections, each with one pop, and then its acknowledgements, in flight.
+//! The POP load: each connection alternates between one pop and the acks of its messages.
 //!
-//! They read the messages that an earlier `send` left in the topic. When a group has all of it, the next one begins at the first message
-//! again, so that a broker of any speed has enough to do for as long as it is measured.
+//! It reads the messages of an earlier `send`. When a group has consumed them all, a new group starts from the first
+//! message, so the load lasts for the whole measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -59,7 +59,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One consumer. Its latency is the time from a pop to the answer to the last of its acknowledgements.
+/// Runs one consumer. Its latency is the time from a pop to the response to its last ack.
 async fn run_worker(
     options: Options,
     group: Arc<AtomicUsize>,
@@ -94,7 +94,7 @@ async fn run_worker(
                 response.code,
                 response.remark
             );
-            // The group has consumed every message. The first consumer that notices it begins with the next group.
+            // The group has consumed every message. The first consumer to notice switches all to the next group.
             let _ = group.compare_exchange(round, round + 1, Relaxed, Relaxed);
             continue;
         }

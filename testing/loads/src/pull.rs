@@ -1,7 +1,7 @@
-//! Reading a backlog: so many connections, each going through one queue again and again with one pull in flight.
+//! The pull load: each connection reads one queue repeatedly, with one pull in flight.
 //!
-//! They read the messages that an earlier `send` left in the topic. Answers are counted by their next offset; their messages are not
-//! decoded, which is a client's work.
+//! It reads the messages of an earlier `send`. They are counted from the next offset in each response, without
+//! decoding.
 
 use std::time::Instant;
 
@@ -98,7 +98,7 @@ async fn run_worker(
         }
         let response_header: PullMessageResponseHeader = response.header().context("the answer to a pull")?;
         match response.response_code() {
-            // The filter may have passed none of many messages in a row.
+            // The filter may have matched none of the scanned messages.
             Some(ResponseCode::Success | ResponseCode::PullRetryImmediately)
                 if response_header.next_begin_offset > header.queue_offset =>
             {

@@ -1,4 +1,4 @@
-//! What `pull` and `pop` have in common: both read what `send` left in a topic, for so long.
+//! The options that `pull` and `pop` share.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -32,7 +32,7 @@ pub(crate) struct ReadOptions {
 }
 
 impl ReadOptions {
-    /// Begin and end of the measurement, if the load begins now.
+    /// The start and end of the measurement, if the load starts now.
     pub(crate) fn measurement_window(&self) -> (Instant, Instant) {
         cpu::measurement_window(self.warmup, self.seconds)
     }

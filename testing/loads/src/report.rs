@@ -1,4 +1,4 @@
-//! One line a run: the same columns always, so that runs can be held side by side.
+//! Prints one line per run, with fixed columns for easy comparison.
 
 use crate::load::{LoadResult, SendOptions};
 

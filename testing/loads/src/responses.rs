@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use protocol::{RemotingCommand, frame};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The next answer, decoded completely. Bytes behind it stay in `input`.
+/// Decodes the next response. Later bytes stay in `input`.
 pub(crate) async fn next_response<R: AsyncRead + Unpin>(
     reader: &mut R,
     input: &mut BytesMut,

@@ -1,6 +1,7 @@
-//! A send request that is made once and stamped many times.
+//! A send request that is encoded once and patched ("stamped") for each send.
 //!
-//! The generator must not be the bottleneck, so the request's ten-digit opaque, unique key and queue digit are overwritten in place.
+//! The generator must not be the bottleneck, so the request's ten-digit opaque, unique key and queue digit are
+//! overwritten in place.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,7 +13,8 @@ use memchr::memmem;
 use protocol::header::SendMessageRequestHeader;
 use protocol::{RemotingCommand, RequestCode, frame, sys_flag};
 
-/// The unique key before it is stamped. Its last 24 digits are the template's start in milliseconds, its number and the message's.
+/// The unique key before stamping. Its last 24 digits become the template's creation time, its number, and the
+/// message's number.
 const KEY: &str = "7F00000100000000000000000000000F";
 const KEY_STAMPED: usize = 8;
 
@@ -27,13 +29,13 @@ pub(crate) struct SendTemplate {
 }
 
 impl SendTemplate {
-    /// A V2 send as the Java client writes it: JSON header, auto-created topic, and a UNIQ_KEY property that differs with each message.
-    /// Of ten messages in a queue each has another digit as its property `nth`.
+    /// A V2 send as the Java client writes it: JSON header, auto-created topic, and a distinct UNIQ_KEY per message.
+    /// The property `nth` cycles through 0 to 9 within each queue.
     pub(crate) fn send(topic: &str, body_bytes: usize, is_half: bool) -> Self {
         Self::send_with(topic, body_bytes, is_half, "")
     }
 
-    /// The same with more properties.
+    /// Like [`Self::send`], with `more` properties.
     pub(crate) fn send_with(topic: &str, body_bytes: usize, is_half: bool, more: &str) -> Self {
         let mut properties = format!("UNIQ_KEY\u{1}{KEY}\u{2}WAIT\u{1}true\u{2}nth\u{1}0\u{2}{more}");
         if is_half {
@@ -73,12 +75,12 @@ impl SendTemplate {
         Self { bytes, opaque_at, queue_at, nth_at, key_at, stamped: 0 }
     }
 
-    /// Where a text is in each request, for callers that overwrite it.
+    /// The offset of `text` in each request, for callers that overwrite it.
     pub(crate) fn position_of(&self, text: &str) -> Option<usize> {
         memmem::find(&self.bytes, text.as_bytes())
     }
 
-    /// Appends one request to `out`; the turn decides on its queue.
+    /// Appends one request to `out`; `rotation` selects its queue.
     pub(crate) fn stamp(&mut self, number: u32, rotation: usize, out: &mut BytesMut) {
         let at = out.len();
         out.extend_from_slice(&self.bytes);

@@ -24,7 +24,7 @@ async fn a_lite_run_receives_every_message_of_every_lite_topic() {
         keys.insert(key, value);
     }
     let broker = Broker::start(StartParams::new(Config::parse(&keys).unwrap().0)).await.unwrap();
-    // The clients have 34, 33 and 33 names, and a pop of 32 messages ends within a backlog of three.
+    // The clients have 34, 33 and 33 lite topics, so a pop of 32 messages splits a backlog of three.
     let load =
         format!("lite --broker {} --topics 100 --per-client 40 --backlog 3 --size 8", broker.local_addr());
     let mut mqload = Command::new(env!("CARGO_BIN_EXE_mqload"));

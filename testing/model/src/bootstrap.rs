@@ -1,8 +1,9 @@
-//! Several replicas found a group at once: `LogContent` over a Raft of three machines whose first entries differ.
+//! Models several replicas that bootstrap a group at once: `LogContent` over a Raft of three machines whose first
+//! entries differ.
 //!
-//! All machines have greeted the others while those were empty, and may have missed one. As in openraft, a vote is a term and a
-//! candidate, so a term can have several leaders. A call and its response are one step, and so is an election. All members stay
-//! voters here; `rejoining` checks the changes of voters.
+//! Each machine has done a handshake with the others while those were empty, and may have missed one. As in openraft, a
+//! vote is a term and a candidate, so a term can have several leaders. A call and its response are one step, and so is
+//! an election. All members stay voters here; `rejoining` checks the changes of voters.
 
 use raft_rules::LogContent;
 use stateright::{Model, Property};
@@ -15,13 +16,13 @@ const ACKED_NOT_OVERWRITTEN: &str =
 /// A mistake in the use of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// A founder tells its identity only to the stores that it has met.
+    /// A bootstrapper reveals its identity only to the stores that it has reached.
     NeverOverwritten,
-    /// The blank entry of a founder that was elected counts as data.
+    /// The blank entry of an elected bootstrapper counts as data.
     BlankIsData,
-    /// A founder gives way although a power cut has taken entries.
+    /// A bootstrapper's log may be overwritten although it lost entries in a power failure.
     LossIgnored,
-    /// A store gives way although it has copied entries.
+    /// A log may be overwritten although it has replicated entries.
     CopiesIgnored,
 }
 
@@ -51,7 +52,7 @@ struct Store {
     /// Whether it has committed an entry as a leader, and still knows that.
     has_committed: bool,
     is_missing_entries: bool,
-    /// The truth, which the rules do not see: whether a client or a leader has had an acknowledgement from it.
+    /// Ground truth that the rules do not see: whether this store has sent an ack to a client or a leader.
     has_acknowledged: bool,
 }
 
@@ -60,7 +61,7 @@ struct Entry {
     vote: Vote,
     /// The member whose store is unknown from this entry on.
     unknown: Option<usize>,
-    /// Whether it is a message, or a later change of the members.
+    /// Whether the entry is a message or a later membership change.
     is_data: bool,
 }
 
@@ -86,7 +87,7 @@ impl Store {
 }
 
 impl BootstrapModel {
-    /// The searches, each with the property that it must break.
+    /// The configurations to check, each with the property that it must violate, if any.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let correct = Self { elections: 2 + u8::from(is_deep), bug: None };
         let with = |bug, violated| (Self { bug: Some(bug), ..correct }, Some(violated));
@@ -151,7 +152,7 @@ impl BootstrapModel {
         Some(())
     }
 
-    /// Copies the leader's log, up to so many entries. Two machines are a majority, so a whole copy commits it.
+    /// Replicates the leader's log, up to `entries` entries. Two machines are a majority, so a full copy commits it.
     fn replicate(&self, state: &mut ModelState, from: usize, to: usize, entries: usize) -> Option<()> {
         let connects = self.connects(state, from, to);
         let [leader, follower] = state.stores.get_disjoint_mut([from, to]).ok()?;
@@ -176,7 +177,8 @@ impl BootstrapModel {
         Some(())
     }
 
-    /// The leader greets the member whose store it does not know, and records a store that reports no entry after the first.
+    /// The leader does a handshake with the member whose store it does not know, and records that store if it reports
+    /// no entry after the first.
     fn admit(&self, state: &mut ModelState, leader: usize) -> Option<()> {
         let node = state.stores[leader].log.last()?.unknown?;
         let is_open = state.stores[node].knows(leader) && state.stores[node].log.len() <= 1;
@@ -190,7 +192,8 @@ impl BootstrapModel {
         (store.leads && state.committed.starts_with(&store.log)).then(|| store.log.push(entry))
     }
 
-    /// Whether a leader is elected if nothing fails any more, and each possible one brings its log to all machines.
+    /// Whether, without further failures, a leader is elected, and every possible leader replicates its log to all
+    /// machines.
     fn joins(&self, state: &ModelState) -> bool {
         let is_empty = state.stores.iter().all(|store| store.log.is_empty());
         if is_empty || state.stores.iter().any(|store| store.is_missing_entries) {
@@ -211,7 +214,7 @@ impl BootstrapModel {
     }
 }
 
-/// Each machine with each other one.
+/// All ordered pairs of distinct machines.
 fn pairs() -> impl Iterator<Item = (usize, usize)> {
     (0..3).flat_map(|node| [(node, (node + 1) % 3), (node, (node + 2) % 3)])
 }

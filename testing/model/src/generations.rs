@@ -1,7 +1,9 @@
-//! Who may found a group or take it over: `may_bootstrap`, `TakeOverFacts`, `GroupIdentity` and `KnownGroup` over three machines and one name server.
+//! Models who may bootstrap or take over a group: `may_bootstrap`, `TakeOverFacts`, `GroupIdentity` and `KnownGroup`
+//! over three machines and one name server.
 //!
-//! Raft is taken for granted here: a majority acknowledges an entry in one step. Volumes are missing and return, any machine may be
-//! unreachable in any step, and all take-overs happen in the same second. The name server takes the group that it knows for down.
+//! Raft is assumed correct: a majority acknowledges an entry in one step. Volumes are unmounted and remounted, any
+//! machine may be unreachable in any step, and all take-overs happen in the same second. The name server treats the
+//! group that it knows as down.
 
 use std::hash::{Hash, Hasher};
 
@@ -26,19 +28,19 @@ const ONLY_LATEST_SURVIVES: &str = "when all stores have met, exactly the latest
 /// A mistake in the use of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// A generation is the one before plus one.
+    /// The generation is a plain counter.
     GenerationCounts,
-    /// Empty replicas do not ask the name server.
+    /// Empty replicas do not query the name server.
     BootstrapSkipsNameServer,
-    /// A new group begins in generation 0.
+    /// A new group starts in generation 0.
     BootstrapSuperseded,
-    /// A new group begins in a new generation.
+    /// A new group starts in a new generation.
     BootstrapSupersedes,
     /// A leader serves whatever the name server says.
     ObjectionIgnored,
-    /// A take-over does not ask the other members.
+    /// A take-over does not poll the other members.
     TakeOverSkipsMembers,
-    /// A take-over does not ask the name server.
+    /// A take-over does not query the name server.
     TakeOverSkipsNameServer,
     /// A store retires when it hears of any other generation.
     RetiredByAny,
@@ -85,7 +87,7 @@ impl Hash for ModelState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Store {
-    /// Counts the foundings and take-overs.
+    /// Ground truth: a new number for each bootstrap and take-over.
     group: u8,
     identity: GroupIdentity,
     entries: u8,
@@ -104,7 +106,7 @@ pub(crate) enum ModelAction {
 }
 
 impl GenerationModel {
-    /// The searches, each with the property that it must break.
+    /// The configurations to check, each with the property that it must violate, if any.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let more = u8::from(is_deep);
         let correct =
@@ -203,7 +205,7 @@ impl GenerationModel {
         let facts = TakeOverFacts {
             outdated_by: later.filter(|_| !self.has_bug(Bug::TakeOverSkipsNameServer)),
             voters: if own.is_alone { 1 } else { 3 },
-            // Like a standby, so that one member that answers is no majority.
+            // Act as a standby, so that one responding member is no majority.
             is_voter: own.is_alone,
             is_backup: false,
             older_segments_on: None,
@@ -330,7 +332,7 @@ impl Model for GenerationModel {
                 state.volume_changes += 1;
             }
             ModelAction::TakeOver { node, reached, is_forced, draws_higher } => {
-                // A later take-over draws a higher or a lower number than the ones before.
+                // A later take-over gets a higher or a lower random number than all earlier ones.
                 let spread = 10 * u64::from(state.take_overs);
                 self.take_over(
                     &mut state,

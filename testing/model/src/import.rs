@@ -1,7 +1,9 @@
-//! The machines of a group start after an import, in any order: `may_bootstrap` and `accepts_bootstrapper` over three or five stores.
+//! Models a group whose machines start in any order after an import: `may_bootstrap` and `accepts_bootstrapper` over
+//! three or five stores.
 //!
-//! Machine 0 has the imported store. Each other store is empty, or has joined the import. A founder reaches any subset of the
-//! machines, and remembers none that it has met. `founding` checks what follows the first entry.
+//! Machine 0 has the imported store. Each other store is empty, or has joined the import (`import --join`). A
+//! bootstrapper reaches any subset of the machines, and remembers no earlier contact. `bootstrap` checks what follows
+//! the first entry.
 
 use raft_rules::{BootstrapPeer, BootstrapQuorum, NameServerReport, accepts_bootstrapper, may_bootstrap};
 use stateright::{Model, Property};
@@ -12,11 +14,11 @@ const IMPORT_BOOTSTRAPS: &str = "the imported store founds the group when all ma
 /// A mistake in the use of the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// A joined store founds nothing itself, but counts for the majority of an empty one.
+    /// A joined store does not bootstrap, but counts toward an empty bootstrapper's majority.
     AcceptsAll,
     /// A joined store also refuses the imported one.
     AcceptsNone,
-    /// A joined store founds a group as an empty one does.
+    /// A joined store bootstraps a group as an empty one does.
     BootstrapsItself,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct ModelState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct BootstrapAttempt {
     bootstrapper: usize,
-    /// Includes the founder.
+    /// Includes the bootstrapper.
     reached: MachineSet,
 }
 
@@ -50,7 +52,7 @@ fn has(machines: MachineSet, node: usize) -> bool {
 }
 
 impl ImportModel {
-    /// The searches, each with the property that it must break.
+    /// The configurations to check, each with the property that it must violate, if any.
     pub(crate) fn cases() -> Vec<(Self, Option<&'static str>)> {
         let correct = |machines| (Self { machines, bug: None }, None);
         let with = |bug, violated| (Self { machines: 3, bug: Some(bug) }, Some(violated));

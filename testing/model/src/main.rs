@@ -61,7 +61,7 @@ where
     is_as_expected
 }
 
-/// Hashes the machines of a state so that their order does not count. The search then visits one of six states that differ only in it.
+/// Hashes a state's machines regardless of their order, so that the search visits only one of six symmetric states.
 fn hash_in_any_order<T: Hash>(machines: &[T; 3], hasher: &mut impl Hasher) {
     let mut hashes =
         machines.each_ref().map(|machine| ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(machine));

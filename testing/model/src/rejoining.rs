@@ -1,7 +1,8 @@
-//! How a member with another store becomes a voter again: `RecordedMember` over a Raft of three machines that changes its voters by joint consensus.
+//! Models how a member with a different store becomes a voter again: `RecordedMember` over a Raft of three machines
+//! with joint consensus.
 //!
-//! A machine restarts with an empty volume, or with the one that it had before. A call and its answer are one step, and so is an
-//! election. A learner may be promoted however little it has copied.
+//! A machine restarts with an empty volume, or with the one that it had before. A call and its response are one step,
+//! and so is an election. A learner may be promoted however little it has copied.
 
 use raft_rules::{RecordedMember, RejoinStep};
 use stateright::{Model, Property};
@@ -20,9 +21,9 @@ enum Bug {
     AnyStoreVotes,
     /// The new store is recorded while the member has its vote.
     VoteInherited,
-    /// A store campaigns with the vote that its log gives to its predecessor.
+    /// A new store campaigns as the voter that its partial log still lists for its predecessor.
     CampaignsWhileCopying,
-    /// A volume that returns is not taken in.
+    /// A remounted volume is never readmitted.
     OnlyEmptyStores,
 }
 
@@ -49,11 +50,12 @@ struct Store {
     id: u8,
     term: u8,
     log: Vec<Entry>,
-    /// Of a leader: how many entries each machine has acknowledged. As in openraft, that outlasts the machine's store.
+    /// Leaders only: how many entries each machine has acknowledged. As in openraft, this survives a change of the
+    /// machine's store.
     matched: Option<[u8; 3]>,
 }
 
-/// An entry, with the members that hold from it on.
+/// An entry, with the membership in effect from it on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Entry {
     term: u8,
@@ -105,7 +107,7 @@ impl Store {
 }
 
 impl RejoinModel {
-    /// The searches, each with the property that it must break.
+    /// The configurations to check, each with the property that it must violate, if any.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let more = u8::from(is_deep);
         let correct = Self { volume_changes: 2 + more, elections: 1, bug: None };
@@ -147,7 +149,7 @@ impl RejoinModel {
         Some(())
     }
 
-    /// Copies the leader's log, up to so many entries.
+    /// Replicates the leader's log, up to `entries` entries.
     fn replicate(state: &mut ModelState, from: usize, to: usize, entries: usize) -> Option<()> {
         let [leader, follower] = state.stores.get_disjoint_mut([from, to]).ok()?;
         if leader.log.last()?.stores[to] != follower.id || leader.term < follower.term {
@@ -193,7 +195,7 @@ impl RejoinModel {
         state.volume_changes += 1;
     }
 
-    /// Whether all three vote in the end if nothing fails any more, or no majority has its stores.
+    /// Whether all three become voters without further failures. Also true if no majority has its stores.
     fn rejoins(&self, state: &ModelState) -> bool {
         let pending = state.stores.iter().flat_map(|store| store.log.iter().skip(state.committed.len()));
         let mut possible = state.committed.last().into_iter().chain(pending);
@@ -223,7 +225,7 @@ impl Model for RejoinModel {
     type State = ModelState;
     type Action = ModelAction;
 
-    /// Machine 0 leads, and has appended an entry that the others lack.
+    /// Machine 0 leads, and has appended an entry that the others do not have.
     fn init_states(&self) -> Vec<ModelState> {
         let first = Entry { term: 1, stores: [0; 3], voters: [ALL; 2] };
         let follower = Store { id: 0, term: 1, log: vec![first], matched: None };

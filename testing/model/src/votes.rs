@@ -1,7 +1,8 @@
-//! Who may vote after power cuts and old copies of disks: `VotingRight` and `KnownGroup` over a Raft of three voters and one name server.
+//! Models who may vote after power failures and disk rollbacks ("old copies"): `VotingRight` and `KnownGroup` over a
+//! Raft of three voters and one name server.
 //!
-//! A call and its answer are one step, each term has one leader, and an old copy of a disk keeps the newest vote. A replica asks the name
-//! server when it starts.
+//! A call and its response are one step, each term has one leader, and a rolled-back disk keeps the newest vote. A
+//! replica queries the name server when it starts.
 
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
@@ -15,7 +16,7 @@ const NO_DATA_LOSS: &str = "a new leader has each acknowledged entry that a repl
 const CAN_ELECT: &str = "three connected replicas can elect a leader";
 const MAJORITY_CAN_ELECT: &str = "two replicas that have lost nothing can elect a leader without the third";
 
-/// The term of each entry, and zeros behind them.
+/// The term of each entry, padded with zeros.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Log([u8; 8]);
 
@@ -44,13 +45,13 @@ impl Deref for Log {
 enum Bug {
     /// A replica votes after a power cut as if it had lost nothing.
     PowerCutIgnored,
-    /// The first report of all voters stands.
+    /// The first poll of all voters' last entries is never updated.
     FirstReportIsFinal,
     /// The reports of a majority count as those of all voters.
     MajorityReports,
     /// A replica votes again as soon as it has heard a leader.
     VotesBeforeCaughtUp,
-    /// A replica that starts does not ask the name server.
+    /// A starting replica does not query the name server.
     NameServerNotQueried,
     /// The entry that the name server saw is demanded although a power cut took it from every voter.
     KnownCommitAlwaysRequired,
@@ -73,7 +74,7 @@ pub(crate) struct VotingModel {
 pub(crate) struct ModelState {
     nodes: [Node; 3],
     known: Option<KnownGroup>,
-    /// The acknowledged entries that must be kept, each as the log up to it.
+    /// The acknowledged entries that must survive, each as the log prefix that ends with it.
     durable: Vec<Log>,
     power_cuts: u8,
     old_copies: u8,
@@ -91,7 +92,7 @@ impl Hash for ModelState {
 struct Node {
     term: u8,
     log: Log,
-    /// Of a leader: how many entries are committed.
+    /// Leaders only: how many entries are committed.
     committed: Option<u8>,
     right: VotingRight,
     has_report: bool,
@@ -124,7 +125,7 @@ fn has(log: &Log, commit: CommitPoint) -> bool {
 }
 
 impl VotingModel {
-    /// The searches, each with the property that it must break.
+    /// The configurations to check, each with the property that it must violate, if any.
     pub(crate) fn cases(is_deep: bool) -> Vec<(Self, Option<&'static str>)> {
         let more = u8::from(is_deep);
         let cuts = Self {
@@ -259,11 +260,11 @@ impl VotingModel {
         state.durable.retain(|entry| nodes.iter().any(|node| node.log.starts_with(entry)));
     }
 
-    /// Whether two whole replicas elect one of them after they have asked the name server and each other.
+    /// Whether two replicas that lost nothing elect a leader after they have queried the name server and each other.
     fn pair_recovers(&self, state: &ModelState, one: usize, other: usize) -> bool {
         let pair = [&state.nodes[one], &state.nodes[other]];
         let best = if end(&pair[0].log) >= end(&pair[1].log) { pair[0] } else { pair[1] };
-        // An old copy of a disk does not know that it is not whole.
+        // A rolled-back disk does not know that it lost entries.
         let misses_known_commit = state.known.is_some_and(|known| !has(&best.log, known.committed));
         if misses_known_commit || pair.iter().any(|node| node.right.is_missing_entries()) {
             return true;
@@ -276,7 +277,7 @@ impl VotingModel {
         Self::can_elect(&state, one, other) || Self::can_elect(&state, other, one)
     }
 
-    /// Whether there is a leader, or one can be elected, once each replica has asked the name server and the others.
+    /// Whether there is a leader, or one can be elected, once each replica has queried the name server and the others.
     fn recovers(&self, state: &ModelState) -> bool {
         let mut state = state.clone();
         for node in 0..3 {
@@ -285,8 +286,8 @@ impl VotingModel {
         }
         let nodes = &state.nodes;
         let term = nodes.iter().map(|node| node.term).max();
-        // After old copies of disks an operator decides, if no replica has what the name server saw, or if a leader was elected without
-        // it before the name server heard of it.
+        // After a disk rollback an operator must decide if no replica has the commit that the name server saw, or if a
+        // leader was elected without that commit before it was reported.
         let needs_operator = state.known.is_some_and(|KnownGroup { committed, .. }| {
             let is_later = |node: &Node| end(&node.log).is_some_and(|end| end.term > committed.term);
             let mut missing = nodes.iter().filter(|node| !has(&node.log, committed));
@@ -376,7 +377,7 @@ impl Model for VotingModel {
             ModelAction::OldCopy { node, entries_left } => {
                 state.old_copies += 1;
                 self.restart(&mut state, node, entries_left, PreviousRun::Member);
-                // The copy shows no sign of its age, so only what the name server saw is safe.
+                // A rollback is undetectable, so only what the name server saw is guaranteed.
                 let seen = state.known.and_then(|KnownGroup { committed, .. }| {
                     let log = state.durable.iter().find(|entry| has(entry, committed))?;
                     Some(log.first(committed.index as usize))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use disk::Rare;
 
-/// The beginning of the line that lists the branches which were reached.
+/// The prefix of the report line that lists the reached branches.
 const REACHED_PREFIX: &str = "rare branches, with the runs that reached them:";
 
 /// The number of runs that have reached each branch.
@@ -21,8 +21,8 @@ impl BranchCoverage {
         branches.iter().for_each(|branch| *self.runs.entry(*branch).or_default() += 1);
     }
 
-    /// What a seed needs to reach the branch that was reached least. Attempts count too, so that a branch which no run reaches does
-    /// not take all of them.
+    /// The `--only` words for a seed aimed at the least-reached branch. Attempts count as hits, so that an unreachable
+    /// branch does not take every targeted run.
     pub(crate) fn next_target(&mut self) -> &'static [&'static str] {
         let count = |branch: &&Rare| {
             [&self.runs, &self.targeted].iter().filter_map(|counts| counts.get(branch)).sum::<u64>()
@@ -48,13 +48,13 @@ pub(crate) fn reached_in_this_process() -> Vec<Rare> {
     Rare::ALL.iter().copied().filter(|branch| branch.count() > 0).collect()
 }
 
-/// The branches that the report in this output of another process lists.
+/// Parses the reached branches from another process's output.
 pub(crate) fn parse_reached(output: &str) -> Vec<Rare> {
     let line = output.lines().find_map(|line| line.strip_prefix(REACHED_PREFIX)).unwrap_or_default();
     Rare::ALL.iter().copied().filter(|branch| line.contains(&format!(" {branch:?}="))).collect()
 }
 
-/// What a seed should have to reach a branch, in the words of `--only`.
+/// The `--only` words that select seeds likely to reach `branch`.
 fn filter_words_for(branch: Rare) -> &'static [&'static str] {
     const WORDS: &[(Rare, &[&str])] = &[
         (Rare::SnapshotInstall, &["leftbehind"]),

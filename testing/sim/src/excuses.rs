@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use workloads::check::Excuse;
 
-/// The beginning of the report.
 const REPORT_PREFIX: &str = "excuses, with their uses:";
 
 /// The uses of each excuse.
@@ -23,7 +22,7 @@ impl ExcuseCounts {
         other.0.into_iter().for_each(|(excuse, uses)| *self.0.entry(excuse).or_default() += uses);
     }
 
-    /// One line with every excuse. One that many runs never use may be too wide.
+    /// One line with every excuse and its count. An excuse that many runs never use may be unnecessary.
     pub(crate) fn report(&self) -> String {
         let part = |excuse| format!(" {excuse:?}={}", self.0.get(excuse).unwrap_or(&0));
         format!("{REPORT_PREFIX}{}", Excuse::ALL.iter().map(part).collect::<String>())

@@ -1,7 +1,7 @@
-//! Whole clusters under drawn load and drawn faults, in one process and on simulated time.
+//! Deterministic simulation of whole clusters under random load and faults, in one process on simulated time.
 //!
-//! `world` has the machines, `fault` the faults. `run` carries out a run from its seed and judges it with the checkers of `workloads`. The
-//! program `mqsim` does many runs.
+//! `world` has the machines, and `fault` the faults. `run` executes one seed and verifies it with the checkers of
+//! `workloads`. The program `mqsim` runs many seeds.
 
 pub mod fault;
 pub mod run;

@@ -1,7 +1,8 @@
-//! `mqsim`: simulated clusters, as many as there is time for.
+//! `mqsim`: runs simulated clusters.
 //!
-//! `mqsim --seeds 1..1000` does a run for each seed on all cores, prints a line for each that found something, and exits with 1 if one
-//! did. `mqsim --seed 17` repeats one and writes its history and each server's log. `mqsim planted` proves that runs find bugs.
+//! `mqsim --seeds 1..1000` runs each seed, on all cores, prints a line for each with a finding, and exits with 1 if
+//! there was one. `mqsim --seed 17` repeats one run and writes its history and each server's log. `mqsim planted`
+//! proves that runs find bugs.
 
 mod coverage;
 mod excuses;
@@ -86,7 +87,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if is_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Carries out the runs of the command line. Returns whether they found something.
+/// Executes the selected runs. Returns whether any had a finding.
 fn simulate(runs: RunArgs) -> anyhow::Result<bool> {
     let RunArgs { which, only, minutes, first, faults, shorten, results } = runs;
     if let Some(seed) = which.seed {

@@ -16,12 +16,12 @@ pub(crate) struct RepeatOptions {
     pub(crate) seed: u64,
     /// Only these faults of the seed, by their numbers.
     pub(crate) faults: Option<Vec<u32>>,
-    /// Whether faults are left out as long as the run still finds something.
+    /// Whether to minimise the faults while the finding persists.
     pub(crate) should_shorten: bool,
     pub(crate) results: PathBuf,
 }
 
-/// Carries out one run and writes its history and logs. Returns whether it found something.
+/// Executes one run and writes its history and logs. Returns whether it had a finding.
 pub(crate) fn repeat(
     RepeatOptions { seed, faults, should_shorten, results }: &RepeatOptions,
 ) -> anyhow::Result<bool> {

@@ -21,15 +21,15 @@ use sim::world::ClusterShape;
 
 /// A run takes seconds. One that takes this long on a free processor has a task that never waits, so that simulated time stands still.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
-/// In a biased search one in so many runs is aimed at a rare branch.
+/// In a biased search, one run in this many targets a rare branch.
 const TARGETED_RUN_PERIOD: u64 = 4;
-/// How many seeds are looked at for such a run.
+/// The most seeds that are examined for one targeted run.
 const CANDIDATES_MAX: usize = 10_000;
 
-/// The runs to carry out.
+/// The seeds to run.
 #[derive(Debug, Clone)]
 pub(crate) struct SeedSearch {
-    /// A run for each of these.
+    /// The seed range.
     pub(crate) range: Range<u64>,
     /// Only seeds that have all of these: a workload, a kind of cluster, faults.
     pub(crate) only: Vec<String>,
@@ -48,7 +48,7 @@ pub(crate) fn new_seeds(count: u64) -> Range<u64> {
     first..first.saturating_add(count)
 }
 
-/// Carries out the runs, prints their findings, and returns whether there were any.
+/// Executes the runs, prints their findings, and returns whether there were any.
 pub(crate) fn run_all(seeds: &SeedSearch) -> anyhow::Result<bool> {
     let SeedSearch { range, only, time_max, stops_at_first, is_biased } = seeds;
     let program = std::env::current_exe().context("finding this program")?;
@@ -99,7 +99,7 @@ pub(crate) fn run_all(seeds: &SeedSearch) -> anyhow::Result<bool> {
         workers.into_iter().try_for_each(|worker| worker.join().expect("a worker ends"))
     })?;
     let (runs, found) = (runs.into_inner(), found.into_inner());
-    // The hunt for a planted bug goes on with the next range.
+    // The search for a planted bug continues with the next range.
     anyhow::ensure!(
         runs > 0 || *stops_at_first,
         "no seed of {range:?} has {only:?}: correct --only, or widen the range"
@@ -113,20 +113,19 @@ pub(crate) fn run_all(seeds: &SeedSearch) -> anyhow::Result<bool> {
 
 /// What a search keeps of one run.
 struct RunReport {
-    /// The line for its first finding.
+    /// The output line for the run's first finding.
     line: Option<String>,
     reached: Vec<Rare>,
     excused: ExcuseCounts,
 }
 
-/// Carries out one run.
 fn run_in_this_process(scenario: &Scenario) -> RunReport {
     let RunOutcome { findings, excused, .. } = run_on_new_thread(scenario);
     let line = findings.first().map(|first| finding_line(scenario.seed, first));
     RunReport { line, reached: reached_in_this_process(), excused: ExcuseCounts(excused) }
 }
 
-/// Carries out one run in a process of its own, because a seed repeats only the first run of a process.
+/// Executes one run in a child process, because only the first run of a process is reproducible.
 fn run_in_child_process(program: &Path, seed: u64) -> anyhow::Result<RunReport> {
     let mut command = Command::new(program);
     command.args(["--seeds", &format!("{seed}..{}", seed + 1)]).stdin(Stdio::null()).stderr(Stdio::inherit());

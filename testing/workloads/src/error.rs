@@ -1,18 +1,18 @@
-//! Errors of a history. They are no verdict about the cluster.
+//! Errors in reading or writing a history. They say nothing about the cluster.
 
 use std::path::PathBuf;
 
 /// Every way in which a history can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Its file could not be read or written.
+    /// The history file could not be read or written.
     #[error("{action} {path}: {source}")]
     File {
         /// What was being done, as a verb: `reading`, `writing`.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A line of a history is not an event.
@@ -20,7 +20,7 @@ pub enum Error {
     HistoryLine {
         /// Line number, from 1.
         line: usize,
-        /// The parser's answer.
+        /// The parse error.
         source: serde_json::Error,
     },
     /// A history contradicts itself: a completion without an invocation, or two of them.

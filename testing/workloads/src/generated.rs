@@ -14,17 +14,17 @@ pub fn broker_keys() -> Vec<(&'static str, String)> {
     fixed_keys(BROKER)
 }
 
-/// The same for name servers.
+/// The keys that all generated name servers have, and their users.
 pub fn name_server_keys() -> Vec<(&'static str, String)> {
     fixed_keys(NAME_SERVER)
 }
 
-/// The broker's other keys, whose values depend on the machines. A test has to set these itself.
+/// The generated broker keys whose values depend on the machine, and which a test must set itself.
 pub fn variable_broker_keys() -> impl Iterator<Item = &'static str> {
     settings(BROKER).filter(|(_, value)| has_placeholder(value)).map(|(key, _)| key)
 }
 
-/// The administrator that those keys create.
+/// The administrator that the generated keys create.
 pub fn administrator() -> User {
     User { name: "admin".to_owned(), password: ADMIN_PASSWORD.to_owned() }
 }

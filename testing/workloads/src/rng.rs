@@ -48,7 +48,7 @@ impl Rng {
         self.below(100) < percent
     }
 
-    /// One of the choices, or `None` of none.
+    /// A random element, or `None` if `choices` is empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> Option<&'a T> {
         let index = usize::try_from(self.below(choices.len() as u64)).unwrap_or(0);
         choices.get(index)

@@ -1,8 +1,8 @@
-//! The faults that a test plants in a `MemDisk`, and the small generator that decides what a crash tears.
+//! The faults that a test injects into a `MemDisk`, and the RNG that decides which writes a crash tears.
 
 use std::io;
 
-/// The planted faults that have not happened yet.
+/// The injected faults that have not happened yet.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// Counts down to the failing sync.
@@ -13,7 +13,7 @@ pub(crate) struct Faults {
     write_countdown: Option<(u64, io::ErrorKind)>,
     /// Counts down to the power cut.
     power_countdown: Option<u64>,
-    /// A change met the power cut.
+    /// Whether the power cut has happened.
     is_off: bool,
     /// Counts down to the failing read.
     read_countdown: Option<u64>,

@@ -1,4 +1,4 @@
-//! An open file of a `MemDisk`. It is dead after a crash of the disk.
+//! An open file of a `MemDisk`. A crash of the disk invalidates it.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl MemFile {
         stalled.1.wait_while(&mut stalled.0.lock(), |stalled| is_stalled(stalled));
     }
 
-    /// Gives `take` up to `len` bytes in pieces, and returns their number.
+    /// Passes up to `len` bytes to `take` in chunks, and returns their number.
     fn read(&self, position: u64, len: usize, take: impl FnMut(&[u8])) -> io::Result<usize> {
         self.with_live_disk(|inner| {
             inner.faults.read()?;

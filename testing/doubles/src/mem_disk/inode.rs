@@ -1,4 +1,4 @@
-//! The bytes of one file of a `MemDisk`: those that a program sees, those on the platter, and the changes in between.
+//! One file of a `MemDisk`: its visible bytes, its durable bytes, and the unsynced changes between them.
 
 use std::ops::Range;
 use std::time::SystemTime;
@@ -36,7 +36,7 @@ impl Content {
         self.len
     }
 
-    /// The bytes of a range, in pieces.
+    /// The bytes of a range, in chunks.
     pub(crate) fn read(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
         pages_of(range).flat_map(move |(number, part)| {
@@ -146,12 +146,12 @@ impl Inode {
         }
     }
 
-    /// A failed sync on Linux marks the pages clean: the program still sees the bytes, the platter never gets them.
+    /// Simulates a failed sync on Linux, which marks the pages clean: the bytes stay visible, but never become durable.
     pub(crate) fn discard_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
-    /// Changes a byte of what is durable and seen, as a dying disk does.
+    /// Flips a bit in both the visible and the durable bytes.
     pub(crate) fn corrupt(&mut self, position: u64) {
         let at = position as usize;
         for content in [&mut self.visible, &mut self.durable] {
@@ -162,7 +162,7 @@ impl Inode {
         }
     }
 
-    /// Loses unsynced changes: all of them, or by chance some whole and some in part.
+    /// Discards all unsynced changes or, with an `rng`, randomly drops, tears or keeps each one.
     pub(crate) fn crash(&mut self, rng: Option<&mut Rng>) {
         let unsynced = std::mem::take(&mut self.unsynced);
         if let Some(rng) = rng {

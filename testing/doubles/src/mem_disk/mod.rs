@@ -1,7 +1,8 @@
-//! A disk in memory that loses unsynced data in a crash, and fails when a test asks for it.
+//! An in-memory disk that loses unsynced data in a crash, and injects faults.
 //!
-//! A test writes through it, cuts the power with `crash` or `crash_with(seed)`, opens everything again and checks what is left.
-//! Handles and locks from before a crash are dead. Names follow their directory's sync: unsynced ones are lost, newest first.
+//! A test writes through it, cuts the power with `crash` or `crash_with(seed)`, reopens everything and checks what is
+//! left. A crash invalidates handles and locks. Directory entries are durable only after their directory's sync;
+//! unsynced ones are lost, newest first.
 
 mod faults;
 mod handle;
@@ -36,7 +37,7 @@ pub(crate) struct Inner {
     durable_names: Names,
     /// Changes of names that were not synced, oldest first.
     unsynced_names: Vec<NameChange>,
-    /// Counts crashes: a handle of an earlier life is dead.
+    /// Counts crashes. A handle from an earlier epoch is invalid.
     pub(crate) epoch: u64,
     locks: Vec<PathBuf>,
     capacity: Option<u64>,
@@ -45,11 +46,11 @@ pub(crate) struct Inner {
     changes: u64,
     /// The clock for the times of files; without one each change comes a millisecond after the one before.
     clock: Option<Arc<dyn Clock>>,
-    /// What waits, and the condition that wakes it.
+    /// Which operations are stalled, and the condition variable that wakes them.
     pub(crate) stalled: Arc<(Mutex<Stalled>, Condvar)>,
 }
 
-/// What waits on a disk that hangs.
+/// Which operations block on a hanging disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Stalled {
     pub(crate) syncs: bool,
@@ -108,7 +109,7 @@ impl MemDisk {
         self.0.lock().crash(Some(Rng::from_seed(seed)));
     }
 
-    /// The `nth` sync of a file from now fails with EIO and loses the data that it should have kept, as Linux does.
+    /// The `nth` sync of a file from now fails with EIO and loses the unsynced data, as on Linux.
     pub fn fail_sync(&self, nth: u64) {
         self.0.lock().faults.fail_sync(nth);
     }
@@ -249,7 +250,7 @@ impl Inner {
         inodes.into_iter().map(|inode| self.inodes[inode].visible.len() as u64).sum()
     }
 
-    /// Refuses to let `inode` grow to `end` when the disk has no room for it.
+    /// Fails if growing `inode` to `end` exceeds the disk's capacity.
     pub(crate) fn check_free_space(&self, inode: usize, end: u64) -> io::Result<()> {
         let growth = end.saturating_sub(self.inodes[inode].visible.len() as u64);
         match self.capacity {
@@ -260,7 +261,7 @@ impl Inner {
         }
     }
 
-    /// A name and all below it, which follow it in the order of paths.
+    /// A path and all its descendants, which follow it in sort order.
     fn tree<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = (&'a PathBuf, &'a Node)> {
         self.names.range(path.to_path_buf()..).take_while(move |(name, _)| name.starts_with(path))
     }

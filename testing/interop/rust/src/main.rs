@@ -20,7 +20,7 @@ fn options() -> ClientOption {
     options
 }
 
-/// The broker asks it about open transactions, and it commits them.
+/// A producer that commits every transaction that the broker checks.
 async fn producer() -> Outcome<Producer> {
     let mut topics = ProducerOption::default();
     topics.set_topics(vec!["GrpcNormal", "GrpcFifo", "GrpcDelay", "GrpcTransaction"]);
@@ -37,7 +37,7 @@ fn message(topic: &str, body: &str) -> MessageBuilder {
     MessageBuilder::builder().set_topic(topic).set_body(body.into()).set_tag("rust")
 }
 
-/// Receives and acknowledges until so many messages have come, and returns their bodies.
+/// Receives and acknowledges at least `count` messages, and returns their bodies.
 async fn consume(group: &str, topic: &str, count: usize) -> Outcome<Vec<String>> {
     let mut subscription = SimpleConsumerOption::default();
     subscription.set_topics(vec![topic]);
@@ -63,7 +63,7 @@ fn numbers() -> Vec<String> {
     (10..30).map(|number| number.to_string()).collect()
 }
 
-/// This client alone sends several messages in one call.
+/// Of the 5.x clients, only this one sends several messages in one call.
 async fn receive() -> Outcome {
     let messages =
         numbers().iter().map(|body| message("GrpcNormal", body).build()).collect::<Result<_, _>>()?;

@@ -1,4 +1,4 @@
-//! What stands between the clients and the brokers' endpoints.
+//! The load balancer or proxy between the clients and the brokers.
 //!
 //! Load balancers run with the files of `deploy/balancers`. Only their addresses are replaced.
 
@@ -22,12 +22,12 @@ pub(crate) enum Frontend {
     NginxTcp,
     /// HAProxy, which balances connections and sends the PROXY protocol v2.
     HaProxy,
-    /// Our endpoint without a store.
+    /// Our standalone gRPC proxy.
     MqProxy,
 }
 
 impl Frontend {
-    /// Its name in the name of a row.
+    /// The label used in row names.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx",
@@ -37,7 +37,7 @@ impl Frontend {
         }
     }
 
-    /// Starts it in front of these gRPC ports, and returns its own port.
+    /// Starts the frontend for these gRPC ports, and returns its process and port.
     pub(super) fn start(
         self,
         run: &RunContext,

@@ -1,7 +1,7 @@
-//! What was sent and what the client has reported, and the promises that follow from it.
+//! Records sends and deliveries, and checks the delivery guarantees against them.
 //!
-//! A message whose send failed may arrive or not, and any message may arrive twice. Order therefore concerns the first
-//! deliveries of acknowledged messages.
+//! A message whose send failed may or may not arrive, and any message may arrive twice. So order is checked only on the
+//! first deliveries of acknowledged messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,7 @@ use super::worker::WorkerEvent;
 /// RocketMQ's broker rounds delivery times down by up to its `timerPrecisionMs`.
 const TIMER_PRECISION: Duration = Duration::from_secs(1);
 
-/// What a message demands beyond being delivered.
+/// The type of a message, which decides the guarantees to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MessageKind {
     Normal,
@@ -21,7 +21,7 @@ pub(super) enum MessageKind {
     Delayed {
         due: SystemTime,
     },
-    /// The producer leaves an open transaction to the broker's check.
+    /// With `is_open`, the producer leaves the outcome to the broker's transaction check.
     Transactional {
         commits: bool,
         is_open: bool,
@@ -48,10 +48,9 @@ impl SentMessage {
 
 /// The groups that consume the FIFO topic: that of a simple consumer, and that of a push consumer.
 pub(super) const ORDERED_GROUPS: [&str; 2] = ["simple-fifo", "push-fifo"];
-/// The same for all other topics.
+/// The simple and the push consumer group of all other topics.
 pub(super) const UNORDERED_GROUPS: [&str; 2] = ["simple", "push"];
 
-/// The history of a row.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryHistory {
     sent: Vec<SentMessage>,
@@ -62,7 +61,7 @@ pub(super) struct DeliveryHistory {
 }
 
 impl DeliveryHistory {
-    /// Records a send that has ended.
+    /// Records a completed send.
     pub(super) fn record_send(&mut self, body: String, kind: MessageKind, is_acknowledged: bool) {
         self.sent.push(SentMessage { body, kind, is_acknowledged });
     }
@@ -79,7 +78,7 @@ impl DeliveryHistory {
         }
     }
 
-    /// The deliveries and transaction checks that are still due.
+    /// The deliveries and transaction checks that are still missing.
     pub(super) fn outstanding(&self) -> Vec<String> {
         let mut missing = Vec::new();
         for sent in self.sent.iter().filter(|sent| sent.is_acknowledged) {
@@ -94,7 +93,7 @@ impl DeliveryHistory {
         missing
     }
 
-    /// The deliveries that should not have happened, or not then.
+    /// The deliveries that were unexpected, early or out of order.
     pub(super) fn violations(&self) -> Vec<String> {
         let mut violations = Vec::new();
         for (group, body) in self.received.keys() {

@@ -21,7 +21,7 @@ pub(super) const GROUPS: [(&str, &str); 3] =
 
 /// Enough that every broker name has some.
 const LITE_TOPICS: usize = 12;
-/// How many messages each of them gets at a time.
+/// The messages per lite topic in each phase.
 const ROUNDS: usize = 3;
 /// The consumers of the exclusive group.
 const EVICTED: &str = "evicted";
@@ -30,7 +30,7 @@ const EVICTING: &str = "evicting";
 /// The clients of a row, and their history.
 struct LiteWorkload {
     worker: ClientWorker,
-    /// The consumers that have the lite topics now.
+    /// The consumers that are currently subscribed.
     subscribers: Vec<&'static str>,
     /// The body of a message is its index here.
     sent: Vec<SentMessage>,
@@ -44,7 +44,7 @@ struct SentMessage {
     subscribers: Vec<&'static str>,
 }
 
-/// Plays a row. `passes` records a check, and says whether the row continues.
+/// Runs a row. `record_check` records a check, and returns whether the row continues.
 pub(super) fn run_row(
     env: &mut TestEnv<'_>,
     machines: &Machines,
@@ -112,7 +112,7 @@ impl LiteWorkload {
         Ok(())
     }
 
-    /// Waits until nothing is outstanding, and returns the promises that were broken.
+    /// Waits until nothing is outstanding or the timeout passes, and returns the violations.
     fn await_deliveries(&mut self) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + super::DELIVERY_TIMEOUT;
         while !self.outstanding().is_empty()
@@ -145,7 +145,7 @@ impl LiteWorkload {
         missing
     }
 
-    /// Any message may arrive twice, so order concerns the first deliveries of acknowledged messages.
+    /// Any message may arrive twice, so order is checked only on the first deliveries of acknowledged messages.
     fn violations(&self) -> Vec<String> {
         let (mut seen, mut last, mut violations) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for (consumer, number) in self.received.iter().filter(|delivery| seen.insert(*delivery)) {

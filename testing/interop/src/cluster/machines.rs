@@ -18,7 +18,7 @@ pub(super) const EXTRA_BROKER: &str = "broker-d";
 /// Machine `n` is the preferred leader of group `n`.
 const GROUPS: [&str; 3] = ["broker-a", "broker-b", "broker-c"];
 
-/// The running brokers. The stage knows the machines as `m0`, `m1` and `m2`.
+/// The running brokers, registered in [`TestEnv`] as `m0`, `m1` and `m2`.
 pub(super) struct Machines {
     /// The gRPC port of each machine.
     pub(super) endpoints: Vec<u16>,
@@ -91,7 +91,8 @@ impl Machines {
         })
     }
 
-    /// The topics that have no message on one of the broker names: clients cannot see that a route is incomplete.
+    /// Reports each topic that has no message on some broker name. That reveals an incomplete route, which clients
+    /// cannot see.
     pub(super) fn unused_topics(&self, topics: &[&str]) -> anyhow::Result<Vec<String>> {
         let mut unused = Vec::new();
         for (port, topic) in self.leaders.iter().flat_map(|port| topics.iter().map(|topic| (*port, *topic))) {
@@ -117,7 +118,7 @@ impl Machines {
     fn create_topics_and_groups(&self, env: &TestEnv<'_>) -> anyhow::Result<()> {
         for &port in &self.leaders {
             for topic in TOPICS {
-                // Each endpoint takes the queues in turn. With two on each broker name, a few sends reach all of them.
+                // Each endpoint sends round-robin. With two queues per broker name, a few sends reach all of them.
                 let (kind, queues) = (format!("+message.type={topic}"), if topic == "FIFO" { 4 } else { 2 });
                 retrying("a new topic", || wire::create_topic_with_queues(port, topic, &kind, queues))?;
             }

@@ -30,10 +30,10 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(100);
 const PYTHON_TELEMETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The client for Java with both kinds of lite consumers.
 const LITE_JAVA: &str = "5.2.2";
-/// How many broken promises a check prints.
+/// The most violations that a check prints.
 const SHOWN_MAX: usize = 12;
 
-/// How the rows differ.
+/// The parameters of a row.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterSetup {
     /// Without one, clients connect to the brokers.
@@ -111,7 +111,7 @@ fn row(client: &'static str, setup: ClusterSetup) -> MatrixRow {
     )
 }
 
-/// Plays the row: a check for each state of the cluster. The first one that fails ends the row.
+/// Runs the row, with a check for each state of the cluster. The first failure ends the row.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,

@@ -1,4 +1,4 @@
-//! A process that runs a 5.x client on command. It decides nothing, so that all languages get the same test.
+//! A child process that runs a 5.x client on command. It has no test logic, so that all languages get the same test.
 //!
 //! The process reads one command a line, and responds `OK` or `FAILED REASON`:
 //!
@@ -27,16 +27,16 @@ use launcher::Process;
 /// Longer than three attempts of ten seconds each, or than a JVM needs to start on a busy machine.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// What the client reports without being asked.
+/// An asynchronous event from the client.
 #[derive(Debug)]
 pub(super) enum WorkerEvent {
     /// A consumer of this group has received the message.
     Received { group: String, body: String, at: SystemTime },
-    /// A broker has asked the producer how the transaction ended.
+    /// A broker has sent the producer a transaction check.
     Checked { body: String },
 }
 
-/// The process, which ends with this value.
+/// The worker process, which is killed on drop.
 pub(super) struct ClientWorker {
     _process: Process,
     commands: ChildStdin,

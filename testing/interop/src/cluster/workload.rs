@@ -22,7 +22,6 @@ pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// The clients of a row, and their history.
 pub(super) struct Workload {
     worker: ClientWorker,
-    /// What has happened so far.
     pub(super) history: DeliveryHistory,
     /// Whether a send, a commit or a rollback may fail.
     pub(super) tolerates_failures: bool,
@@ -61,7 +60,7 @@ impl Workload {
         Ok(())
     }
 
-    /// Waits until nothing is outstanding, and returns the promises that were broken.
+    /// Waits until nothing is outstanding or `wait_max` passes, and returns the violations.
     pub(super) fn await_deliveries(&mut self, wait_max: Duration) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + wait_max;
         while !self.history.outstanding().is_empty() && Instant::now() < deadline {

@@ -19,7 +19,7 @@ pub(super) fn from_first_offset(group: &str) -> ConsumerConfig {
     ConsumerConfig { from_where: ConsumeFromWhere::ConsumeFromFirstOffset, ..ConsumerConfig::new(group) }
 }
 
-/// Consumers get what is committed, by the application or by a check-back at another producer, and nothing else.
+/// Consumers get only what is committed, by the application or by a transaction check at another producer.
 pub(super) async fn transactions(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Tx").await?;
     let first =
@@ -89,7 +89,7 @@ pub(super) async fn pop(cluster: &ClusterHandle) -> anyhow::Result<String> {
     Ok(format!("from {} broker names", brokers.len()))
 }
 
-/// Each group stays in order, also behind a message that is not acknowledged.
+/// Each message group stays in order, even after an unacknowledged message.
 pub(super) async fn fifo(cluster: &ClusterHandle) -> anyhow::Result<String> {
     let client = cluster.with_topic("Fifo").await?;
     let producer = Producer::start(&client, producer_config("fifo"))?;
@@ -176,7 +176,7 @@ pub(super) async fn request(cluster: &ClusterHandle) -> anyhow::Result<String> {
     Ok(String::new())
 }
 
-/// Answers the requests of a topic with their bodies in upper case.
+/// Replies to each request on `topic` with its body in upper case.
 pub(super) async fn start_responder(client: &Client, topic: &str) -> anyhow::Result<PushConsumer> {
     let producer = Arc::new(Producer::start(client, producer_config("replying"))?);
     let config = from_first_offset(&format!("{topic}-responders")).subscribe(topic, "*");

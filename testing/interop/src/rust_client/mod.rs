@@ -15,14 +15,14 @@ use crate::server::Flavour;
 use crate::test_env::TestEnv;
 use crate::{RunContext, ports};
 
-/// No scenario takes longer, unless it hangs.
+/// The timeout of a scenario.
 const WAIT_MAX: Duration = Duration::from_secs(90);
-/// Longer than a row: an interval of this length cannot help a scenario.
+/// Longer than any row, which disables a periodic refresh or timeout.
 const NEVER: Duration = Duration::from_secs(3_600);
 const CLUSTER: &str = "InteropCluster";
 const READ_WRITE: i32 = 6;
 
-/// Plays the row: a check for each feature, and in a group one for each way to lose a leader.
+/// Runs the row: a check for each feature, and in a group one for each way to lose a leader.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -95,14 +95,13 @@ async fn run_scenario(name: &str, scenario: impl Future<Output = anyhow::Result<
 /// The servers of the row.
 struct ClusterHandle {
     name_servers: String,
-    /// The number of broker names.
     broker_names: usize,
 }
 
 impl ClusterHandle {
-    /// A client that never refreshes its routes without a cause.
+    /// A client without periodic route refresh.
     fn client(&self) -> anyhow::Result<Client> {
-        // A JVM that has just started answers slowly, and so does a group that elects.
+        // A newly started JVM responds slowly, and so does a group during an election.
         let call_timeout = Duration::from_secs(20);
         Ok(Client::start(ClientConfig {
             route_poll: NEVER,

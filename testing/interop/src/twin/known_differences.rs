@@ -1,4 +1,4 @@
-//! The differences that have a reason. `testing/interop/twin/differences.txt` describes its format. Pure.
+//! Parses and matches the accepted differences. `testing/interop/twin/differences.txt` describes the format.
 
 use anyhow::ensure;
 

@@ -1,7 +1,8 @@
-//! RocketMQ, a master and a Raft group get the same seeded sequences of requests. Every difference between the responses fails the row,
-//! unless `testing/interop/twin/differences.txt` gives its reason.
+//! A differential test: RocketMQ, a Trireme master and a Raft group (the three "sides") get the same seeded request
+//! sequences ("episodes"). Any difference in the responses fails the row, unless `testing/interop/twin/differences.txt`
+//! explains it.
 //!
-//! Always true: the three sides take each step before any takes the next, and each episode has topics and groups of its own.
+//! Invariant: the sides run in lockstep, and each episode has its own topics and groups.
 
 mod known_differences;
 mod normalize;
@@ -27,13 +28,14 @@ use crate::{RunContext, ports, wire};
 
 pub(crate) const REFERENCE: Flavour = Flavour::Java("5.5.0");
 const TRIREME_SIDES: [&str; 2] = ["master", "group"];
-/// Each has a thread, which plays its episodes.
+/// The request mixes of `steps.txt`. Each runs its episodes on its own thread.
 const THEMES: [&str; 7] = ["pull", "admin", "pop", "fifo", "members", "retry", "names"];
 const EPISODES_OF_THEME: u64 = 10;
 const STEPS_OF_EPISODE: usize = 60;
-/// How long a request that only reads is repeated while the sides differ: brokers register, and index, after they have responded.
+/// How long a read-only request is retried while the sides differ: brokers register and index asynchronously.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Begins the names of an episode's second run. A name server's response in which only RocketMQ differs must do so in both.
+/// The name prefix of a replayed episode. A name server response in which only RocketMQ differs counts only if the
+/// replay confirms it.
 const REPLAY_PREFIX: &str = "replay_";
 
 /// The rows of `--with twin`.
@@ -62,7 +64,7 @@ struct ThemeStats {
     transcript: String,
 }
 
-/// Plays the row, with one check for each theme.
+/// Runs the row, with one check for each theme.
 pub(crate) fn run_row(
     run: &RunContext,
     row: &MatrixRow,
@@ -83,7 +85,7 @@ pub(crate) fn run_row(
     let (twin, started) = (&DifferentialTest { run, steps, known, ports }, Instant::now());
     let all_stats = std::thread::scope(|scope| {
         let start = |theme: &'static str| scope.spawn(move || twin.run_theme(theme));
-        // The name servers come last, and alone: RocketMQ's registrations for other themes overtake each other.
+        // Run `names` last and alone: RocketMQ's registrations for other themes can be reordered.
         let [together @ .., names] = THEMES;
         let mut all_stats = Vec::from(together.map(start).map(|thread| thread.join()));
         all_stats.push(start(names).join());
@@ -108,7 +110,7 @@ pub(crate) fn run_row(
     Ok(())
 }
 
-/// Returns the port of the name server.
+/// Starts one side, and returns the port of its name server.
 fn start(env: &mut TestEnv<'_>, flavour: &Flavour, is_group: bool) -> anyhow::Result<u16> {
     // Nothing comes due during a run, and a busy machine causes no election.
     let keys = [
@@ -153,7 +155,7 @@ impl DifferentialTest<'_> {
         self.ports.iter().map(|&port| Ok((port, retrying("a leader", || leader(port))?))).collect()
     }
 
-    /// It ends at a difference after which the sides have different states, and when a leader that a busy machine stalls hands over.
+    /// Runs one episode. It ends early if the sides' states diverge, or if a busy machine causes a leader change.
     fn run_episode(
         &self,
         theme: &str,
@@ -195,7 +197,7 @@ impl DifferentialTest<'_> {
                     return Ok(());
                 }
                 if is_explained || !step.has("reads") || Instant::now() > deadline {
-                    // RocketMQ registers a change in the background, and its name server may be left with the one before.
+                    // RocketMQ registers changes asynchronously, so its name server may end up with a stale one.
                     let has_both = TRIREME_SIDES.iter().all(|trireme| {
                         differences
                             .iter()

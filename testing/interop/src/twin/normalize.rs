@@ -1,4 +1,4 @@
-//! A response as values by path, without what belongs to one installation, and the differences between two. Pure.
+//! Flattens a response to values by path, masks installation-specific values, and diffs two responses.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use super::steps::Values;
 
-/// The differences, as `path: RocketMQ's -> ours`. Another code, or other messages, make the rest pointless.
+/// The differences, as `path: RocketMQ's -> ours`. If the code or the message list differs, only that is reported.
 pub(super) fn differences(rocketmq: &Values, trireme: &Values) -> Vec<String> {
     let line = |path: &str| {
         let [rocketmq, trireme] =
@@ -20,7 +20,7 @@ pub(super) fn differences(rocketmq: &Values, trireme: &Values) -> Vec<String> {
     paths.into_iter().filter_map(|path| line(path)).collect()
 }
 
-/// Replaces times, addresses and offset message ids by words.
+/// Replaces times, addresses and offset message ids with placeholders.
 pub(super) fn masked(text: &str) -> String {
     let ends_word = |letter: char| !letter.is_ascii_alphanumeric() && !".:".contains(letter);
     let mut masked = String::new();

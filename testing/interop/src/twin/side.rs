@@ -1,4 +1,4 @@
-//! One episode's connections to one installation, and the messages and receipts that it has got there.
+//! One episode's connections to one side, and the messages and receipt handles that it has received there.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -130,7 +130,8 @@ impl Side {
         Ok(header["extFields"][name].as_str().with_context(|| format!("no {name} in {header}"))?.parse()?)
     }
 
-    /// RocketMQ fills its queues after it has responded, in the order of the log.
+    /// Waits until earlier sends are dispatched. RocketMQ dispatches asynchronously in log order, so a marker message
+    /// shows the progress.
     fn await_dispatch(&mut self) -> anyhow::Result<()> {
         let fields = json!({ "a": "P", "b": MARKER_TOPIC, "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "1", "h": "0" });
         let offset = self.query_number(SEND, &fields, "queueOffset")?;
@@ -170,7 +171,7 @@ impl Response {
         Ok(Self { values_by_path, messages })
     }
 
-    /// What later steps need to name the message of a send, or those that are invisible now. Source of a receipt: RocketMQ 5.5.0
+    /// The values by which later steps refer to a sent or popped message. Source of the receipt handle: RocketMQ 5.5.0
     /// `ExtraInfoUtil`.
     fn values_to_save(&self, values: Values) -> anyhow::Result<Vec<Values>> {
         let field =

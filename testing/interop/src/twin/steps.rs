@@ -1,11 +1,10 @@
-//! The requests from which episodes are drawn. `testing/interop/twin/steps.txt` describes its format. Pure.
+//! The request templates from which episodes are drawn. `testing/interop/twin/steps.txt` describes the format.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use fastrand::Rng;
 
-/// Texts by name.
 pub(super) type Values = BTreeMap<String, String>;
 
 /// The template of a request.
@@ -55,7 +54,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Vec<StepTemplate<'_>>> {
     Ok(steps)
 }
 
-/// The steps with which every episode begins, and so many more.
+/// The fixed first steps of an episode, followed by `count` random ones.
 pub(super) fn draw<'a>(
     steps: &'a [StepTemplate<'a>],
     theme: &str,

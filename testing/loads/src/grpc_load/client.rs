@@ -1,4 +1,5 @@
-//! One client: its connection, and the stream on which it has said what it does. Servers answer nothing before that.
+//! Sets up a gRPC client: its connection, and the telemetry stream with its settings. Servers serve no calls before
+//! those.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -14,15 +15,15 @@ use grpc::messages::{
 use super::TargetOptions;
 use super::connection::{CallResponse, Connection};
 
-/// A client that the server knows.
+/// A connection whose settings the server has received.
 pub(super) type Client = Connection<CallTag>;
 
-/// What a call belongs to.
+/// Identifies a call's purpose in its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallTag {
     /// The stream that is open for as long as the client lives.
     Telemetry,
-    /// A round of calls, which was due so many microseconds after the load began.
+    /// A call of a round, with the round's scheduled time in microseconds since the load started.
     Due(u64),
 }
 
@@ -54,7 +55,7 @@ pub(super) async fn consumer(
     Ok((client, first.context("the consumer has no queue")?))
 }
 
-/// Makes a call of a client that has no other one under way, and waits for its answer.
+/// Makes a call and waits for its response. The client must have no other call in flight.
 pub(super) async fn call_and_wait(
     client: &mut Client,
     method: &'static str,

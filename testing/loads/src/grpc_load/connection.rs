@@ -1,8 +1,8 @@
-//! A client's side of HTTP/2, as small as a load needs it.
+//! A minimal HTTP/2 client for load generation.
 //!
-//! A general client costs more for each call than the server does, and would be the limit of every measurement on a machine that both
-//! share. This one writes all calls that are due with one system call, and reads no headers: every answer of RocketMQ's protocol has its
-//! status in a message. Its own headers are those of RocketMQ's Java client, in the form that Netty gives them.
+//! A general client costs more per call than the server, and would be the bottleneck on a shared machine. This one
+//! writes all due calls with one system call, and ignores response headers: RocketMQ's protocol puts every status in a
+//! message. Its request headers match those of RocketMQ's Java client, as Netty encodes them.
 //!
 //! Source: RFC 9113 and RFC 7541.
 
@@ -23,7 +23,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 /// The longest payload that every server accepts.
 const PAYLOAD_BYTES_MAX: usize = 1 << 14;
-/// The byte for the compression of a message, and four for its length.
+/// The gRPC message prefix: a compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
 const READ_BYTES: usize = 16 << 10;
 
@@ -43,16 +43,16 @@ const PADDED: u8 = 0x8;
 
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const WINDOW_DEFAULT: i64 = 65_535;
-/// What the server may send before the client has read it.
+/// The receive window for flow control.
 const RECEIVE_WINDOW: u32 = 1 << 30;
 
-/// The first index of the table of headers that the client fills. A load has so few that none is pushed out.
+/// The first index of the HPACK dynamic table. A load has too few headers to evict any.
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
 /// The time that a user signs. Servers do not compare it with their clocks.
 const SIGNED_TIME: &str = "20260101T000000Z";
 
-/// One connection, and its calls. Each call has a mark of type `M`, which comes back with its answer.
+/// An HTTP/2 connection. Each call has a tag of type `M`, which is returned with its response.
 pub(super) struct Connection<M> {
     reader: ReadHalf,
     writer: WriteHalf,
@@ -60,27 +60,26 @@ pub(super) struct Connection<M> {
     out: BytesMut,
     /// The headers that are the same in all calls.
     headers: Vec<(&'static str, String)>,
-    /// The methods whose paths the server's table has, the oldest first.
+    /// The methods whose paths are in the HPACK dynamic table, oldest first.
     paths: Vec<&'static str>,
     calls: BTreeMap<u32, Call<M>>,
     next_stream: u32,
-    /// What the server takes of all calls, and of a new one.
+    /// The connection's send window, and the initial one of a new stream.
     window: i64,
     call_window: i64,
-    /// Bytes of answers that the server's window does not know as read.
+    /// Received bytes not yet returned in a WINDOW_UPDATE.
     unacked_window_bytes: u32,
 }
 
 struct Call<M> {
     tag: M,
-    /// What waits for room in the windows.
+    /// Request bytes blocked by flow control.
     unsent: Bytes,
     window: i64,
     is_unary: bool,
     response: BytesMut,
 }
 
-/// What the server said to a call.
 pub(super) struct CallResponse<M> {
     pub(super) tag: M,
     bytes: Bytes,
@@ -95,7 +94,7 @@ impl<M> CallResponse<M> {
         Ok(Some(A::decode(self.bytes.split_to(end).slice(PREFIX_BYTES..))?))
     }
 
-    /// The message of an answer that has one.
+    /// Decodes the message of a unary response.
     pub(super) fn single_message<A: Message + Default>(&mut self) -> anyhow::Result<A> {
         self.next()?.context("the server ended a call without an answer")
     }
@@ -143,12 +142,12 @@ impl<M: Copy> Connection<M> {
         })
     }
 
-    /// Begins a call whose request is this message. Its answer comes when the server has ended it.
+    /// Queues a call with one request message. Its response is returned when the server ends the stream.
     pub(super) fn call(&mut self, method: &'static str, request: &impl Message, tag: M) {
         self.start_call(method, request, tag, true);
     }
 
-    /// Begins a call that stays open. Each part of what the server says is an answer.
+    /// Queues a streaming call. Each DATA frame is returned as a response.
     pub(super) fn open_stream(&mut self, method: &'static str, first: &impl Message, tag: M) {
         self.start_call(method, first, tag, false);
     }
@@ -162,7 +161,7 @@ impl<M: Copy> Connection<M> {
         let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
         framed.put_u8(0);
         framed.put_u32(length as u32);
-        // A vector takes all bytes.
+        // Encoding into a `Vec` cannot fail.
         request.encode(&mut framed).unwrap_or_default();
         let mut call = Call {
             tag,
@@ -181,7 +180,7 @@ impl<M: Copy> Connection<M> {
         block.put_slice(&[0x83, 0x86]);
         let path = || format!("/apache.rocketmq.v2.MessagingService/{method}");
         if self.paths.is_empty() {
-            // The table of the server begins with the first path, and has the other headers behind it.
+            // The dynamic table starts with the first path, followed by the other headers.
             put_literal(&mut block, true, ":path", &path());
             self.headers.iter().for_each(|(name, value)| put_literal(&mut block, true, name, value));
             self.paths.push(method);
@@ -201,25 +200,25 @@ impl<M: Copy> Connection<M> {
         }
         put_literal(&mut block, false, "x-mq-request-id", &format!("00000000-0000-4000-8000-{stream:012x}"));
         if is_unary {
-            // RocketMQ's proxy serves no receive without it.
+            // RocketMQ's proxy rejects a receive without a timeout.
             put_literal(&mut block, false, "grpc-timeout", "35S");
         }
         block
     }
 
-    /// Writes the calls that were begun.
+    /// Writes the queued frames.
     pub(super) async fn write(&mut self) -> anyhow::Result<()> {
         Ok(self.writer.write_all_buf(&mut self.out).await?)
     }
 
-    /// Reads once. Nothing is lost when the future is dropped.
+    /// Reads once. Cancel safe.
     pub(super) async fn read(&mut self) -> anyhow::Result<()> {
         self.input.reserve(READ_BYTES);
         ensure!(self.reader.read_buf(&mut self.input).await? > 0, "the server closed the connection");
         Ok(())
     }
 
-    /// Writes and reads until there is an answer.
+    /// Writes and reads until a response arrives.
     pub(super) async fn wait_for_response(&mut self) -> anyhow::Result<CallResponse<M>> {
         loop {
             if let Some(response) = self.next_response()? {
@@ -230,7 +229,7 @@ impl<M: Copy> Connection<M> {
         }
     }
 
-    /// The next answer that was read.
+    /// Parses the next response from the buffered input.
     pub(super) fn next_response(&mut self) -> anyhow::Result<Option<CallResponse<M>>> {
         while let Some(&[a, b, c, kind, flags, d, e, f, g]) = self.input.first_chunk::<FRAME_HEADER_BYTES>() {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
@@ -280,7 +279,7 @@ impl<M: Copy> Connection<M> {
         Ok(response)
     }
 
-    /// Acts on a frame that is no part of an answer.
+    /// Handles a frame other than DATA or HEADERS.
     fn on_control_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> anyhow::Result<()> {
         let last_number = payload.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
         match kind {
@@ -313,7 +312,7 @@ impl<M: Copy> Connection<M> {
 }
 
 impl<M> Call<M> {
-    /// Writes as much of the request as the server takes.
+    /// Queues as much of the request as flow control allows.
     fn send(&mut self, stream: u32, connection_window: &mut i64, out: &mut BytesMut) {
         while let Ok(capacity @ 1..) = usize::try_from(self.window.min(*connection_window))
             && !self.unsent.is_empty()
@@ -334,7 +333,8 @@ fn put_frame(out: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload: &[u8
     out.put_slice(payload);
 }
 
-/// A header with its texts, which are shorter than 127 bytes. The server adds it to its table if it `is_kept`.
+/// Writes an HPACK literal whose name and value are shorter than 127 bytes. With `is_indexed`, it enters the dynamic
+/// table.
 fn put_literal(block: &mut Vec<u8>, is_indexed: bool, name: &str, value: &str) {
     block.put_u8(if is_indexed { 0x40 } else { 0 });
     for text in [name, value] {

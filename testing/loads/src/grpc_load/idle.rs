@@ -1,4 +1,4 @@
-//! Push consumers that wait for messages: what a client costs that does nothing.
+//! Measures the server-side cost of idle push consumers.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use super::TargetOptions;
 use super::client::{self, all_messages};
 
-/// Connects the consumers, and prints the memory and the CPU time that the server then has.
+/// Connects the consumers, and prints the server's memory and CPU use.
 pub(super) async fn run(target: &TargetOptions, group: &str) -> anyhow::Result<()> {
     let before = resident_kib(&target.pid)?;
     let mut consumers = Vec::new();
@@ -25,7 +25,7 @@ pub(super) async fn run(target: &TargetOptions, group: &str) -> anyhow::Result<(
             ..ReceiveMessageRequest::default()
         };
         consumers.push(tokio::spawn(async move {
-            // A wait that found nothing is repeated at once.
+            // Repeat an empty long poll at once.
             while client::call_and_wait(&mut client, "ReceiveMessage", &request).await.is_ok() {}
         }));
     }

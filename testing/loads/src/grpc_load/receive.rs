@@ -39,7 +39,7 @@ pub(super) async fn run(target: &TargetOptions, group: &str, batch: i32) -> anyh
 struct Consumer {
     receive: ReceiveMessageRequest,
     acknowledge: AckMessageRequest,
-    /// The acknowledgements of this round: under way, served, and refused.
+    /// This round's acks: in flight, succeeded, and refused.
     in_flight: u64,
     acknowledged: u64,
     refused: u64,

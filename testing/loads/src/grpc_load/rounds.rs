@@ -1,4 +1,4 @@
-//! The loop of one client: it begins rounds when they are due, and counts those that have ended.
+//! The loop of one client: it starts rounds on schedule, and counts the completed ones.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,12 +13,12 @@ use super::client::{CallTag, Client};
 use super::connection::CallResponse;
 use crate::load::{LoadResult, WorkerStats};
 
-/// What a client does again and again: a send, or a receive with the acknowledgements of its messages.
+/// Drives a client's rounds. A round is a send, or a receive with the acks of its messages.
 pub(super) trait RoundDriver: Send + 'static {
-    /// Makes the first call of a round. All its calls have this mark.
+    /// Makes the first call of a round. All its calls carry `tag`.
     fn start_round(&mut self, client: &mut Client, tag: CallTag);
 
-    /// Takes an answer. Returns the messages that were served and refused, if that ends its round.
+    /// Handles a response. If that completes the round, returns the counts of succeeded and refused messages.
     fn on_response(
         &mut self,
         client: &mut Client,
@@ -26,7 +26,7 @@ pub(super) trait RoundDriver: Send + 'static {
     ) -> anyhow::Result<Option<(u64, u64)>>;
 }
 
-/// Runs all clients, each with so many rounds under way at most. A round has about so many messages.
+/// Runs all clients, each with at most `in_flight_max` rounds in flight. A round has about `round_messages` messages.
 pub(super) async fn run(
     target: &TargetOptions,
     clients: Vec<(Client, impl RoundDriver)>,
@@ -60,7 +60,7 @@ struct ClientLoop<R> {
     rounds: R,
     schedule: Schedule,
     in_flight_max: usize,
-    /// Rings when a round is due, and at the end.
+    /// Notified when a round is due, and at the end.
     wakeup: Arc<Notify>,
 }
 

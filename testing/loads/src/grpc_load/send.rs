@@ -1,4 +1,4 @@
-//! Producers: so many connections, and so many sends in flight on each.
+//! gRPC producers, each with one connection and a fixed limit of sends in flight.
 
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -77,7 +77,7 @@ pub(super) async fn run(
 struct Producer {
     request: SendMessageRequest,
     shape: MessageOptions,
-    /// The ids of its messages begin so. They have the 34 characters of Java's.
+    /// The prefix of this producer's message ids, which have 34 characters like Java's.
     prefix: String,
     sent: u64,
 }
@@ -87,7 +87,7 @@ impl RoundDriver for Producer {
         self.sent += 1;
         if let Some(system) = &mut self.request.messages[0].system_properties {
             system.message_id.clone_from(&self.prefix);
-            // A string takes all text.
+            // Writing to a `String` cannot fail.
             write!(system.message_id, "{:016X}", self.sent).unwrap_or_default();
             system.message_group = self.shape.message_groups.map(|groups| (self.sent % groups).to_string());
         }
@@ -99,7 +99,7 @@ impl RoundDriver for Producer {
         client: &mut Client,
         mut response: CallResponse<CallTag>,
     ) -> anyhow::Result<Option<(u64, u64)>> {
-        // The response to a commit reads as that to a send without entries.
+        // A commit's response decodes as a send response without entries.
         let mut send_response = response.single_message::<SendMessageResponse>()?;
         let is_stored = is_ok(send_response.status.as_ref());
         if let Some(half) = send_response.entries.pop().filter(|_| is_stored && self.shape.transactions) {

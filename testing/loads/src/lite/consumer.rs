@@ -1,4 +1,4 @@
-//! A lite consumer: one pop, and then its acknowledgements, in flight. It checks every message before it acknowledges it.
+//! A lite consumer that alternates between one pop and its acks. It verifies every message before acknowledging it.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ pub(super) struct Consumer<'a> {
     sessions: &'a LiteSessions<'a>,
     number: u32,
     id: String,
-    /// The number of the next message in each of its sessions, at `session / clients`.
+    /// The next expected message number of each session, indexed by `session / clients`.
     next: Vec<u32>,
     received: u64,
 }
@@ -59,7 +59,7 @@ impl<'a> Consumer<'a> {
         Ok(self.next.len() as u64)
     }
 
-    /// Consumes until each of its sessions has had so many messages. Returns how many that took.
+    /// Consumes until every session has delivered `each` messages in total. Returns the number consumed by this call.
     pub(super) async fn receive(&mut self, broker: SocketAddr, each: u32) -> anyhow::Result<u64> {
         let (mut link, before) = (Link::open(broker).await?, self.received);
         while self.received < self.next.len() as u64 * u64::from(each) {
@@ -69,7 +69,7 @@ impl<'a> Consumer<'a> {
         Ok(self.received - before)
     }
 
-    /// The next delivery. A repeated pop keeps its attempt ID, so that it gets a delivery whose answer was lost.
+    /// Pops the next delivery. A retry keeps its attempt ID, so that it recovers a delivery whose response was lost.
     async fn pop(&self, link: &mut Link) -> anyhow::Result<RemotingCommand> {
         let started = Instant::now();
         loop {

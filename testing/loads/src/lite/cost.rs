@@ -1,6 +1,7 @@
-//! The time of a phase, and the brokers' CPU time for it.
+//! Measures a phase's wall time and the brokers' CPU time.
 //!
-//! The CPU time counts until the brokers are idle again: RocketMQ writes its index, and a follower applies its log, after the answer.
+//! CPU time is counted until the brokers are idle again: RocketMQ writes its index, and a follower applies its log,
+//! after the response.
 
 use std::ops::AddAssign;
 use std::time::{Duration, Instant};
@@ -9,12 +10,12 @@ use bench::cpu;
 
 use crate::load::per_cpu_second;
 
-/// The brokers are idle when each has used at most a tenth of such a time.
+/// The brokers are idle once they average at most 10 % CPU over this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Brokers that have other work never are.
+/// Bounds the wait for brokers that have other work.
 const POLLS_MAX: u32 = 25;
 
-/// What so many messages or names have cost.
+/// The cost of `count` messages or subscriptions.
 #[derive(Debug, Default)]
 pub(super) struct PhaseCost {
     count: u64,
@@ -46,7 +47,7 @@ impl PhaseCost {
         );
     }
 
-    /// Prints how this compares with the same count of something else.
+    /// Prints the ratio to another phase with the same count.
     pub(super) fn print_ratio(&self, name: &str, other: &Self) {
         print!("{name}: {:.2} of the rate", self.per_second() / other.per_second());
         if !self.cpu.is_zero() {
@@ -68,7 +69,7 @@ impl AddAssign for PhaseCost {
     }
 }
 
-/// Waits until these processes have done what they had put off.
+/// Waits until the processes have finished their background work.
 async fn wait_until_idle(pids: &[u32]) -> anyhow::Result<()> {
     for _ in 0..POLLS_MAX {
         let now = Instant::now();

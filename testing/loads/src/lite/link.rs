@@ -1,4 +1,4 @@
-//! A connection on which no wait is longer than [`WAIT_MAX`].
+//! A buffered broker connection whose I/O times out after [`WAIT_MAX`].
 
 use std::net::SocketAddr;
 
@@ -11,10 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::WAIT_MAX;
 use crate::load::connect;
 
-/// Room for what one read brings.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A connection, with what was read and what is still to be written.
 pub(super) struct Link {
     pub(super) input: BytesMut,
     pub(super) out: BytesMut,
@@ -46,7 +44,6 @@ impl Link {
         frame::encode(request, &mut self.out);
     }
 
-    /// The next answer.
     pub(super) async fn next_response(&mut self) -> anyhow::Result<RemotingCommand> {
         loop {
             if let Some(response) = frame::decode(&mut self.input)? {
@@ -57,7 +54,7 @@ impl Link {
     }
 }
 
-/// Fails if the answer is a refusal.
+/// Fails unless the response is a success.
 pub(super) fn ensure_success(request: &str, response: &RemotingCommand) -> anyhow::Result<()> {
     let remark = response.remark.as_deref().unwrap_or_default();
     ensure!(

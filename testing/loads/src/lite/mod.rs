@@ -21,9 +21,9 @@ use cost::PhaseCost;
 use producers::{TopicKind, send};
 use sessions::LiteSessions;
 
-/// The run fails if it makes no progress for so long.
+/// The run fails after this long without progress.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often lite topics and the ordinary topic take turns, so that both see the same machine.
+/// How often the lite and the ordinary load alternate, so that machine noise affects both.
 const ALTERNATIONS: u32 = 4;
 
 /// What to do.
@@ -103,7 +103,7 @@ async fn build_backlog(
     print_memory("with a backlog", pids)
 }
 
-/// Receives and acknowledges until every session has had so many messages.
+/// Receives and acknowledges until every session has delivered `each` messages.
 async fn receive(
     name: &str,
     consumers: &mut [Consumer<'_>],

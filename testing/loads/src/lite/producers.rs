@@ -11,7 +11,7 @@ use super::link::{Link, ensure_success};
 use super::sessions::{LiteSessions, NAME_BYTES, encode_trailer, lite_topic_name};
 use crate::template::SendTemplate;
 
-/// A prime above any number of sessions: steps of this size reach each session once.
+/// A prime above any session count, so that this stride visits each session once.
 const STEP: u64 = 2_654_435_761;
 
 /// Where the messages go.
@@ -21,7 +21,7 @@ pub(super) enum TopicKind {
     Ordinary,
 }
 
-/// Sends the message with this number for a part of the sessions. Returns how many each connection has sent.
+/// Sends message `number` to each session in `part`. Returns the count per connection.
 pub(super) async fn send(
     sessions: &LiteSessions<'_>,
     broker: SocketAddr,
@@ -30,7 +30,7 @@ pub(super) async fn send(
     part: Range<u32>,
 ) -> anyhow::Result<Vec<u64>> {
     let options = sessions.options;
-    // Later messages do not come in the order in which the lite topics were created, which would favour the processor's caches.
+    // Shuffle later rounds: creation order would favour the CPU caches.
     let step = if number == 0 { 1 } else { STEP };
     let session = move |nth: u32| (u64::from(nth) * step % u64::from(options.topics)) as u32;
     let workers = (0..options.connections).map(|first| {

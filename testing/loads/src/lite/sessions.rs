@@ -40,7 +40,7 @@ impl<'a> LiteSessions<'a> {
         }
         let mut config = SubscriptionGroupConfig::new(&self.group);
         config.attributes.insert(format!("+{}", light_queue::BIND_TOPIC), self.parent.clone());
-        // By default RocketMQ keeps the news of 400 names for a client, and finds the others in a scan every 10 s.
+        // By default RocketMQ queues events for 400 lite topics per client, and finds the rest by a scan every 10 s.
         config.attributes.insert("+lite.sub.client.max.event.cnt".to_owned(), "4000".to_owned());
         admin.create_group_at(&address, &config).await?;
         client.stop().await;
@@ -48,17 +48,17 @@ impl<'a> LiteSessions<'a> {
     }
 }
 
-/// The lite topic of a session. Names look random, as session IDs do, and differ because the factor is odd.
+/// The lite topic of a session. Names look random, like session IDs, and are unique because the multiplier is odd.
 pub(super) fn lite_topic_name(session: u32) -> String {
     format!("{:0NAME_BYTES$x}", u64::from(session).wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
-/// The end of a message's body: its session, and its number there.
+/// The last bytes of a message's body: its session and its sequence number.
 pub(super) fn encode_trailer(session: u32, number: u32) -> [u8; 8] {
     ((u64::from(session) << 32) | u64::from(number)).to_be_bytes()
 }
 
-/// Reads a [`encode_trailer`].
+/// The inverse of [`encode_trailer`].
 pub(super) fn decode_trailer(body: &[u8]) -> Option<(u32, u32)> {
     let both = u64::from_be_bytes(*body.last_chunk()?);
     Some(((both >> 32) as u32, both as u32))

@@ -1,11 +1,11 @@
 //! Every fault that the simulator knows.
 
-/// The machines that a fault strikes, by their role at that moment.
+/// The machines that a fault targets, by their role at injection time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultTarget {
     /// The current leader or master.
     Leader,
-    /// A broker that is neither.
+    /// A follower or slave.
     Follower,
     /// Any broker.
     Any,
@@ -17,20 +17,20 @@ pub enum FaultTarget {
     NameServer,
 }
 
-/// What happens at a step of an upload.
+/// A fault that is injected at a step of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UploadFault {
     /// The broker that makes the request is killed.
     Kill,
-    /// Its machine loses its power.
+    /// That broker's machine loses power.
     PowerCut,
-    /// It stands still, and continues the upload afterwards.
+    /// That broker is paused, and continues the upload afterwards.
     Pause,
     /// The leader is killed.
     KillLeader,
     /// The leader is cut off from all machines, and still reaches the bucket.
     Isolate,
-    /// The leader hands over.
+    /// Leadership is transferred.
     Transfer,
 }
 
@@ -49,9 +49,9 @@ pub enum Fault {
     PowerCut(FaultTarget),
     /// The process gets the signal to stop, and is started again later.
     Stop(FaultTarget),
-    /// The process stands still.
+    /// The process is paused.
     Pause(FaultTarget),
-    /// The machine swaps: its process stands still again and again, and its disk is slow.
+    /// The machine swaps: its process is paused repeatedly, and its disk is slow.
     Swapping(FaultTarget),
     /// The machines are split into random parts that cannot reach each other.
     Partition,
@@ -63,7 +63,7 @@ pub enum Fault {
     LeaderHalfDeaf,
     /// Each new leader is cut off before its first entry has arrived anywhere.
     LeaderElected,
-    /// The same, and the replicas that elected it lose their power.
+    /// Like `LeaderElected`, and the replicas that elected the leader lose power.
     ElectorsPowerCut,
     /// All links are slow.
     SlowLinks,
@@ -73,9 +73,9 @@ pub enum Fault {
     SlowDisk(FaultTarget),
     /// The syncs of any subset of the replicas take up to two election timeouts, votes included.
     SlowSyncs,
-    /// The leader serves no connection on its client port, and its log runs on.
+    /// The leader's client port hangs, while replication continues.
     HangingLeader,
-    /// Producers offer a multiple of what slow disks take.
+    /// Producers send several times what slow disks can write.
     Overload,
     /// The disk hangs.
     HangingDisk(FaultTarget),
@@ -89,9 +89,9 @@ pub enum Fault {
     FlippedBit,
     /// Bits are flipped and blocks are lost in the logs of all replicas, which run or are killed. Each entry stays intact somewhere.
     DamagedLogs,
-    /// The same in the last entries of one replica, after a power cut and while a minority lacks them.
+    /// One replica's last entries are corrupted after a power cut, while a minority is missing them.
     DamagedEnd,
-    /// The same in the consume queues of all brokers.
+    /// Bits are flipped and blocks are lost in the consume queues of all brokers.
     DamagedQueues,
     /// The oldest segments of one replica are removed by hand, and it is asked to lead.
     SegmentsRemoved,
@@ -106,9 +106,9 @@ pub enum Fault {
     QueueFilesLost(FaultTarget),
     /// A follower is killed, and starts with tables that are older than its consume queues.
     StaleTables,
-    /// The same across the end of a segment. That follower then leads, and the other one needs its snapshot.
+    /// Like `StaleTables`, across the end of a segment. That follower then leads, and another needs its snapshot.
     SnapshotFromReplay,
-    /// A follower runs with other keys than its leader, among them lower limits.
+    /// A follower runs with different settings from its leader, including lower limits.
     OtherKeys,
     /// The wall clock jumps, forwards or back.
     ClockJump(FaultTarget),
@@ -116,25 +116,26 @@ pub enum Fault {
     ClockDrift(FaultTarget),
     /// An operator changes the configuration of a running broker.
     Reconfigure(FaultTarget),
-    /// The leader hands over to another replica.
+    /// Leadership is transferred to another replica.
     Transfer,
     /// An operator takes a replica out of the group, and lets it join again with an empty disk.
     Replace,
     /// A replica restarts with an empty disk, and no operator acts.
     Emptied,
-    /// The same, and later it restarts with its own disk again.
+    /// A replica restarts with an empty disk, and later with its own disk again.
     VolumeMissing,
     /// An operator makes the brokers delete the log files that they no longer need.
     Purge,
-    /// A follower is away until the others have deleted what it lacks, and is killed while it takes over their snapshot.
+    /// A follower is down until the others have deleted entries that it needs, and is killed while it installs their
+    /// snapshot.
     LeftBehind,
-    /// An operator makes a master's store the beginning of a group. Every second time its first start is killed midway.
+    /// An operator bootstraps a group from a master's store. In half of the cases its first start is killed midway.
     Found,
     /// The bucket fails, or returns or stores wrong bytes.
     Bucket(doubles::Fault),
     /// Each request to the bucket takes up to five seconds.
     SlowBucket,
-    /// A fault strikes just before or after a request of an upload or a deletion.
+    /// A fault is injected just before or after a bucket request of an upload or a deletion.
     AtUpload(UploadFault),
 }
 
@@ -210,8 +211,9 @@ impl Fault {
         Self::LeftBehind,
     ];
 
-    /// The faults before only a majority is healed: any majority still has every acknowledged entry, and knows it. A power cut of a
-    /// slow disk can leave a sound entry behind a torn one, which looks like damage (docs/guarantees.md).
+    /// The faults of the storm in the liveness phase. After them, any majority still has every acknowledged entry, and
+    /// knows it. Slow disks are left out: with a power cut they can leave an intact entry after a torn one, which looks
+    /// like corruption (docs/guarantees.md).
     pub(super) const STORM_FAULTS: &[Self] = &[
         Self::Kill(FaultTarget::Leader),
         Self::Kill(FaultTarget::Majority),
@@ -229,7 +231,7 @@ impl Fault {
         Self::Transfer,
     ];
 
-    /// The faults while a group forms: they leave the data of its first replica alone.
+    /// The faults while a group bootstraps. They leave the first replica's data intact.
     pub(super) const BOOTSTRAP_FAULTS: &[Self] = &[
         Self::Kill(FaultTarget::Leader),
         Self::Kill(FaultTarget::Any),

@@ -1,4 +1,4 @@
-//! Faults that strike alone, when the load has been judged and the cluster is healthy again. So exactly one outcome is right.
+//! Faults that are injected alone, after the workload, into a healthy cluster, so that exactly one outcome is correct.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +22,16 @@ const SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// The last fault of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LastFault {
-    /// A firewall refuses the link between the leader and one follower, and later that to the other. The leader has a majority all the
-    /// time: an election is without a cause.
+    /// A firewall blocks the link between the leader and each follower in turn. The leader always has a quorum, so
+    /// there must be no election.
     Firewall,
-    /// Another program fills all disks for good, and the brokers may be killed. They must delete expired segments and serve again.
+    /// Another program fills all disks permanently, and the brokers may be killed. They must delete expired segments
+    /// and serve again.
     StaysFull,
 }
 
 impl LastFault {
-    /// Carries out the fault. The error is a finding.
+    /// Injects the fault. The error is a finding.
     pub async fn inject(
         self,
         cluster: &Mutex<SimCluster>,

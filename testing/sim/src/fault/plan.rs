@@ -1,4 +1,4 @@
-//! Which faults strike, when, and for how long.
+//! Draws a run's fault plan: which faults, when, and for how long.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use workloads::Rng;
 use super::kind::Fault;
 use crate::world::ClusterShape;
 
-/// The time in which a group forms. Two new replicas that cannot reach the first one for ten seconds form a group without its messages, so
-/// faults in this time are short.
+/// The time in which a group bootstraps. Faults in it are short, because two new replicas that cannot reach the first
+/// for ten seconds form a group without its messages.
 pub(super) const BOOTSTRAP_MS: u64 = 15_000;
 
-/// How long faults strike all machines before only a majority is healed.
+/// How long faults hit all machines before only a majority is healed.
 pub(crate) const STORM_DURATION: Duration = Duration::from_secs(10);
 
-/// The number of the fault that takes a volume, and how many of a hundred runs have it.
+/// The fault number of a lost volume.
 const LOST_VOLUME_NUMBER: u32 = 200;
 const LOST_VOLUME_PERCENT: u64 = 40;
 
-/// A fault that will strike.
+/// A scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Planned {
-    /// Its number, which is unique in its run, and does not change when other faults are left out.
+    /// The fault's number: unique in its run, and stable when other faults are left out.
     pub number: u32,
-    /// When it strikes, in simulated milliseconds from the first request on.
+    /// When the fault is injected, in simulated milliseconds after the first request.
     pub at_ms: u64,
     /// How long it lasts.
     pub lasts_ms: u64,
@@ -33,7 +33,7 @@ pub struct Planned {
     pub seed: u64,
 }
 
-/// Groups of faults that overlap, with quiet times between the groups, until `time_ms`.
+/// Draws bursts of overlapping faults, with quiet periods between them, up to `time_ms`.
 pub fn draw(mut rng: Rng, shape: ClusterShape, time_ms: u64) -> Vec<Planned> {
     let mut planned = Vec::new();
     let mut burst_at_ms = rng.between(1_000, 10_000);
@@ -64,7 +64,7 @@ pub fn draw(mut rng: Rng, shape: ClusterShape, time_ms: u64) -> Vec<Planned> {
         .collect()
 }
 
-/// At most one start of a replica with an empty disk, after which no operator acts.
+/// Draws at most one start of a replica with an empty disk, after which no operator acts.
 pub fn draw_lost_volume(mut rng: Rng, time_ms: u64) -> Option<Planned> {
     rng.chance(LOST_VOLUME_PERCENT).then(|| Planned {
         number: LOST_VOLUME_NUMBER,
@@ -75,7 +75,7 @@ pub fn draw_lost_volume(mut rng: Rng, time_ms: u64) -> Option<Planned> {
     })
 }
 
-/// Up to four faults that begin within [`STORM_DURATION`]. About half of them outlast it.
+/// Draws up to four faults that start within [`STORM_DURATION`]. About half of them outlast it.
 pub(crate) fn draw_storm(mut rng: Rng) -> Vec<Planned> {
     let (time_ms, numbers) = (STORM_DURATION.as_millis() as u64, 0..rng.below(5) as u32);
     let plan = |number| Planned {

@@ -13,7 +13,7 @@ const fn bug(name: &'static str, only: &'static [&'static str]) -> PlantedBug {
     PlantedBug { name, only }
 }
 
-/// Bugs of every kind.
+/// Invented bugs of various kinds.
 const SYNTHETIC_BUGS: &[PlantedBug] = &[
     bug("entry-unsynced", &["group", "log", "powercut"]),
     bug("vote-unsynced", &["group", "electorspowercut"]),
@@ -109,7 +109,7 @@ pub(super) const BUGS_WITH_TESTS: &[(&str, &str)] = &[
     ("proxy-users-dropped", "-p broker --test serving the_rehearsal_is_ready_for"),
 ];
 
-/// All that seeds must find.
+/// All planted bugs that seeds must find.
 pub(super) fn bugs() -> impl Iterator<Item = &'static PlantedBug> {
     SYNTHETIC_BUGS.iter().chain(PAST_BUGS)
 }

@@ -1,4 +1,4 @@
-//! Builds this program and tests with planted bugs, in a separate folder.
+//! Builds this program and tests with planted bugs, in a separate target directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,6 +36,6 @@ fn cargo(subcommand: &str) -> anyhow::Result<Command> {
 
 fn target_dir() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("finding this program")?;
-    // Cargo puts a program into a folder of its profile, and that into the target folder.
+    // The program is at `<target>/<profile>/mqsim`.
     Ok(own.ancestors().nth(2).context("this program is not in a target folder")?.join("planted"))
 }

@@ -83,7 +83,7 @@ struct SeedFinding {
     finding: String,
 }
 
-/// The first seed that finds something with the bug and nothing without it.
+/// The first seed that has a finding with the bug and none without it.
 fn find_seed(program: &Path, bug: &PlantedBug, args: &SearchArgs) -> anyhow::Result<Option<SeedFinding>> {
     let (mut from, end) = (args.from, args.from + args.within);
     while from < end {
@@ -97,7 +97,7 @@ fn find_seed(program: &Path, bug: &PlantedBug, args: &SearchArgs) -> anyhow::Res
     Ok(None)
 }
 
-/// Runs these seeds until one finds something. Seeds that cannot show the bug are skipped, but count.
+/// Runs these seeds until one has a finding. Seeds that cannot show the bug are skipped, but count.
 fn first_finding(
     program: &Path,
     bug: &PlantedBug,

@@ -1,8 +1,8 @@
-//! A rolling deployment that adds a topic to a consumer group, and stays half done through all faults. The new member asks for the end,
-//! and pulls the first queue. The second queue belongs to an old member, which never pulls it.
+//! A rolling deployment that adds a topic to a consumer group, and stays half done through all faults. The new member
+//! starts at the max offset and pulls the first queue. The second queue belongs to an old member, which never pulls it.
 //!
-//! The topic's first messages expire during the run, so the successor of the old member would begin at the end. The rule: it begins no
-//! later than at the first message that was acknowledged after the group's first pull.
+//! The topic's first messages expire during the run, so by default the old member's successor would start at the max
+//! offset. It must instead start no later than the first message acknowledged after the group's first pull.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const BODY_BYTES: usize = 16;
 const PAUSE: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The applications. Clones share their state.
+/// The deployment's clients. Clones share their state.
 #[derive(Clone)]
 pub(super) struct AddedTopicClients {
     view: Arc<ClusterView>,
@@ -64,7 +64,7 @@ impl AddedTopicClients {
     /// Replaces the old member, after the faults and the expiry. The error is a finding.
     pub(super) async fn finish(&self, time_limit: Duration) -> Result<(), String> {
         let replace = async {
-            // A failure may have cost the beginning its last moments, and the running member then records it again.
+            // A failure may have lost the recently recorded initial offset; this pull records it again.
             self.pull_to_end(0).await;
             self.start_offset(UNREAD_QUEUE).await
         };
@@ -103,7 +103,7 @@ impl AddedTopicClients {
         }
     }
 
-    /// Where Java's push consumer begins a queue by default.
+    /// The offset at which Java's push consumer starts a queue by default.
     async fn start_offset(&self, queue: u32) -> u64 {
         let request = |code| {
             let request = RemotingCommand::request(code).with_ext("consumerGroup", GROUP);

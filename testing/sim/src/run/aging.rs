@@ -1,7 +1,7 @@
-//! Gives a run segments that expire while its faults strike, and messages that do not.
+//! Prepares segments that expire during a run's faults, while the workload's messages do not.
 //!
-//! `fileReservedTime` counts hours. So the brokers fill two segments, and are off for almost an hour before the clients begin.
-//! Retention then deletes these segments during the run, and no checker has to excuse a missing message.
+//! `fileReservedTime` is in hours. So the brokers fill two segments, and are down for almost an hour before the clients
+//! start. Retention then deletes those segments during the run, and no checker has to excuse a missing message.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use crate::world::{BrokerGroup, ConfigKeys, Machine, SimCluster};
 const HOUR: Duration = Duration::from_secs(3_600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The keys with which retention deletes expired segments soon, at any hour.
+/// The settings with which retention deletes expired segments promptly, at any hour.
 pub(super) fn prompt_deletion_keys() -> ConfigKeys {
     let hours: Vec<String> = (0..24).map(|hour| hour.to_string()).collect();
     vec![("deleteWhen", hours.join(";")), ("cleanResourceInterval", "2000".to_owned())]
 }
 
-/// The keys of such a run. Early deletion is on, unless the brokers have the generated settings.
+/// The settings of a run with aged segments. Early deletion is on, unless the brokers have the generated settings.
 pub(super) fn keys(is_generated: bool) -> ConfigKeys {
     let mut keys = prompt_deletion_keys();
     keys.push(("fileReservedTime", "1".to_owned()));
@@ -34,7 +34,8 @@ pub(super) fn keys(is_generated: bool) -> ConfigKeys {
     keys
 }
 
-/// Fills the segments, and lets the time pass. The first one also gets timers and a transaction that wait until it has expired.
+/// Fills the segments, and skips almost an hour. The first segment also gets timers and a transaction that stay pending
+/// until after it expires.
 pub(super) async fn age_segments(
     cluster: &Mutex<SimCluster>,
     view: &ClusterView,
@@ -67,7 +68,7 @@ pub(super) async fn fill_segment(client: &BrokerClient, rng: &mut Rng) {
     }
 }
 
-/// Stops all machines, and starts them so much later.
+/// Stops all machines, advances the wall clocks by `skipped`, and restarts them.
 pub(super) async fn skip_time(cluster: &Mutex<SimCluster>, view: &ClusterView, skipped: Duration) {
     sleep(POLL_INTERVAL).await;
     let machines: Vec<u8> = cluster.lock().machines().map(Machine::number).collect();

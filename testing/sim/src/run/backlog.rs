@@ -1,7 +1,7 @@
-//! A consumer group that is away for a long weekend, on brokers with the default retention.
+//! A consumer group that is offline for a long weekend, on brokers with the default retention.
 //!
-//! Its unread messages have expired before the faults begin. The rule: it skips none of them, unless a disk has needed the space of
-//! their segment to take its next ones. What it has read is deleted.
+//! Its unread messages have expired before the faults start. It must skip none of them, unless a disk needed their
+//! segment's space for new segments. Segments that it has read must be deleted.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::world::{BrokerGroup, Machine, SEGMENT_BYTES, SimCluster};
 
 const TOPIC: &str = "Backlog";
 const GROUP: &str = "Away";
-/// With lite topics, the unread message is in one that its group has yet to subscribe.
+/// With lite topics, the unread message is in a lite topic to which its group has not yet subscribed.
 const LITE_PARENT_TOPIC: &str = "Mailboxes";
 const LITE_TOPIC: &str = "device";
 const LITE_GROUP: &str = "Devices";
-/// How many of a hundred runs return from the weekend to disks that another program fills, how large those are, and for how long.
+/// The percentage of runs in which another program fills the disks after the weekend.
 const SHARED_DISK_PERCENT: u64 = 50;
 const SHARED_BYTES: u64 = 2 << 30;
 const SHARED_DISK_DURATION: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The consumer group.
 pub(super) struct BacklogGroup {
     view: Arc<ClusterView>,
-    /// The offset of its first unread message.
+    /// The offset of the group's first unread message.
     offset: u64,
     has_lite_topic: bool,
     /// Whether a disk has needed the space of the unread message's segment.
@@ -125,7 +125,7 @@ async fn send_to_lite_topic(client: &BrokerClient) {
     retry_until_ok(async || client.send_to(0, LITE_PARENT_TOPIC, 0, 2, BODY_BYTES, &property).await).await;
 }
 
-/// The first offset that the mailbox still has.
+/// The min offset of the lite topic.
 async fn lite_min_offset(view: &Arc<ClusterView>) -> u64 {
     let probe = Probe::new(Arc::clone(view));
     let request = RemotingCommand::request(RequestCode::GetMinOffset)
@@ -166,7 +166,7 @@ async fn retry_until_ok(call: impl AsyncFn() -> Completion) {
     }
 }
 
-/// The first offset and the end of the queue, as a pull from this offset learns them.
+/// The queue's min and max offset, from the response to a pull at `from`.
 async fn queue_ends(view: &Arc<ClusterView>, from: u64) -> (u64, u64) {
     let probe = Probe::new(Arc::clone(view));
     loop {
@@ -195,9 +195,9 @@ async fn sample_disks(cluster: Arc<Mutex<SimCluster>>, was_needed: Arc<AtomicBoo
     was_needed.store(true, Relaxed);
 }
 
-/// The most that a disk may delete: its next two segments must leave it a point below `diskSpaceWarningLevelRatio`, unless its next one
-/// leaves it a point below `diskSpaceCleanForciblyRatio`. Waiting messages may need one more. The log may get another segment before
-/// the next sample.
+/// The most that a disk may delete. Its next two segments must leave it one point below `diskSpaceWarningLevelRatio`,
+/// unless the next one leaves it one point below `diskSpaceCleanForciblyRatio`. Pending messages may need another
+/// segment, and the log may gain one before the next sample.
 fn needed_bytes(DiskSpace { used, available, .. }: DiskSpace) -> u64 {
     let one_percent = (used + available) / 100;
     let reserved = (11 * one_percent + 3 * SEGMENT_BYTES)

@@ -8,7 +8,7 @@ use disk::{Disk, DiskSpace};
 
 use crate::world::{BrokerGroup, SEGMENT_BYTES, SimCluster};
 
-/// Clocks jump and drift, and a segment is first seen some time after it has begun.
+/// The tolerance for clock jumps and drift, and for first sampling a segment some time after its creation.
 const CLOCK_SKEW_MAX_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
@@ -57,7 +57,7 @@ pub(super) struct DeletionBound {
 }
 
 impl DeletionBound {
-    /// Looks at the group. This has to happen more often than its retention runs.
+    /// Samples the group. Must be called more often than its retention runs.
     pub(super) fn sample(&mut self, cluster: &SimCluster, group: BrokerGroup, now_ms: i64) {
         let disks = cluster.brokers().map(|number| ReplicaDisk::for_replica(cluster, group, number));
         self.record_disks(&Vec::from_iter(disks));

@@ -1,9 +1,9 @@
-//! A deployment that changes a filter, and stays half done through all faults. Each of two consumer groups has an old and a new member.
-//! The new filter adds a tag, removes one, or shares none with the old one. One group pulls as Java's push consumers do. The other
-//! receives over gRPC without settings, as Python's client does after a reconnect.
+//! A deployment that changes a filter, and stays half done through all faults. Each of two consumer groups has an old
+//! and a new member. The new filter adds a tag, removes one, or shares none with the old one. One group pulls as Java's
+//! push consumers do. The other receives over gRPC without settings, as Python's client does after a reconnect.
 //!
-//! Every acknowledged message must reach a member of each group: a skipped message is a lost one. The members that want the tag `B` are
-//! the slower ones, so the others are usually the first to reach a broker that has forgotten the filters.
+//! Every acknowledged message must reach a member of each group; a skipped message is lost. The members that subscribe
+//! to tag `B` are slower, so the others are usually the first to reach a broker that has lost the filters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use workloads::history::Completion;
 use workloads::view::{ClusterView, Member};
 use workloads::workload::BrokerClient;
 
-/// How many of a hundred deployments have a limit for their wait. The others have the default.
+/// The percentage of deployments that set `filterChangeWaitSeconds`.
 const LIMIT_PERCENT: u64 = 20;
 /// The old and the new filter.
 const FILTER_CHANGES: [[&str; 2]; 3] = [["A", "A || B"], ["A || B", "A"], ["B", "A"]];
@@ -48,7 +48,7 @@ const INVISIBLE_MS: i64 = 10_000;
 /// After the last fault, both groups get every message within this time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The setting of the wait, if this run has one. Its limit outlasts every run.
+/// The `filterChangeWaitSeconds` setting, if this run has one. It is longer than any run.
 pub(super) fn wait_key(mut rng: Rng) -> Option<(&'static str, String)> {
     rng.chance(LIMIT_PERCENT).then(|| ("filterChangeWaitSeconds", "3600".to_owned()))
 }
@@ -62,7 +62,7 @@ struct DeliveryRecord {
 }
 
 impl DeliveryRecord {
-    /// The first message that each group lacks.
+    /// A finding for the first message that each group is missing.
     fn findings(&self) -> Vec<String> {
         let first_missing = |(group, got): (&str, &BTreeSet<String>)| {
             let mut missing = self.acknowledged.iter().filter(|(key, _)| !got.contains(key));
@@ -76,7 +76,7 @@ impl DeliveryRecord {
     }
 }
 
-/// The running applications.
+/// The deployment's running clients.
 pub(super) struct FilterDeployment {
     is_sending: watch::Sender<bool>,
     task: JoinHandle<Vec<String>>,
@@ -108,7 +108,7 @@ impl FilterDeployment {
 struct DeploymentClients {
     view: Arc<ClusterView>,
     client: BrokerClient,
-    /// The old and the new one.
+    /// The old and the new filter.
     filters: [&'static str; 2],
     rng: Mutex<Rng>,
     deliveries: Mutex<DeliveryRecord>,
@@ -158,8 +158,8 @@ impl DeploymentClients {
         self.deliveries.lock().findings()
     }
 
-    /// Sends the tag `B` once the new members ask for messages, as the manual says. The record of their filter takes a moment, so a
-    /// send lies between two rounds of their requests.
+    /// Sends tag `B` only after the new members have requested messages, as the manual requires. Recording their filter
+    /// takes a moment, so this waits for two rounds of their requests, each followed by a send.
     async fn produce(&self, mut is_sending: watch::Receiver<bool>) {
         let sends = async {
             let mut value = 0;

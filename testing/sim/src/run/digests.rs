@@ -10,7 +10,6 @@ use workloads::check::{Excuse, Finding};
 
 use crate::world::SimCluster;
 
-/// Time between two looks at the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The running replicas of all groups.
@@ -25,13 +24,13 @@ fn replicas(cluster: &SimCluster) -> Vec<(String, IntegrityStatus)> {
     replicas
 }
 
-/// Notes the replicas that have diverged since their start. They repair themselves, so that no client may notice it.
+/// Records the replicas that have diverged since their start. They repair themselves, so clients may never notice.
 pub(super) fn record_diverged(cluster: &SimCluster, findings: &mut BTreeSet<String>) {
     let diverged = replicas(cluster).into_iter().filter(|(_, status)| status.divergences > 0);
     findings.extend(diverged.map(|(machine, _)| format!("{machine} has diverged from its group")));
 }
 
-/// Judges what [`record_diverged`] has noted. A failed restore excuses one replica.
+/// Checks what [`record_diverged`] has recorded. A failed restore excuses one replica.
 pub(super) fn check(diverged: &BTreeSet<String>, has_failed_restore: bool) -> Finding {
     let mut finding = Finding::new("digests");
     let excuse = Excuse::RestoreFailed.when(has_failed_restore && diverged.len() == 1);

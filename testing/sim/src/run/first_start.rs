@@ -1,7 +1,8 @@
-//! The first start of Raft groups whose host names resolve late, as in Kubernetes, where DNS caches "no such name" for a new pod.
+//! The first start of Raft groups whose host names resolve late, as in Kubernetes, where DNS caches "no such name" for
+//! a new pod.
 //!
-//! The replicas wait until each of them may found its group with a majority, and then find each other one at a time. So several
-//! replicas can found a group at once, each with another majority.
+//! The replicas wait until each may bootstrap its group with just a majority, and then discover each other one at a
+//! time. So several replicas can bootstrap at once, each with a different majority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,8 @@ pub(super) async fn run(cluster: &Mutex<SimCluster>, runtime: &Runtime, mut rng:
     missing_voter.into_iter().chain(volume_advice).map(|finding| format!("first start: {finding}")).collect()
 }
 
-/// Publishes a machine's name. The machine may be busy at that moment, may keep its cached answers for longer, and may crash.
+/// Publishes a machine's name. The machine may be paused at that moment, may use stale DNS responses for a while, and
+/// may crash.
 async fn publish_name(cluster: &Mutex<SimCluster>, number: u8, mut rng: Rng) {
     let network = cluster.lock().network().clone();
     network.set_dns_fault(address(number), rng.chance(25).then_some(DnsFault::Stale));

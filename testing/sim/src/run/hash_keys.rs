@@ -1,8 +1,7 @@
-//! Makes the keys of hash tables follow from a run's seed. The order of a table decides, for instance, which waiting consumer
-//! gets a message, so a run with keys from the kernel would not repeat.
+//! Derives the hash keys of `HashMap`s from a run's seed. Iteration order decides, for instance, which waiting consumer
+//! gets a message, so a run with keys from the kernel would not be reproducible.
 //!
-//! The standard library asks `getrandom` for a thread's keys, and lets a program replace that function. It has no other way to
-//! set them.
+//! The standard library gets a thread's keys from `getrandom`, and replacing that function is the only way to set them.
 #![allow(unsafe_code)]
 
 use std::cell::RefCell;
@@ -16,7 +15,7 @@ thread_local! {
     static RNG: RefCell<Option<Rng>> = const { RefCell::new(None) };
 }
 
-/// Draws the keys of the calling thread from `dice`. The thread must not have made a hash table yet.
+/// Draws the calling thread's hash keys from `rng`. The thread must not have created a hash table yet.
 pub(super) fn seed_from(rng: Rng) {
     RNG.set(Some(rng));
 }

@@ -1,7 +1,9 @@
-//! A client that judges by the rule: while one intact copy of an acknowledged message exists, no consumer skips it or gets other bytes.
+//! A client that checks one rule: while an intact copy of an acknowledged message exists, no consumer skips it or gets
+//! different bytes.
 //!
-//! It sends ordinary, delayed and timed messages to one queue, and reads that queue from its beginning again and again, at any replica
-//! and with a tag filter. It follows the broker's offsets as a consumer does. A refusal is no finding, unless it outlasts the faults.
+//! It sends ordinary, delayed and timer messages to one queue, and reads that queue repeatedly from the start, at any
+//! replica and with a tag filter. It follows the broker's offsets as a consumer does. A rejected request is a finding
+//! only if it outlasts the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -35,7 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// After the faults, every broker serves everything within this time after the last message is due.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The client, and what it has seen. Clones share that.
+/// The client and its observations, which clones share.
 #[derive(Clone)]
 pub(super) struct IntegrityClient {
     view: Arc<ClusterView>,
@@ -58,7 +60,7 @@ struct Observations {
 }
 
 impl IntegrityClient {
-    /// Creates its topic and its group; the cluster must come to serve.
+    /// Creates the client's topic and group, retrying until the cluster serves.
     pub(super) async fn new(view: &ClusterView) -> Self {
         let view = Arc::new(ClusterView { topic: TOPIC.to_owned(), ..view.clone() });
         let (client, probe) = (BrokerClient::new(Arc::clone(&view)), Probe::new(Arc::clone(&view)));
@@ -117,7 +119,7 @@ impl IntegrityClient {
         observations.findings.iter().map(|(kind, detail)| format!("copies: {kind}: {detail}")).collect()
     }
 
-    /// Names the half message's first position, as its producer would, although it has moved since.
+    /// Commits with the half message's original position, as its producer would, although it has moved since.
     async fn commit(&self) {
         let Some((value, half)) = self.observations.lock().open_transaction.take() else { return };
         let request = commit_request(&half);
@@ -178,7 +180,7 @@ impl IntegrityClient {
         }
     }
 
-    /// Pulls once, and moves the offset as the broker says. Returns whether it has moved forward; `None` after a refusal.
+    /// Pulls once, and moves the offset as the broker says. Returns whether it advanced; `None` if the pull failed.
     async fn pull(&self, member: Member, offset: &mut u64, values: &mut BTreeSet<u64>) -> Option<bool> {
         let pull = BrokerClient::pull_request(TOPIC, GROUP, 0, *offset).with_ext("subscription", TAG);
         let response = self.probe.call(self.view.broker(member), pull).await?;
@@ -188,12 +190,12 @@ impl IntegrityClient {
     }
 }
 
-/// The properties of a half message whose producer answers no check-back.
+/// The properties of a half message whose producer ignores transaction checks.
 pub(super) fn half_properties() -> String {
     format!("TAGS\u{1}{TAG}\u{2}TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}")
 }
 
-/// The request that commits such a message.
+/// The request that commits a message sent with [`half_properties`].
 pub(super) fn commit_request(half: &Placement) -> RemotingCommand {
     RemotingCommand::request(RequestCode::EndTransaction)
         .with_ext("producerGroup", GROUP)
@@ -204,7 +206,7 @@ pub(super) fn commit_request(half: &Placement) -> RemotingCommand {
 }
 
 impl Observations {
-    /// Judges an answer that takes a consumer past these offsets, and returns its values.
+    /// Checks a response that moves a consumer past the offsets `covered`, and returns its values.
     fn check_response(
         &mut self,
         response: &RemotingCommand,

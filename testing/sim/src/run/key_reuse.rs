@@ -1,7 +1,8 @@
-//! A program that sends its message objects more than once, as those of RocketMQ's Java client can: each send has the same unique key.
+//! A producer that sends the same message object, and so the same unique key, more than once, as users of RocketMQ's
+//! Java client can.
 //!
-//! In an ordinary topic every acknowledged send is a message of its own. In a topic with `dedup.window` a key is stored once, and again
-//! when its first copy was recalled.
+//! In an ordinary topic every acknowledged send is a separate message. In a topic with `dedup.window` a key is stored
+//! once, and again only if its first copy was recalled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use workloads::view::{ClusterView, Member};
 const ORDINARY_TOPIC: &str = "Reused";
 const DEDUP_TOPIC: &str = "Deduplicated";
 const GROUP: &str = "Reusers";
-/// The pause between two sends of an object. It is so short that many changes of leaders fall between them.
+/// The pause between two sends of an object. It is short, so that many leader changes fall between them.
 const PAUSE: Duration = Duration::from_millis(600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a send is attempted.
@@ -77,8 +78,8 @@ impl KeyReuse {
         Self { is_sending, task: tokio::spawn(producer.run(sends)) }
     }
 
-    /// Called after the last fault. Reads the topics, and returns the anomalies. A send whose first copy is corrupt is stored again,
-    /// so with `has_damage` only missing messages count.
+    /// Called after the last fault. Reads the topics, and returns the anomalies. With `has_corruption` only missing
+    /// messages count, because a send whose first copy is corrupt is stored again.
     pub(super) async fn finish(self, has_corruption: bool) -> Vec<String> {
         self.is_sending.send_replace(false);
         match self.task.await {
@@ -100,7 +101,7 @@ impl ReusingProducer {
     async fn run(mut self, is_sending: watch::Receiver<bool>) -> SendCounts {
         let (mut has_ordinary, mut has_window, mut number) = (false, false, 0);
         while *is_sending.borrow() {
-            // A group refuses the window as long as its version is held back.
+            // A group rejects the window while its group version is held back.
             has_ordinary = has_ordinary || self.create_topic(ORDINARY_TOPIC, "").await;
             has_window = has_window || self.create_topic(DEDUP_TOPIC, "+dedup.window=3600").await;
             number += 1;
@@ -219,7 +220,7 @@ impl ReusingProducer {
         }
     }
 
-    /// The successful response to a request at any broker that serves it. A failure is followed by a pause.
+    /// Sends a request to a random serving broker. Returns the response if it succeeded, and pauses otherwise.
     async fn call(&mut self, request: RemotingCommand) -> Option<RemotingCommand> {
         let address = self.address();
         let response = self.client.call(&address, request, CALL_TIMEOUT).await.ok();

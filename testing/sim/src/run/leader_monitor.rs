@@ -1,4 +1,5 @@
-//! Watches the leaders of a Raft group from inside its replicas: a deposed leader serves nothing, and no election is without a cause.
+//! Monitors a Raft group's leaders from inside its replicas: a deposed leader must stop serving, and every election
+//! must have a cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use crate::world::{BrokerGroup, ELECTION_TIMEOUT_MAX, SimCluster};
 
 /// The time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// For how long in all a leader may serve beside a later one. Its lease lasts one election timeout, and an answer that was delayed on
-/// its way may renew it (docs/design/replication.md#the-election).
+/// The total time for which a leader may serve alongside a later one. Its lease lasts one election timeout, and a
+/// delayed response may renew it (docs/design/replication.md#the-election).
 const OVERLAP_MAX: Duration = ELECTION_TIMEOUT_MAX.saturating_mul(3);
 /// For how long after its end a fault explains an election, in microseconds.
 const FAULT_AFTERMATH_MICROS: u64 = 20_000_000;
-/// A leader was replaced if it served so shortly before a new term, in microseconds. A replica also reports a handover within this time.
+/// A leader counts as replaced if it served within this time before a new term. A replica also reports a leadership
+/// transfer within this time.
 const ELECTION_WINDOW_MICROS: u64 = 5_000_000;
 
 /// What the samples of one group have shown. Times are those of the history.
@@ -29,13 +31,13 @@ pub(super) struct LeaderMonitor {
     overlaps: BTreeMap<(u8, u64), Duration>,
     /// When a leader was replaced, and the new term.
     elections: Vec<(u64, u64)>,
-    /// When a replica was down, or handed over because its machine was unhealthy.
+    /// When a replica was down, or transferred leadership because its machine was unhealthy.
     causes: BTreeSet<u64>,
-    /// How often each machine has started and handed over. A restart can fit between two samples.
+    /// Each machine's number of starts and of transfers for health. A restart can fit between two samples.
     counts: BTreeMap<u8, (u32, u64)>,
     /// How often each machine has begun a transfer to a preferred leader.
     transfers: BTreeMap<u8, u64>,
-    /// When the last such transfer began, until a preferred leader serves.
+    /// When the last transfer to a preferred leader started, until such a leader serves.
     transfer_started: Option<u64>,
 }
 
@@ -108,12 +110,12 @@ impl LeaderMonitor {
         }
     }
 
-    /// The same findings, for a group whose terms may have gone back.
+    /// Resets the term and keeps the findings, for a new generation whose terms may be lower.
     pub(super) fn in_next_generation(self) -> Self {
         Self { term: 0, served: None, ..self }
     }
 
-    /// Accepts all elections since this time: they had causes that the history does not have.
+    /// Excuses all elections from `since` on: their causes are not in the history.
     pub(super) fn excuse_since(&mut self, since: u64) {
         self.elections.retain(|(at, _)| *at < since);
     }

@@ -21,7 +21,7 @@ const TOPIC: &str = "Library";
 /// Queues of each broker name.
 const QUEUES: u32 = 2;
 const CONSUMERS: usize = 2;
-/// The pause between two sends, and between two looks at the end.
+/// The pause between two sends, and between the final polls.
 const PAUSE: Duration = Duration::from_millis(700);
 /// After the last fault, routes are refreshed, consumers rebalance and every message is consumed within this time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,7 +32,7 @@ pub type MessagePosition = (String, i32, u64);
 /// What the clients saw. The value of a message is the number of its send.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LibraryHistory {
-    /// For each send the place that its acknowledgement named, if it got one.
+    /// For each send, its position if it was acknowledged.
     pub sends: Vec<Option<MessagePosition>>,
     /// The values that a consumer got.
     pub consumed: BTreeSet<usize>,
@@ -84,7 +84,7 @@ pub(super) struct LibraryClients {
 }
 
 impl LibraryClients {
-    /// Starts them for these broker names of one cluster.
+    /// Starts the clients for these broker names of one cluster.
     pub(super) fn start(groups: Vec<ClusterView>) -> Self {
         let names = groups.iter().map(|group| group.broker_name.clone()).collect();
         let (history, (is_sending, sends)) = (Arc::<Mutex<LibraryHistory>>::default(), watch::channel(true));

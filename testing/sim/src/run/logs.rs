@@ -55,7 +55,7 @@ struct SimulatedTime;
 thread_local! {
     /// When the run of this thread began.
     static STARTED: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// The logs of that run.
+    /// The logs of this thread's run.
     static CURRENT: RefCell<ServerLogs> = RefCell::default();
 }
 

@@ -1,4 +1,4 @@
-//! Observes when each broker name loses its leader or master, which faults alone do not tell.
+//! Observes when each broker name loses its leader or master, which the faults alone do not show.
 
 use std::time::Duration;
 
@@ -34,12 +34,12 @@ struct Sample {
 #[derive(Debug, Default)]
 struct OutageDetector {
     last: Option<ServingProcess>,
-    /// When that process last had no uncommitted entry. A leader that is cut off serves on, until its lease ends.
+    /// When the serving process last had no uncommitted entry. An isolated leader keeps serving until its lease ends.
     last_progress: u64,
     is_interrupted: bool,
 }
 
-/// Carries out `work`, and returns the outages that ended meanwhile.
+/// Runs `work`, and returns the outages that ended meanwhile.
 pub(super) async fn record_during<T>(
     cluster: &Mutex<SimCluster>,
     recorder: &Recorder,

@@ -1,4 +1,4 @@
-//! Runs a cluster under load and faults, and judges what its clients saw.
+//! Runs a cluster under load and faults, and checks what its clients saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,9 +40,9 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 /// Time between two checks for processes that have ended and are started again.
 const RESTART_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Operations a second: a run has some thousand.
+/// Operations per second. A run has a few thousand.
 const RATE: u32 = 6;
-/// The same with push consumers: each message wakes dozens of receives.
+/// The rate with push consumers, where each message wakes dozens of receives.
 const PUSH_RATE: u32 = 2;
 /// A factor for the pauses of clients, compared with real processes.
 const PAUSE_FACTOR: u32 = 30;
@@ -66,8 +66,8 @@ pub struct RunOutcome {
     pub simulated: Duration,
 }
 
-/// Carries out a run on the calling thread. Only the first run of a process repeats exactly: tokio seeds its random
-/// numbers from a counter of the process.
+/// Executes a run on the calling thread. Only the first run of a process is exactly reproducible, because tokio seeds
+/// its random numbers from a per-process counter.
 pub fn run(scenario: &Scenario) -> RunOutcome {
     let (mut outcome, panics) = simulate(scenario.seed, run_scenario(scenario));
     outcome.findings.extend(panics);
@@ -156,7 +156,7 @@ async fn run_scenario(scenario: &Scenario) -> RunOutcome {
     let votes_before = Rare::VoteWithoutEntries.count();
     let loading = run_workload(scenario, &cluster, &view, &recorder, workload.as_ref(), &rng);
     let (drained, outages) = outages::record_during(&cluster, &recorder, loading).await;
-    // Such a voter cannot know whether the other disks have lost the same entries.
+    // A replica that voted with entries missing cannot know whether the other disks lost them too.
     let allows_gaps = Rare::VoteWithoutEntries.count() > votes_before
         && scenario.faults.iter().any(|planned| planned.fault.loses_bytes());
     let library_history = match library {
@@ -194,7 +194,7 @@ async fn run_scenario(scenario: &Scenario) -> RunOutcome {
         monitors.lock().iter_mut().for_each(|monitors| monitors.excuse_since(since));
     }
     let bucket_finding = if is_tiered { tiered::check(&cluster).await.err() } else { None };
-    // Only the scrub finds damage in what no consumer reads, and a pass may begin an hour later.
+    // Only the scrub finds corruption in data that no consumer reads, and it may start an hour later.
     cluster.lock().undo_corruption();
     let mut stored = Vec::new();
     for group in scenario.shape.groups() {
@@ -275,7 +275,7 @@ async fn create_filler_topic(view: &Arc<ClusterView>) -> Result<(), String> {
         .map_err(|_| "a new cluster creates no topic".to_owned())
 }
 
-/// The whole load, from the first topic to the last message. The error names what the cluster did not do in time.
+/// Runs the workload under faults, and drains it. The error names what the cluster did not do in time.
 async fn run_workload(
     scenario: &Scenario,
     cluster: &Arc<Mutex<SimCluster>>,
@@ -362,7 +362,7 @@ fn replaced_members(faults: &[(u64, FaultRecord)]) -> BTreeSet<Member> {
     records.flat_map(|(_, record)| record.nodes.iter().copied()).collect()
 }
 
-/// What the periodic looks at the servers have found.
+/// What periodic sampling of the servers has found.
 #[derive(Default)]
 struct ServerSamples {
     /// How often the processes of each server ended by themselves, and why.
@@ -372,7 +372,7 @@ struct ServerSamples {
     deletions: BTreeMap<u8, DeletionBound>,
 }
 
-/// Whether a process has to end for this reason: its disk failed a sync, or it refuses to start without a directory.
+/// Whether a process must exit for this reason: a failed sync, or a missing directory at startup.
 fn is_expected_exit(reason: &str, faults: &[Planned]) -> bool {
     // The log's thread may get the error of an earlier flush.
     let is_failed_sync = reason.contains("os error 5") || reason.contains("an earlier flush failed");

@@ -10,59 +10,60 @@ use super::{aging, deployment, tiered};
 use crate::fault::{self, Fault, LastFault, Planned};
 use crate::world::{ClusterShape, ConfigKeys};
 
-/// How long faults strike, in simulated milliseconds.
+/// How long faults are injected, in simulated milliseconds.
 const FAULTS_MS: u64 = 270_000;
 
 /// The usual size of a body.
 const BODY_BYTES: usize = 256;
 /// The size of a body in runs whose log has to fill several files.
 const LARGE_BODY_BYTES: usize = 8_192;
-/// The same with lite topics or tiered storage, which get fewer messages. The index of light queues writes a run for each segment.
+/// The body size with lite topics or tiered storage, which get fewer messages. The light queue index writes one run per
+/// segment.
 const LITE_BODY_BYTES: usize = 16_384;
 
-/// How many of a hundred runs have clients that speak gRPC.
+/// The percentage of runs with gRPC clients.
 const GRPC_PERCENT: u64 = 20;
 
-/// How many of a hundred runs over gRPC have push consumers.
+/// The percentage of gRPC runs with push consumers.
 const PUSH_PERCENT: u64 = 40;
 
-/// How many of a hundred runs over gRPC get several broker names, whichever cluster their seed has drawn.
+/// The percentage of gRPC runs that get several broker names, overriding the drawn cluster shape.
 const SEVERAL_NAMES_PERCENT: u64 = 25;
 
-/// How many of a hundred runs with one Raft group that begins empty have five voters.
+/// The percentage of runs with one initially empty Raft group that have five voters.
 const FIVE_VOTERS_PERCENT: u64 = 15;
 
-/// How many of a hundred runs with one broker name have lite topics, whichever workload their seed has drawn.
+/// The percentage of runs with one broker name that use lite topics, overriding the drawn workload.
 const LITE_PERCENT: u64 = 9;
 
-/// How many of a hundred runs have tiered storage, whichever workload their seed has drawn.
+/// The percentage of runs with tiered storage, overriding the drawn workload.
 const TIERED_PERCENT: u64 = 6;
 
-/// How many of a hundred runs have brokers with ASYNC_FLUSH.
+/// The percentage of runs with ASYNC_FLUSH.
 const ASYNC_PERCENT: u64 = 25;
 
-/// How many of a hundred runs have clients of the library, beside those whose seed has drawn several broker names.
+/// The percentage of runs with library clients, besides those that drew several broker names.
 const LIBRARY_PERCENT: u64 = 20;
 
-/// How many of a hundred runs have a program that reuses its message objects, of those in which no message expires.
+/// The percentage of runs without expiry that have a producer that reuses message objects.
 const REUSE_PERCENT: u64 = 25;
 
-/// How many of a hundred runs have a deployment that changes a filter, of those that keep every message and can record filters.
+/// The percentage of runs with a filter change, among those that retain every message and can record filters.
 const DEPLOYMENT_PERCENT: u64 = 40;
 
-/// How many of a hundred runs threaten the copies of messages, of those with SYNC_FLUSH in which no message expires.
+/// The percentage of SYNC_FLUSH runs without expiry whose faults threaten the copies of messages.
 const COPIES_PERCENT: u64 = 45;
 
-/// How many of a hundred runs have a consumer group with an expired backlog, of the others with SYNC_FLUSH in which no message expires.
+/// The percentage of the remaining SYNC_FLUSH runs without expiry that have a group with an expired backlog.
 const BACKLOG_PERCENT: u64 = 30;
 
-/// How many of a hundred runs end with the liveness phase, of those with one Raft group of three and SYNC_FLUSH.
+/// The percentage of runs with one SYNC_FLUSH Raft group of three that end with the liveness phase.
 const LIVENESS_PERCENT: u64 = 80;
 
-/// How many of a hundred runs have the settings that `mqadmin initCluster` writes, of those with Raft and SYNC_FLUSH.
+/// The percentage of SYNC_FLUSH Raft runs with the settings of `mqadmin initCluster`.
 const GENERATED_PERCENT: u64 = 67;
 
-/// How many of a hundred of these begin with host names that do not resolve, unless they begin with a classic store.
+/// The percentage of runs with generated settings and empty stores whose host names resolve late.
 const LATE_NAMES_PERCENT: u64 = 70;
 
 /// The plan of a run.
@@ -72,19 +73,19 @@ pub struct Scenario {
     pub seed: u64,
     /// The cluster.
     pub shape: ClusterShape,
-    /// How many name servers it has.
+    /// The number of name servers.
     pub name_servers: u8,
-    /// Whether its servers have the settings that `mqadmin initCluster` writes, with users and host names.
+    /// Whether the servers have the settings of `mqadmin initCluster`, with users and host names.
     pub is_generated: bool,
-    /// Whether those names do not resolve at its first start.
+    /// Whether host names do not resolve at the first start.
     pub has_late_names: bool,
-    /// What its clients do.
+    /// The workload.
     pub workload: WorkloadKind,
-    /// Whether administration runs beside the clients.
+    /// Whether admin traffic runs alongside the workload.
     pub is_administered: bool,
-    /// Whether producers and consumers of the crate `client` run beside them.
+    /// Whether producers and consumers of the crate `client` run too.
     pub has_library: bool,
-    /// Whether a program that reuses its message objects runs beside them, also on a topic with `dedup.window`.
+    /// Whether a producer that reuses its message objects runs too, also on a topic with `dedup.window`.
     pub has_reuse: bool,
     /// Whether two consumer groups are in the middle of a deployment that changes their filter.
     pub has_deployment: bool,
@@ -92,7 +93,8 @@ pub struct Scenario {
     pub body_bytes: usize,
     /// Whether old messages may be deleted while the run goes on.
     pub expires: bool,
-    /// Whether disks, clocks and mounts threaten the copies of messages, while retention deletes older ones and a witness reads.
+    /// Whether disk, clock and mount faults threaten the copies of messages, while retention deletes older ones and an
+    /// integrity client reads.
     pub threatens_copies: bool,
     /// Whether a consumer group is away while its unread messages are older than the default retention.
     pub has_backlog: bool,
@@ -100,13 +102,13 @@ pub struct Scenario {
     pub checkpoints_hold_units: bool,
     /// Whether tables have journals, as they do when they are large.
     pub has_journals: bool,
-    /// Whether brokers acknowledge what is not on their disks yet. Only an episode of such a run takes anything from a disk.
+    /// Whether brokers use ASYNC_FLUSH. In such a run only episodes make a disk lose data.
     pub is_async: bool,
     /// The faults.
     pub faults: Vec<Planned>,
-    /// The fault that strikes alone at the end.
+    /// The fault that is injected alone at the end.
     pub last_fault: Option<LastFault>,
-    /// What follows the faults and their verdict.
+    /// The scripted faults that follow the workload.
     pub episodes: Vec<Episode>,
     /// The phase at the very end, in which only a majority is healed.
     pub liveness: Option<Liveness>,
@@ -167,8 +169,8 @@ impl Scenario {
             && !threatens_copies
             && !matches!(shape, ClusterShape::Founding(_));
         faults.retain(|planned| match planned.fault {
-            // Beside the faults of such a run, these could take the last copy of an entry, or make a majority of full disks or of
-            // wrong clocks.
+            // Combined with the bad-machine faults, these could destroy an entry's last copy, or give a majority full
+            // disks or wrong clocks.
             Fault::Replace
             | Fault::FlippedBit
             | Fault::Unreadable
@@ -192,7 +194,7 @@ impl Scenario {
             faults.extend(fault::draw_lost_volume(rng.fork("lost volume"), FAULTS_MS));
         }
         if shape.is_raft() {
-            // The other runs count on the number of their segments.
+            // The other runs depend on the number of their segments.
             let may_flood = !expires && !threatens_copies && !has_backlog;
             faults.extend(fault::draw_gray(rng.fork("gray failures"), may_flood, FAULTS_MS));
         }
@@ -210,7 +212,7 @@ impl Scenario {
         if threatens_copies && shape.is_raft() {
             episodes.extend(Episode::draw_for_copies(rng.fork("aimed damage")));
         }
-        // A send whose first copy a damaged queue hides is stored again.
+        // A send is stored again if a corrupt queue hides its first copy.
         let corrupts_queues = faults.iter().any(|planned| planned.fault == Fault::DamagedQueues);
         let checkpoints_hold_units = rng.fork("checkpoints").chance(50);
         // Retention has other rules with a bucket.
@@ -230,7 +232,7 @@ impl Scenario {
             workload,
             is_administered,
             has_library,
-            // Its checker wants every acknowledged message.
+            // The reuse checker requires every acknowledged message.
             has_reuse: rng.fork("reuse").chance(REUSE_PERCENT) && !expires && !is_async && !corrupts_queues,
             has_deployment: rng.fork("deployment").chance(DEPLOYMENT_PERCENT)
                 && !expires
@@ -252,7 +254,7 @@ impl Scenario {
         }
     }
 
-    /// The keys of all brokers, beside those that depend on the kind of cluster.
+    /// The settings of all brokers, apart from those that depend on the cluster shape.
     pub(super) fn keys(&self) -> ConfigKeys {
         let expiry = self.expires.then(|| ("fileReservedTime", "0".to_owned()));
         let buffered =
@@ -273,7 +275,7 @@ impl Scenario {
     }
 }
 
-/// Disks stay full only where expired segments wait for their deletion.
+/// Draws the last fault. `StaysFull` needs expired segments that can be deleted.
 fn draw_last_fault(rng: &mut Rng, shape: ClusterShape, expires: bool) -> Option<LastFault> {
     if expires && rng.chance(70) {
         return Some(LastFault::StaysFull);
@@ -281,7 +283,7 @@ fn draw_last_fault(rng: &mut Rng, shape: ClusterShape, expires: bool) -> Option<
     (shape.is_raft() && rng.chance(20)).then_some(LastFault::Firewall)
 }
 
-/// A workload whose clients speak gRPC, or one of the others. `lite` and `tiered` have draws of their own.
+/// Draws a workload. `lite` and `tiered` are drawn separately.
 fn draw_workload(rng: &Rng, scenario_rng: &mut Rng) -> WorkloadKind {
     let kinds = WorkloadKind::ALL.into_iter().map(|(_, kind)| kind);
     let others: Vec<WorkloadKind> =

@@ -1,9 +1,9 @@
-//! Finds the faults of a run that a finding needs.
+//! Minimises a run's faults to those that a finding needs.
 
 use super::scenario::Scenario;
 use crate::fault::Fault;
 
-/// Leaves out faults, many at once and then fewer, as long as the run still has the same first finding.
+/// Removes faults in shrinking chunks, as long as the run still produces its original first finding.
 pub fn shorten(mut scenario: Scenario, findings: impl Fn(&Scenario) -> Vec<String>) -> Scenario {
     let Some(target) = findings(&scenario).first().map(|first| without_digits(first)) else {
         return scenario;
@@ -13,7 +13,7 @@ pub fn shorten(mut scenario: Scenario, findings: impl Fn(&Scenario) -> Vec<Strin
         let mut from = 0;
         while from < scenario.faults.len() {
             let mut shorter = scenario.clone();
-            // The later faults strike the machines that a founding adds.
+            // Keep the bootstrap: later faults target the machines that it adds.
             let is_needed = shorter
                 .faults
                 .drain(from..(from + chunk_len).min(scenario.faults.len()))

@@ -14,7 +14,7 @@ use crate::world::{BrokerGroup, Machine, SimCluster};
 /// Time between two comparisons of the logs' ends.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until all logs of a group end at the same place, and compares them.
+/// Waits until all logs of a group end at the same position, and compares them.
 pub(super) async fn compare(
     cluster: &Mutex<SimCluster>,
     group: BrokerGroup,

@@ -1,4 +1,4 @@
-//! Runs with tiered storage: their keys, their operator, and what must hold for the brokers and the bucket when the faults are over.
+//! Runs with tiered storage: their settings, their simulated operator, and the final checks of brokers and bucket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use crate::world::{BrokerGroup, ClusterShape, ConfigKeys, Machine, SimCluster};
 
 /// Uploads and deletions must catch up within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time between two looks at the brokers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A broker has the segment that it writes, and may have prepared the next one and kept the last one for a checkpoint.
 const LOCAL_SEGMENTS_MAX: usize = 3;
@@ -22,7 +21,7 @@ const MANIFESTS_MAX: usize = 6;
 pub(super) const RETENTION_KEY: &str = "tieredStoreFileReservedTime";
 pub(super) const GRACE_TIME_KEY: &str = "tieredStoreDeleteGraceTime";
 
-/// The keys of all brokers. A segment is deleted as soon as it is uploaded.
+/// The settings of all brokers. A segment is deleted as soon as it is uploaded.
 pub(super) fn keys(shape: ClusterShape, mut rng: Rng) -> ConfigKeys {
     let hours: Vec<String> = (0..24).map(|hour| format!("{hour:02}")).collect();
     let mut keys = vec![

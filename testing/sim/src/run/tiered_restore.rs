@@ -1,4 +1,4 @@
-//! The end of a run with tiered storage: an operator's mistakes, none of which may cost an uploaded message.
+//! The end of a run with tiered storage: operator mistakes, none of which may lose an uploaded message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::tiered::{GRACE_TIME_KEY, RETENTION_KEY, wait_for_uploads};
 use crate::fault::refill;
 use crate::world::{BrokerGroup, Machine, SimCluster};
 
-/// A leader reviews its objects and collects garbage three times in this time.
+/// A leader runs its expiry scan and GC three times in this time.
 const EXPIRY_SCANS_WAIT: Duration = Duration::from_secs(35);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ async fn apply_zero_retention(cluster: &Mutex<SimCluster>, live: &BrokerSet<'_>)
     live.check_all_readable("under shorter settings").await
 }
 
-/// A restore is rehearsed beside the running brokers, and then takes the prefix over although these still run.
+/// Rehearses a restore alongside the running brokers, then takes over their bucket prefix while they still run.
 async fn restore(
     cluster: &Mutex<SimCluster>,
     live: &BrokerSet<'_>,
@@ -134,7 +134,7 @@ impl BrokerSet<'_> {
         Ok(())
     }
 
-    /// The command continues after its first response.
+    /// Takes over the bucket prefix. The command continues after its first response.
     async fn take_over(&self, id: u64) -> Result<(), String> {
         let request = RemotingCommand::request(RequestCode::ChangeTieredStorage)
             .with_ext("action", "takeOver")

@@ -14,7 +14,7 @@ use super::group::BrokerGroup;
 use super::machine::{Machine, address, host_name};
 use super::program::{ConfigKeys, ServerProgram};
 
-/// The time at which every run begins: midnight of 1 January 2026, in milliseconds since 1970.
+/// The start time of every run: midnight on 1 January 2026, in Unix milliseconds.
 pub const START_TIME_MS: i64 = 1_767_225_600_000;
 
 /// The longest election timeout of a group, and the length of a leader's lease.
@@ -38,15 +38,15 @@ const CLIENT_MACHINE: u8 = 201;
 /// The kind of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterShape {
-    /// A Raft group of so many replicas.
+    /// A Raft group of this many replicas.
     BrokerGroup(u8),
-    /// So many Raft groups of three. The process of each machine has a replica of each.
+    /// This many Raft groups of three. Each machine's process has a replica of each group.
     Groups(u8),
-    /// One master that waits for its disk.
+    /// One SYNC_FLUSH master.
     Single,
-    /// A master that waits for its disk and its slave, and the slave.
+    /// A SYNC_FLUSH SYNC_MASTER and its slave.
     Pair,
-    /// One master that waits for its disk, until an operator makes its store the beginning of a group of so many replicas.
+    /// One SYNC_FLUSH master, until an operator bootstraps a group of this many replicas from its store.
     Founding(u8),
 }
 
@@ -61,12 +61,12 @@ impl ClusterShape {
         }
     }
 
-    /// Its broker names.
+    /// The cluster's broker names.
     pub fn groups(self) -> impl Iterator<Item = BrokerGroup> {
         (0..if let Self::Groups(count) = self { count } else { 1 }).map(BrokerGroup)
     }
 
-    /// Whether its brokers are replicas, at least in the end.
+    /// Whether the brokers form Raft groups, at least by the end.
     pub fn is_raft(self) -> bool {
         !matches!(self, Self::Single | Self::Pair)
     }
@@ -82,7 +82,7 @@ pub struct SimCluster {
     buckets: Vec<MemoryBucket>,
     /// Whether the servers have the settings that `mqadmin initCluster` writes, with users and host names.
     is_generated: bool,
-    /// The keys of every broker of this run, beside those that depend on its role.
+    /// The settings of every broker, apart from those that depend on its role.
     keys: ConfigKeys,
     root_runtime: Runtime,
 }
@@ -179,7 +179,7 @@ impl SimCluster {
         self.view_of(BrokerGroup::FIRST, runtime)
     }
 
-    /// The same for any group.
+    /// A group as its clients see it.
     pub fn view_of(&self, group: BrokerGroup, runtime: &Runtime) -> ClusterView {
         let brokers = self.shape.brokers().map(|number| group.address(number));
         let names = self.name_servers().map(|number| SocketAddr::new(address(number), NAME_SERVER_PORT));
@@ -201,8 +201,8 @@ impl SimCluster {
         }
     }
 
-    /// A machine beside the cluster, off, for a master with the first group's name and bucket. It has no name server, and a retention
-    /// and a grace period that are at least those of the run. Returns it as its clients see it, too.
+    /// Creates a stopped machine outside the cluster, for a master with the first group's name and bucket, and its
+    /// clients' view. It has no name server, and its retention and grace period are at least those of the run.
     pub fn spare_machine(&self, runtime: &Runtime) -> (Machine, ClusterView) {
         let times =
             ["tieredStoreFileReservedTime", "tieredStoreDeleteGraceTime"].map(|key| (key, "168".to_owned()));
@@ -222,8 +222,8 @@ impl SimCluster {
         (machine, ClusterView { mode, brokers, name_servers: Vec::new(), ..self.view(runtime) })
     }
 
-    /// Machines beside the cluster, off, for a broker name of the cluster's shape at its name servers. Their numbers follow `after`.
-    /// Replicas find each other by host names, which lead to these machines from now on.
+    /// Creates stopped machines for another broker name with the cluster's shape and name servers. Their numbers follow
+    /// `after`. The replicas' host names resolve to these machines from now on.
     pub fn extra_machines(&self, group: BrokerGroup, after: u8) -> Vec<Machine> {
         let host = |number| format!("{}-{number}.test", group.name());
         let names = self.name_servers().map(|number| format!("{}:{NAME_SERVER_PORT}", address(number)));
@@ -244,12 +244,12 @@ impl SimCluster {
         self.machines.values()
     }
 
-    /// One of them.
+    /// The machine with this number.
     pub fn machine(&self, number: u8) -> &Machine {
         &self.machines[&number]
     }
 
-    /// One of them, to start it.
+    /// The machine with this number, mutably.
     pub fn machine_mut(&mut self, number: u8) -> &mut Machine {
         self.machines.get_mut(&number).expect("a machine of this cluster")
     }
@@ -271,7 +271,7 @@ impl SimCluster {
         self.leader_of(BrokerGroup::FIRST)
     }
 
-    /// The same for any group.
+    /// The leader or master of a group.
     pub fn leader_of(&self, group: BrokerGroup) -> Option<u8> {
         if !self.shape.is_raft() || self.brokers().count() == 1 {
             return Some(1);
@@ -290,7 +290,7 @@ impl SimCluster {
         self.machines.values_mut().filter_map(|machine| Some((machine.name(), machine.restart()?))).collect()
     }
 
-    /// Undoes the damage that no broker has met, and so none has repaired.
+    /// Undoes the corruption that no broker has detected and repaired.
     pub fn undo_corruption(&mut self) {
         self.machines.values_mut().for_each(Machine::undo_corruption);
     }
@@ -335,8 +335,8 @@ fn keys(
         ("namesrvAddr", names.to_owned()),
         ("storePathRootDir", group.root()),
         ("flushDiskType", "SYNC_FLUSH".to_owned()),
-        // Small files: a run writes little, and each file's end is a place where something can go wrong. No segment of a group is
-        // smaller than the largest entry.
+        // Small files, because a run writes little and file boundaries are where bugs hide. A group's segment must
+        // still hold the largest entry.
         ("mappedFileSizeCommitLog", SEGMENT_BYTES.to_string()),
         ("mappedFileSizeConsumeQueue", "2000".to_owned()),
         // Each start would create a certificate, which takes longer than the rest of the start.
@@ -344,7 +344,7 @@ fn keys(
         // A full disk must refuse messages: the checkers still read the files that the broker would delete.
         ("cleanFileForciblyEnable", "false".to_owned()),
         ("registerNameServerPeriod", "10000".to_owned()),
-        // A run is short. The broker checks back soon with a producer that neither commits nor rolls back, and never gives up.
+        // A run is short, so delays and transaction checks start early, and the check limit is too high to be reached.
         ("messageDelayLevel", "1s 2s 5s".to_owned()),
         ("transactionTimeOut", "1000".to_owned()),
         ("transactionCheckInterval", "1000".to_owned()),
@@ -362,7 +362,7 @@ fn keys(
                 ("dLegerPeers", peers.join(";")),
                 ("dLegerSelfId", format!("n{number}")),
                 ("handOverWaitTimeSeconds", "5".to_owned()),
-                // An eighth of the usual heartbeats shows as much, and saves most of the work of an idle group.
+                // An eighth of the usual heartbeat rate tests as much, and saves most of an idle group's work.
                 ("raftHeartbeatInterval", "400".to_owned()),
                 ("raftElectionTimeoutMin", "1000".to_owned()),
                 ("raftElectionTimeoutMax", ELECTION_TIMEOUT_MAX.as_millis().to_string()),

@@ -1,4 +1,4 @@
-//! Flipped bits and unreadable areas of one disk, remembered so that those which no broker has met can be undone.
+//! Flipped bits and unreadable blocks of one disk, tracked so that undetected ones can be undone.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,18 +9,18 @@ use doubles::MemDisk;
 
 /// The size of an unreadable area.
 pub const BLOCK_BYTES: u64 = 4_096;
-/// So many bytes up to a flipped bit show that it is still there.
+/// This many bytes before a flipped bit are compared to see whether it is still there.
 const CONTEXT_BYTES: u64 = 32;
 
-/// The damage of a disk, oldest first.
+/// The corruption on a disk, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct DiskCorruption(Vec<CorruptSpot>);
 
 #[derive(Debug)]
 enum CorruptSpot {
-    /// With the bytes that end with the damaged one.
+    /// `bytes` ends with the corrupt byte.
     Flipped { path: PathBuf, context: Range<u64>, bytes: Bytes },
-    /// With the bytes that were there.
+    /// `bytes` is the block's original content.
     Lost { path: PathBuf, block: Range<u64>, bytes: Bytes },
 }
 
@@ -46,7 +46,7 @@ impl DiskCorruption {
         }
     }
 
-    /// Undoes what is still there.
+    /// Undoes the corruption that has not been repaired.
     pub(super) fn undo(&mut self, disk: &MemDisk) {
         for spot in self.0.drain(..).rev() {
             match spot {

@@ -5,25 +5,25 @@ use std::path::PathBuf;
 
 use super::machine::address;
 
-/// One broker name: a Raft group, or a master and its slave. They count from 0.
+/// One broker name, numbered from 0: a Raft group, or a master and its slave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerGroup(pub u8);
 
 impl BrokerGroup {
-    /// The one that every cluster has.
+    /// The group that every cluster has.
     pub const FIRST: Self = Self(0);
 
-    /// Its `brokerName`.
+    /// The group's `brokerName`.
     pub fn name(self) -> String {
         format!("broker-{}", char::from(b'a' + self.0))
     }
 
-    /// Its `storePathRootDir`.
+    /// The group's `storePathRootDir`.
     pub fn root(self) -> String {
         if self == Self::FIRST { "/store".to_owned() } else { format!("/store-{}", self.0) }
     }
 
-    /// Where its brokers keep their messages.
+    /// The group's commit log directory.
     pub fn commit_log(self) -> PathBuf {
         PathBuf::from(self.root()).join("commitlog")
     }
@@ -33,7 +33,7 @@ impl BrokerGroup {
         SocketAddr::new(address(machine), 10_911 + 10 * u16::from(self.0))
     }
 
-    /// Where the other replicas reach it.
+    /// Where other replicas reach the group's replica on a machine.
     pub fn raft_address(self, machine: u8) -> SocketAddr {
         SocketAddr::new(address(machine), 40_911 + u16::from(self.0))
     }

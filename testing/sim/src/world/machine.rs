@@ -18,20 +18,20 @@ use super::group::BrokerGroup;
 use super::process_disk::{DiskAccess, ProcessDisk};
 use super::program::{ServerEnvironment, ServerProgram, StoreDirectory, config_of};
 
-/// The machine.
+/// A simulated machine.
 #[derive(Debug)]
 pub struct Machine {
     number: u8,
     program: ServerProgram,
     network: MemoryNetwork,
-    /// Its clock and its random numbers, which continue while it is off.
+    /// The clock and random numbers, which continue while the machine is off.
     runtime: Runtime,
     disk: MemDisk,
     corruption: DiskCorruption,
     /// The bucket of each broker name.
     buckets: Vec<MemoryBucket>,
     incarnation: Option<Incarnation>,
-    /// Whether its process is started again when it ends, as a service manager does.
+    /// Whether the process is restarted when it exits, as by a service manager.
     auto_restart: bool,
     starts: StartCounts,
 }
@@ -39,13 +39,13 @@ pub struct Machine {
 /// How often a machine's process has started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StartCounts {
-    /// In all.
+    /// All starts.
     pub total: u32,
-    /// After an end without a shutdown.
+    /// Starts that followed an unclean exit.
     pub after_crash: u32,
 }
 
-/// One life of the process, from its start to its end.
+/// One execution of the process.
 #[derive(Debug)]
 struct Incarnation {
     process: SimulatedProcess,
@@ -92,12 +92,12 @@ impl Machine {
         }
     }
 
-    /// Its number, the last of its address.
+    /// The machine's number, which is the last octet of its address.
     pub fn number(&self) -> u8 {
         self.number
     }
 
-    /// The name of its log.
+    /// The machine's name in logs and findings.
     pub fn name(&self) -> String {
         match self.program {
             ServerProgram::NameServer(_) => format!("name-server-{}", self.number),
@@ -105,7 +105,7 @@ impl Machine {
         }
     }
 
-    /// Its program.
+    /// The program that the machine runs.
     pub fn program(&self) -> &ServerProgram {
         &self.program
     }
@@ -122,7 +122,7 @@ impl Machine {
         all.iter_mut().for_each(|keys| keys.push((key, value.to_owned())));
     }
 
-    /// Leaves a key of this machine's brokers out from their next start on.
+    /// Removes a setting of this machine's brokers, from their next start on.
     pub fn use_default(&mut self, key: &str) {
         let ServerProgram::Brokers(all) = &mut self.program else { return };
         all.iter_mut().for_each(|keys| keys.retain(|(known, _)| *known != key));
@@ -134,12 +134,12 @@ impl Machine {
         self.corruption = DiskCorruption::default();
     }
 
-    /// The same for a disk that may return, and is returned.
+    /// Kills the process and swaps in an empty disk. Returns the old disk, which can be mounted again.
     pub fn unmount(&mut self) -> MemDisk {
         self.swap_disk(MemDisk::with_clock(Arc::clone(self.runtime.clock())))
     }
 
-    /// Runs `mqbroker restore` for its first broker, on its empty disk.
+    /// Runs `mqbroker restore` for the first broker, on an empty disk.
     pub async fn restore(&self) -> Result<(), String> {
         let ServerProgram::Brokers(all) = &self.program else { return Ok(()) };
         let config = config_of(&all[0]).map_err(|error| error.to_string())?;
@@ -150,7 +150,7 @@ impl Machine {
         restored.map(drop).map_err(|error| format!("the restore fails: {error}"))
     }
 
-    /// Runs `mqbroker --beginNewGroup` for its first broker, which must not run. Returns the new generation.
+    /// Runs `mqbroker --beginNewGroup` for the first broker, which must be stopped. Returns the new generation.
     pub fn start_new_group(&self) -> impl Future<Output = Result<u64, String>> + use<> {
         let ServerProgram::Brokers(all) = &self.program else { unreachable!("only brokers have stores") };
         let (config, host) = (config_of(&all[0]), address(self.number));
@@ -184,12 +184,12 @@ impl Machine {
         std::mem::replace(&mut self.disk, disk)
     }
 
-    /// Its clock.
+    /// The machine's clock and random numbers.
     pub fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
-    /// Its disk, which does not depend on the process.
+    /// The machine's disk, which outlives its processes.
     pub fn disk(&self) -> &MemDisk {
         &self.disk
     }
@@ -206,7 +206,7 @@ impl Machine {
         self.corruption.lose_block(&self.disk, path, position);
     }
 
-    /// Undoes those of both that are still there.
+    /// Undoes the flipped bits and lost blocks that have not been repaired.
     pub(super) fn undo_corruption(&mut self) {
         self.corruption.undo(&self.disk);
     }
@@ -216,7 +216,7 @@ impl Machine {
         self.start_as(None);
     }
 
-    /// The same, but this one start finds a directory empty.
+    /// Like [`Self::start`], but this one start finds `directory` empty.
     pub fn start_without(&mut self, directory: StoreDirectory) {
         self.start_as(Some(directory));
     }
@@ -239,7 +239,7 @@ impl Machine {
         let (exit_access, network, host) = (Arc::clone(&access), self.network.clone(), address(self.number));
         let process = SimulatedProcess::new(&self.name(), move |reason| {
             exit_access.mark_exited();
-            // A system closes the connections of a process that ends. A system without power cannot.
+            // The OS closes an exiting process's connections, unless the machine has lost power.
             if exit_access.is_power_cut() {
                 network.power_off(host);
             } else if reason == STOPPED {
@@ -292,7 +292,7 @@ impl Machine {
         self.incarnation.as_ref().is_some_and(|incarnation| !incarnation.process.is_ended())
     }
 
-    /// How often its process has started.
+    /// How often the process has started.
     pub fn starts(&self) -> StartCounts {
         self.starts
     }
@@ -307,7 +307,7 @@ impl Machine {
         self.broker_of(BrokerGroup::FIRST)
     }
 
-    /// The same for any group.
+    /// The running broker of a group, once it has started.
     pub fn broker_of(&self, group: BrokerGroup) -> Option<Arc<BrokerParts>> {
         let incarnation = self.incarnation.as_ref().filter(|incarnation| !incarnation.process.is_ended())?;
         incarnation.brokers.lock().get(usize::from(group.0))?.upgrade()
@@ -323,12 +323,12 @@ impl Machine {
         self.with_incarnation(|incarnation| incarnation.process.end(KILLED));
     }
 
-    /// Kills the process after so many more changes of its disk, in the middle of its work.
+    /// Kills the process after this many more changes to its disk.
     pub fn kill_after(&self, changes: u64) {
         self.with_incarnation(|incarnation| incarnation.access.kill_after(changes));
     }
 
-    /// Kills the process in its next write to the first group's log that is longer than this, after about so many bytes.
+    /// Kills the process about `bytes` into its next longer write to the first group's log.
     pub fn kill_in_write(&self, bytes: u64) {
         self.with_incarnation(|incarnation| incarnation.access.kill_in_write(bytes));
     }
@@ -340,7 +340,7 @@ impl Machine {
         self.disk.crash_with(seed);
     }
 
-    /// The same, and all unsynced writes are lost.
+    /// Kills the process, and loses all unsynced writes.
     pub fn cut_power_before_writeback(&self) {
         self.with_incarnation(|incarnation| incarnation.access.cut_power());
         self.kill();
@@ -383,7 +383,7 @@ fn copy_directory(from: &MemDisk, to: &MemDisk, directory: &Path) -> std::io::Re
     to.sync_dir(directory)
 }
 
-/// Reasons for the end of a process that do not come from the process itself.
+/// Exit reasons that come from outside the process.
 const KILLED: &str = "killed";
 const STOPPED: &str = "stopped";
 

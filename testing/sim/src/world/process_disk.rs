@@ -1,7 +1,7 @@
-//! The disk of a machine as one process sees it.
+//! A machine's disk as one process sees it.
 //!
-//! Always true: when the process has ended, its remaining tasks cannot change the disk. A test can choose the last change: the process is
-//! then killed in the middle of its work, a start or a stop included.
+//! Invariant: after the process has exited, its remaining tasks cannot change the disk. A test can choose the last
+//! change, and so kill the process in the middle of any work, including startup and shutdown.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(super) struct DiskAccess {
     has_exited: AtomicBool,
     /// Whether the process ends because its machine loses its power.
     is_power_cut: AtomicBool,
-    /// Changes until the process is killed; the largest number means never.
+    /// Changes until the process is killed; `u64::MAX` means never.
     changes_left: AtomicU64,
     /// The process is killed in a write to its log that is longer than this.
     write_bytes_max: AtomicU64,
@@ -37,12 +37,11 @@ impl Default for DiskAccess {
 }
 
 impl DiskAccess {
-    /// Notes that the process has ended.
     pub(super) fn mark_exited(&self) {
         self.has_exited.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the process is about to end because the power is cut.
+    /// Records that the coming exit is a power cut.
     pub(super) fn cut_power(&self) {
         self.is_power_cut.store(true, Ordering::Relaxed);
     }
@@ -52,12 +51,12 @@ impl DiskAccess {
         self.is_power_cut.load(Ordering::Relaxed)
     }
 
-    /// Kills the process before it changes the disk once more than so many times.
+    /// Allows this many more changes to the disk, and kills the process at the next.
     pub(super) fn kill_after(&self, changes: u64) {
         self.changes_left.store(changes, Ordering::Relaxed);
     }
 
-    /// Kills the process at the first block boundary that lies more than so many bytes into a write to its log.
+    /// Kills the process at the first block boundary more than `bytes` into a write to its log.
     pub(super) fn kill_in_write(&self, bytes: u64) {
         self.write_bytes_max.store(bytes, Ordering::Relaxed);
     }
@@ -72,13 +71,13 @@ impl DiskAccess {
         !self.has_exited.load(Ordering::Relaxed)
     }
 
-    /// The answer to an ended process: success, so that no task panics while it is dropped.
+    /// Runs `action` unless the process has exited. An exited process gets success, so that no task panics while it is
+    /// dropped.
     fn change(&self, action: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         if self.may_change() { action() } else { Ok(()) }
     }
 }
 
-/// The disk.
 #[derive(Debug, Clone)]
 pub(super) struct ProcessDisk {
     pub(super) disk: MemDisk,
@@ -119,7 +118,7 @@ impl Disk for ProcessDisk {
         self.access.change(|| self.disk.remove(path))
     }
 
-    /// One name after the other, as a system does it: a kill may leave any part.
+    /// Removes one entry at a time, as an OS does, so that a kill may leave any part.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         for entry in self.disk.list(path).unwrap_or_default() {
             let inner = path.join(&entry.name);

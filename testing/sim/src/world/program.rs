@@ -35,7 +35,7 @@ pub(super) struct ServerEnvironment {
     pub(super) shutdown: Shutdown,
     /// The bucket of each broker name.
     pub(super) buckets: Vec<MemoryBucket>,
-    /// The place where the simulation finds the running brokers.
+    /// Where the process publishes its running brokers for the simulation.
     pub(super) brokers: Arc<Mutex<Vec<Weak<BrokerParts>>>>,
 }
 
@@ -52,7 +52,7 @@ pub enum StoreDirectory {
 pub const UNMOUNTED: &str = "/unmounted";
 
 impl ServerProgram {
-    /// The same program, whose first broker finds nothing in the place of this directory.
+    /// This program, with its first broker pointed at an empty path instead of `directory`.
     pub(super) fn without(mut self, directory: StoreDirectory) -> Self {
         if let Self::Brokers(all) = &mut self {
             let log = BrokerGroup::FIRST.commit_log().display().to_string();

@@ -1,4 +1,5 @@
-//! Queues and tables of a replica follow from its log, whatever happened to its files and whatever its own keys say.
+//! A replica's queues and tables are derived from its log, whatever happened to its files and whatever its own settings
+//! are.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use workloads::workload::BrokerClient;
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than the pause between two saves of the tables.
 const TABLE_SAVE_WAIT: Duration = Duration::from_secs(5);
-/// So many messages of a mebibyte fill more than a segment.
+/// This many 1 MiB messages fill more than a segment.
 const FILLERS: u64 = 7;
 
-/// A running cluster, with the machine of its leader and that of the replica that a test treats badly.
+/// A running cluster, with the machine numbers of its leader and of the replica that the test disturbs.
 struct Fixture {
     cluster: SimCluster,
     client: BrokerClient,
@@ -93,7 +94,7 @@ impl Fixture {
         let probe = Probe::new(Arc::new(self.cluster.view(self.cluster.machine(machine).runtime())));
         assert!(probe.delete_expired(member(machine)).await);
         if self.store(machine).commit_log_min() == 0 {
-            // The first request only moves the messages that wait.
+            // The first request only moves the pending messages.
             sleep(TABLE_SAVE_WAIT).await;
             assert!(probe.delete_expired(member(machine)).await);
         }
@@ -166,7 +167,7 @@ fn lost_queue_files_are_rebuilt_with_their_ends() {
         &["consumequeue/Expired/0"],
         &[FIRST_FILE],
     ];
-    // A replica has the ends in its snapshot, too.
+    // A replica also has the queues' max offsets in its snapshot.
     let replica_files: [&[&str]; 3] = [
         &["queueends", "queueends.bak", "consumequeue/Expired"],
         &["checkpoint", "checkpoint.bak", "queueends", "queueends.bak", "consumequeue"],
@@ -341,7 +342,7 @@ fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
     with_cluster(ClusterShape::BrokerGroup(3), &[("flushDiskType", "ASYNC_FLUSH")], async |fixture| {
         let mut survived = 0;
         for round in 0..64 {
-            // What a power cut keeps is drawn.
+            // What survives a power cut is random, so repeat until a topic does.
             if round >= 8 && survived > 0 {
                 break;
             }

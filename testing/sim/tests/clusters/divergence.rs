@@ -1,4 +1,5 @@
-//! A replica whose queues or tables differ from its group's finds that out, and rebuilds them. No other replica suffers.
+//! A replica whose queues or tables diverge from its group's detects that, and rebuilds them. No other replica is
+//! affected.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -104,7 +104,8 @@ fn a_group_elects_a_leader_when_a_second_power_cut_has_taken_the_latest_reported
     run_episode(Episode::TwoPowerCuts, ClusterShape::BrokerGroup(3), 1);
 }
 
-/// The workload committed an offset past the end of its queue, and the next start set it back to one that was refused before.
+/// The workload committed an offset past the end of its queue, and a restart reset it to a value whose commit had been
+/// rejected.
 #[test]
 fn an_offset_that_a_start_sets_back_is_not_taken_for_a_refused_commit() {
     let mut scenario = Scenario::from_seed(702_071);
@@ -113,7 +114,7 @@ fn an_offset_that_a_start_sets_back_is_not_taken_for_a_refused_commit() {
     assert_no_findings(&Scenario::from_seed(702_114));
 }
 
-/// Seed 700730: a leader whose machine had stalled handed over, and the next one knew nothing of its last second.
+/// Seed 700730: a stalled leader transferred leadership, and the next leader was missing its last second of pop state.
 #[test]
 fn a_leadership_transfer_repeats_no_popped_message() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

@@ -34,7 +34,7 @@ async fn few_changes_of_a_large_table(shape: ClusterShape, file: &Path) {
         assert_ok(client.create_group(at, &group(number)).await);
         assert_ok(client.commit(at, &group(number), 0, 0).await);
     }
-    // A start writes the file, so that the journal begins anew.
+    // Startup rewrites the file, which resets the journal.
     let restart = async |cluster: &mut SimCluster| {
         sleep(10 * SECOND).await;
         cluster.machines().for_each(|machine| machine.cut_power(7));

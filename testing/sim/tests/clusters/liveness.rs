@@ -1,4 +1,4 @@
-//! A majority serves while the other faults stay, and a replica that returns becomes a voter by itself.
+//! A majority serves while other faults persist, and a returning replica becomes a voter by itself.
 
 use sim::run::{Liveness, MinorityFault, NameServerFault, RejoinDisk, Scenario, run};
 use sim::world::ClusterShape;

@@ -1,4 +1,4 @@
-//! States that drawn faults reached once in a thousand runs, each on its shortest way.
+//! Minimal reproductions of states that random faults reached once in a thousand runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn with_group(test: impl AsyncFnOnce(&mut SimCluster, &BrokerClient, u8)) {
     with_shape(ClusterShape::BrokerGroup(3), test);
 }
 
-/// The same for the first group of any cluster.
+/// Like [`with_group`], for the first group of any cluster shape.
 fn with_shape(shape: ClusterShape, test: impl AsyncFnOnce(&mut SimCluster, &BrokerClient, u8)) {
     with_stopped_cluster(shape, async |cluster, runtime| {
         cluster.start_all();
@@ -52,7 +52,7 @@ fn member(machine: u8) -> Member {
     Member::from(machine - 1)
 }
 
-/// Loses the answers of the followers, or lets them through again. The leader stays, and commits nothing meanwhile.
+/// Drops or restores the followers' acks. The leader stays, but commits nothing meanwhile.
 fn set_acks_dropped(cluster: &SimCluster, leader: u8, is_dropped: bool) {
     for follower in cluster.brokers().filter(|number| *number != leader) {
         if is_dropped {
@@ -74,7 +74,8 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
             sleep(Duration::from_millis(100)).await;
             client.commit_oneway(at, "G", 0, 1).await;
             sleep(Duration::from_millis(300)).await;
-            // A leader with so many entries in flight queues further changes. Otherwise it would refuse them when its lease is over.
+            // With this many entries in flight, a leader queues further changes instead of rejecting them when its
+            // lease ends.
             for number in 0..32 {
                 let client = client.clone();
                 tokio::spawn(async move { client.create_group(at, &format!("G{number}")).await });
@@ -82,7 +83,7 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
         };
         let (deleted, ()) = tokio::join!(client.delete_topic(at, "T"), commit);
         assert!(matches!(deleted, Completion::Unknown(_)), "{deleted:?}");
-        // The broker gives the deletion up, and with it the second step, which removes late offsets.
+        // The deletion times out, so its second step, which removes late offsets, never runs.
         sleep(5 * SECOND).await;
         let repair = async {
             sleep(Duration::from_millis(100)).await;
@@ -97,7 +98,7 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
     });
 }
 
-/// A thread that never waits keeps simulated time from passing, and then this test does not end.
+/// On failure this test hangs: a thread that never waits keeps simulated time from passing.
 #[test]
 fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spin() {
     // A delivery waits for some seconds, fails, and is tried again after a pause.
@@ -119,7 +120,7 @@ fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spi
 fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
     with_group(async |cluster, client, first| {
         let probe = Probe::new(Arc::new(cluster.view(cluster.machine(first).runtime())));
-        // Each transfer comes while messages are due, at another moment between two records of the progress.
+        // Each transfer happens while messages are due, at a different point between two progress records.
         let (mut leader, mut sent) = (first, 0);
         for round in 0..5 {
             for _ in 0..60 + 2 * round {
@@ -140,7 +141,7 @@ fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
     });
 }
 
-/// A leader forgets its deliveries when it loses the leadership, and must not take them for acknowledged.
+/// A leader drops its deliveries when it loses leadership, and must not treat them as acknowledged.
 #[test]
 fn a_forward_to_the_dead_letters_that_a_change_of_leaders_interrupts_succeeds_only_with_a_dead_letter() {
     with_group(async |cluster, client, leader| {
@@ -247,7 +248,7 @@ fn a_replica_starts_at_once_although_a_corrupt_entry_that_it_applies_again_has_e
     });
 }
 
-/// Its client has given the call up. If it has repeated it elsewhere, a late pop would end the delivery that it holds.
+/// The client has abandoned the call. If it has retried elsewhere, a late pop would end the delivery that it holds.
 #[test]
 fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message() {
     with_shape(ClusterShape::Groups(2), async |cluster, client, leader| {
@@ -296,7 +297,7 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
     });
 }
 
-/// The replica waits seconds for its silent peer, so the answer of the other peer is older than the name server's word.
+/// The replica waits seconds for its unreachable peer, so the other peer's response is older than the name server's.
 #[test]
 fn a_replica_that_misses_the_bootstrap_of_its_group_blames_no_volume() {
     let mut advice_seen = Vec::new();

@@ -1,5 +1,5 @@
-//! A producer that gets no answer sends again. No message is stored twice, however many leaders die, if the producer says that it retries
-//! or its topic has a dedup window.
+//! A producer that gets no ack retries. However many leaders die, no message is stored twice if the producer declares
+//! its retries or the topic has a dedup window.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use workloads::workload::{BrokerClient, MessageDelay};
 const WORKERS: u64 = 8;
 const KILLS: usize = 5;
 const SEEDS: u64 = 3;
-/// The timeouts of a group by default.
+/// A group's default timeouts.
 const TIMEOUTS: [(&str, &str); 3] =
     [("raftHeartbeatInterval", "50"), ("raftElectionTimeoutMin", "150"), ("raftElectionTimeoutMax", "300")];
 
@@ -37,7 +37,8 @@ async fn send(client: BrokerClient, worker: u64, is_over: Arc<AtomicBool>) -> u6
     count
 }
 
-/// Kills one leader after the other. Every second one hears no follower at the end, so it leaves replicated messages unanswered.
+/// Kills one leader after another. Every second one first stops hearing its followers, so it leaves replicated messages
+/// unacknowledged.
 async fn kill_leaders(cluster: &mut SimCluster, is_over: &AtomicBool) {
     for kill in 0..KILLS {
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -1,4 +1,4 @@
-//! How long each fault made the cluster unusable, and whether it came back at the end.
+//! Measures the downtime that each fault caused, and checks that the cluster recovered.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +10,13 @@ use crate::history::{FaultPhase, FaultRecord, OpOutcome, Operation};
 pub struct Downtime {
     /// Number of the fault.
     pub id: u32,
-    /// Its name.
+    /// The fault's name.
     pub nemesis: String,
-    /// When it struck.
+    /// When the fault was injected.
     pub at_us: u64,
-    /// From the strike until the first success of an operation that began after it.
+    /// The time from the injection to the first success of an operation invoked after it.
     pub recovered_us: Option<u64>,
-    /// The longest time without any success from the strike to 15 s after the healing, or to the next strike.
+    /// The longest time without a success, from the injection until 15 s after healing or until the next injection.
     #[serde(rename = "dark_us")]
     pub downtime_us: u64,
 }
@@ -34,10 +34,10 @@ pub struct Availability {
 /// After the last fault is healed, operations must succeed again within this time.
 const RECOVERY_TIMEOUT_US: u64 = 60_000_000;
 
-/// Time after the healing in which an outage still counts for the fault.
+/// How long after healing an outage is still attributed to the fault.
 const GRACE_PERIOD_US: u64 = 15_000_000;
 
-/// Measures a run, and judges whether the cluster came back.
+/// Measures a run's downtime, and checks that the cluster recovered.
 pub fn check(operations: &[Operation], faults: &[(u64, FaultRecord)]) -> (Availability, Finding) {
     let mut finding = Finding::new("availability");
     let mut successes: Vec<(u64, u64)> = operations.iter().filter_map(success).collect();

@@ -1,13 +1,14 @@
-//! The messages that a slave had when its master died: the window of loss of ASYNC_MASTER, and the promise of SYNC_MASTER.
+//! Checks which messages a slave had when its master died: the loss window of ASYNC_MASTER, and the guarantee of
+//! SYNC_MASTER.
 //!
-//! After each death of a master, the injector reads the end of the slave's log from its files. Acknowledged messages behind that end are on
-//! one disk alone: if the master never comes back, they are lost.
+//! After each master death, the injector reads the end of the slave's log from its files. Acknowledged messages after
+//! that position exist only on the master's disk, and are lost if the master never returns.
 
 use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, FaultPhase, FaultRecord, OpOutcome, Operation, Response};
 use crate::view::Mode;
 
-/// Judges every death of the master. `is_promised` says that both brokers must have each acknowledged message, as with SYNC_MASTER.
+/// Checks every master death. With `is_guaranteed` (SYNC_MASTER), the slave must have every acknowledged message.
 pub fn check(operations: &[Operation], faults: &[(u64, FaultRecord)], is_guaranteed: bool) -> Finding {
     let mut finding = Finding::new("copies");
     let mut sends: Vec<(u64, u64)> = operations.iter().filter_map(acknowledged).collect();

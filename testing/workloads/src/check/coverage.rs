@@ -1,11 +1,11 @@
-//! A run passes only if every demanded fault happened.
+//! Checks that every required fault happened.
 
 use std::collections::BTreeMap;
 
 use super::finding::Finding;
 use crate::history::{FaultPhase, FaultRecord};
 
-/// Judges whether every demanded nemesis really struck, and whether all that struck was healed.
+/// Checks that every required nemesis was installed, and that every installed fault was healed.
 pub fn check(required: &[String], faults: &[(u64, FaultRecord)]) -> Finding {
     let mut finding = Finding::new("coverage");
     let mut installed: BTreeMap<&str, u64> = BTreeMap::new();

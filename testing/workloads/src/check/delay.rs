@@ -1,5 +1,5 @@
-//! Delayed messages: each acknowledged one is delivered, never before its time. Brokers deliver at least once, as RocketMQ's do: they note
-//! their progress after the delivery, so that a failure in between may repeat it.
+//! Checks delayed messages: each acknowledged one is delivered, and never early. Delivery is at least once, as in
+//! RocketMQ: a broker records its progress after delivering, so a failure in between may cause a duplicate.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,24 +7,24 @@ use super::incidents::STALLS;
 use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, OpOutcome, Operation};
 
-/// What the mode promises.
+/// The mode's guarantees for delayed messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DelayRules {
-    /// The most messages that one failure repeats; `None` where only the time limits them.
+    /// The most duplicates per failure; `None` if only time bounds them.
     pub duplicates_max: Option<u64>,
-    /// A classic broker saves its progress within this time, in microseconds.
+    /// The interval at which a classic broker persists its progress.
     pub save_interval_us: u64,
-    /// How much earlier than due a delivery may be, for clocks that differ, in microseconds.
+    /// How early a delivery may be because of clock skew.
     pub clock_skew_us: u64,
-    /// Only the last messages before a fault may be delivered again: before any message that is due this long after their first
-    /// delivery, in microseconds. `None` where more may.
+    /// Limits duplicates to the last messages before a fault: a duplicate must precede every message that is due this
+    /// long after the first delivery. `None` for no limit.
     pub duplicate_window_us: Option<u64>,
 }
 
 /// When a message was delivered, and its queue and offset.
 type Delivery = (u64, (u32, u64));
 
-/// Judges a run of the delay workload.
+/// Checks a run of the delay workload.
 pub fn check(operations: &[Operation], incidents: &Incidents, rules: DelayRules) -> Finding {
     let mut finding = Finding::new("delay");
     let mut delivered: HashMap<u64, Vec<Delivery>> = HashMap::new();
@@ -59,7 +59,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents, rules: DelayRules)
             });
         }
         lateness.push(first.saturating_sub(due));
-        // A consumer may get one message again, and only its first sight counts.
+        // A consumer may receive the same stored message again; only the first receipt counts.
         let locations: BTreeMap<(u32, u64), u64> =
             times.into_iter().rev().map(|(at, location)| (location, at)).collect();
         for ((location, first_at), again_at) in locations.iter().zip(locations.values().skip(1)) {
@@ -112,16 +112,16 @@ fn latest_due_times(
     dues
 }
 
-/// Charges each second message to the failure that explains it.
+/// Attributes each duplicate to a failure that explains it.
 struct DuplicateBudget<'a> {
     incidents: &'a Incidents,
     rules: DelayRules,
-    /// The repeats of each failure, by its beginning.
+    /// The number of duplicates per failure, keyed by the failure's start time.
     counts: HashMap<u64, u64>,
 }
 
 impl DuplicateBudget<'_> {
-    /// Why a message that was delivered between `due` and `seen` may come `again`.
+    /// The excuse, if any, for a message delivered between `due` and `first_at` to be delivered again by `again_at`.
     fn excuse(&mut self, due: u64, first_at: u64, again_at: u64) -> Option<Excuse> {
         let losses = self.incidents.lossy_outages(0, due..=first_at, again_at, self.rules.save_interval_us);
         let losses = losses.map(|outage| (outage.from, Excuse::DelayUnsaved));

@@ -1,9 +1,10 @@
-//! Producers that make a new id for each send, and repeat a send without an answer: which repeated messages are stored twice, although the broker has to merge them.
+//! Checks that the broker deduplicates send retries, for producers that use a new id per message and retry
+//! unacknowledged sends.
 //!
-//! Only the documented cases excuse a message that is stored twice (`docs/guarantees.md`): a fault may have broken the connection over
-//! which an answer was on its way, or a SYNC_MASTER died, or the leader died between a dead letter and its acknowledgement.
-//! With several broker names, a retry may also reach another name than the first attempt.
-//! How long the send took, and how many leaders died, excuses nothing, except for one that began while a majority had no power.
+//! Only the cases in `docs/guarantees.md` excuse a duplicate: a fault may have broken the connection with the ack in
+//! flight, a SYNC_MASTER died, or the leader died between storing a dead letter and acknowledging it. With several
+//! broker names, a retry may also go to a different name. Neither a send's duration nor the number of leader deaths is
+//! an excuse, unless the send started while a majority had no power.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +13,19 @@ use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, OpOutcome, Operation, QUEUES_PER_NAME};
 use crate::view::Mode;
 
-/// Set in the value of a dead letter, so that the history can tell it from the message that it was.
+/// Set in a dead letter's value, to distinguish it from the original message in the history.
 pub const DEAD_LETTER_BIT: u64 = 1 << 63;
 
-/// A fault may have an effect on connections for so long after its end.
+/// How long after its end a fault may still affect connections.
 const GRACE_PERIOD_US: u64 = 5_000_000;
 
-/// After so long a client over gRPC gives an attempt up, and closes its connection.
+/// The time after which a gRPC client abandons an attempt and closes its connection.
 const ATTEMPT_TIMEOUT_US: u64 = 3_000_000;
-/// So long after a power cut no broker is left to store a message.
+/// The time after a power cut by which no affected broker is still running.
 const POWER_OFF_DELAY_US: u64 = 100_000;
 
-/// The faults that end the leader or master, alone or at the same moment as others. The next leader merges what the lost one may not have
-/// answered.
+/// The faults that crash the leader or master, alone or with others. The next leader deduplicates retries of the sends
+/// that may be unacknowledged.
 const LEADER_CRASHES: [&str; 10] = [
     "Kill(Leader)",
     "Kill(Majority)",
@@ -38,7 +39,7 @@ const LEADER_CRASHES: [&str; 10] = [
     "power-leader",
 ];
 
-/// Why a send may be stored twice at one broker name because of this fault.
+/// The excuse, if any, that this fault gives for a duplicate within one broker name.
 fn excuse_of(fault: &FaultSpan, incidents: &Incidents, is_first_name: bool) -> Option<Excuse> {
     let mode = incidents.mode;
     let nemesis = if incidents.has_hit_leader(fault) {
@@ -46,27 +47,30 @@ fn excuse_of(fault: &FaultSpan, incidents: &Incidents, is_first_name: bool) -> O
     } else {
         &fault.nemesis
     };
-    // Faults aim at the leader of the first broker name. For the other names, its process may be only an endpoint.
+    // Faults target the leader of the first broker name. For other names, that process may be only an endpoint.
     if is_first_name && LEADER_CRASHES.contains(&nemesis.as_str()) {
-        // A slave may lack what its master stored last.
+        // The slave may be missing the master's last messages.
         return Excuse::MasterKilled.when(mode == Mode::SyncMaster);
     }
     match fault.effect? {
         FaultEffect::Crash | FaultEffect::PowerCut | FaultEffect::Cut | FaultEffect::Lag => {
             Some(Excuse::ResponseLost)
         }
-        // A leader answers before its client gives up, and says that the outcome is unknown. A classic master waits longer for its disk.
+        // A Raft leader reports an unknown outcome before its client times out. A classic master waits longer for its
+        // disk.
         FaultEffect::SlowDisk => Excuse::ClientGaveUp.when(!mode.is_raft()),
-        // One stopping endpoint gives up a send that a stopping follower still has. That one reads no more, and misses the close.
+        // A stopping endpoint may cancel a send that a stopping follower still holds. The follower has stopped reading,
+        // so it misses the close.
         FaultEffect::Stop if mode.is_raft() => Excuse::ResponseLost.when(nemesis == "Stop(All)"),
-        // Without a slave a SYNC_MASTER says that the message is only here, and clients over gRPC send again.
+        // A SYNC_MASTER without a slave reports the message as unreplicated, and gRPC clients retry.
         FaultEffect::Stop => Excuse::NoSlave.when(mode == Mode::SyncMaster),
         FaultEffect::Transfer | FaultEffect::FullDisk | FaultEffect::Clock => None,
     }
 }
 
-/// Whether a send began while a majority was without power or all were being stopped, and outlasted an attempt. One that spends most of
-/// its time without a leader may be given up while a follower has it, although the leader answers in time.
+/// Whether a send started while a majority had no power or all replicas were stopping, and outlasted the attempt
+/// timeout. An attempt that mostly waits for a leader may time out while a follower holds it, even if the leader then
+/// responds promptly.
 fn may_time_out(fault: &FaultSpan, invoked: u64, returned: u64) -> bool {
     let power_off = fault.from.saturating_add(POWER_OFF_DELAY_US)..fault.to;
     let leaves_no_leader =
@@ -74,7 +78,7 @@ fn may_time_out(fault: &FaultSpan, invoked: u64, returned: u64) -> bool {
     leaves_no_leader && power_off.contains(&invoked) && returned - invoked >= ATTEMPT_TIMEOUT_US
 }
 
-/// Judges the messages that consumers found at several places.
+/// Checks the messages that consumers received at more than one offset.
 pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("repeats");
     let mut locations: BTreeMap<u64, BTreeSet<(u32, u64)>> = BTreeMap::new();
@@ -83,7 +87,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
             locations.entry(value).or_default().insert((queue, offset));
         }
     }
-    // Two consumers may both have given a message up, which makes two dead letters.
+    // Only values sent once are checked: two consumers may both dead-letter a message, which stores two dead letters.
     let mut sends: BTreeMap<u64, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         if let Call::Send { value, .. } | Call::SendOrdered { value, .. } = operation.call {
@@ -101,7 +105,8 @@ pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
         let names: BTreeSet<u32> = copies.iter().map(|(queue, _)| queue / QUEUES_PER_NAME).collect();
         let (name, is_dead_letter) = (names.last().copied().unwrap_or(0), value & DEAD_LETTER_BIT != 0);
         let fault_excuse = |fault: &FaultSpan| match fault.effect? {
-            // A dead letter is no retry of a send: its request is served again unless the message was acknowledged.
+            // A dead letter is not deduplicated as a send retry: its request runs again unless the message was
+            // acknowledged.
             FaultEffect::Crash | FaultEffect::PowerCut | FaultEffect::SlowDisk if is_dead_letter => {
                 Some(Excuse::DeadLetter)
             }

@@ -1,19 +1,20 @@
-//! Every reason for which a checker accepts a broken rule.
+//! The documented exceptions for which a checker accepts a violation.
 //!
-//! Always true: an excuse quotes its sentence of `docs/guarantees.md`, and its checker has a test just outside it.
+//! Invariant: each excuse quotes its sentence in `docs/guarantees.md`, and its checker has a test for a case just
+//! outside it.
 
 use serde::{Deserialize, Serialize};
 
 macro_rules! excuses {
     ($($(#[$faults:meta])+ $name:ident: $sentence:literal,)+) => {
-        /// An exception that the guarantees state. The comment of each names its faults.
+        /// An exception that the guarantees state. Each variant's comment names the faults to which it applies.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Excuse {
             $($(#[$faults])+ $name,)+
         }
 
         impl Excuse {
-            /// All of them.
+            /// All excuses.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
             /// The words of `docs/guarantees.md` that allow it.

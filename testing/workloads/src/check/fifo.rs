@@ -1,13 +1,14 @@
-//! Message groups: a consumer gets a message only when all earlier ones of its group are acknowledged, or are in its own hands.
+//! Checks FIFO message groups: a consumer gets a message only if every earlier one of its group is acknowledged or held
+//! by that same consumer.
 //!
-//! No fault excuses a violation: a broker that forgets acknowledgements goes back, and never on.
+//! No fault excuses a violation: a broker that loses acks redelivers, but never skips ahead.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::finding::Finding;
 use crate::history::{Call, OpOutcome, Operation};
 
-/// Judges a run with an ordered consumer group.
+/// Checks a run with an ordered consumer group.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut finding = Finding::new("fifo");
     let mut group_of: HashMap<u64, u32> = HashMap::new();
@@ -23,7 +24,7 @@ pub fn check(operations: &[Operation]) -> Finding {
     let mut held: HashMap<u64, (u32, u64)> = HashMap::new();
     for operation in operations {
         match operation.call {
-            // It may count from now on.
+            // An ack may take effect from its invocation on.
             Call::Acknowledge { value, .. } if operation.outcome != OpOutcome::Fail => {
                 if let Some(unacked) = group_of.get(&value).and_then(|group| unacked.get_mut(group)) {
                     unacked.remove(&value);
@@ -85,11 +86,11 @@ mod tests {
             let history = [&[send(1), send(2), deliver(0, 1, 100)], then].concat();
             check(&history).count_of("delivered behind an unacknowledged message")
         };
-        // In one delivery, after an acknowledgement, and after one that may have counted.
+        // Valid: in the same delivery, after an ack, and after an ack of unknown outcome.
         assert_eq!(count_violations(&[deliver(0, 2, 100)]), 0);
         assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Ok), deliver(1, 2, 110)]), 0);
         assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Unknown), deliver(1, 2, 110)]), 0);
-        // To another consumer, to the same one after it left the first message, and after a refused acknowledgement.
+        // Invalid: to another consumer, to the same one after it released the first message, and after a rejected ack.
         assert_eq!(count_violations(&[deliver(1, 2, 101)]), 1);
         assert_eq!(count_violations(&[deliver(0, 2, 110)]), 1);
         assert_eq!(count_violations(&[ack(1, 101, OpOutcome::Fail), deliver(1, 2, 110)]), 1);

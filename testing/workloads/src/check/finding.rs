@@ -10,15 +10,16 @@ use super::Excuse;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Every promise held, and every demanded fault happened.
+    /// Every guarantee held, and every required fault happened.
     Valid,
-    /// The history does not show whether the promises held.
+    /// The history does not show whether the guarantees held.
     Unknown,
-    /// A promise was broken.
+    /// A guarantee was violated.
     Invalid,
 }
 
-/// Details that a finding keeps, beside the first of each kind, and as many remarks. The counts include those beyond.
+/// The most details, and the most remarks, in a finding. The first detail of each kind is always stored, and counts are
+/// never capped.
 const DETAILS_MAX: usize = 40;
 
 /// One checker's verdict with its reasons.
@@ -31,9 +32,9 @@ pub struct Finding {
     /// Counts of what was checked and of what was wrong, by name.
     #[serde(rename = "figures")]
     pub metrics: BTreeMap<String, u64>,
-    /// The first few anomalies and doubts as sentences.
+    /// Descriptions of the first anomalies and inconclusive results.
     pub details: Vec<String>,
-    /// The first few observations that break no promise.
+    /// The first observations that violate no guarantee.
     #[serde(default)]
     pub remarks: Vec<String>,
     /// How often each excuse was used.
@@ -42,7 +43,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A finding that is valid until an anomaly or a doubt is added.
+    /// A finding that is valid until an anomaly or an inconclusive result is added.
     pub fn new(checker: &str) -> Self {
         Self {
             checker: checker.to_owned(),
@@ -54,17 +55,17 @@ impl Finding {
         }
     }
 
-    /// Notes how many of something there were.
+    /// Sets a metric.
     pub fn set_metric(&mut self, name: &str, value: u64) {
         self.metrics.insert(name.to_owned(), value);
     }
 
-    /// Counts one more of something.
+    /// Increments a metric.
     pub fn increment(&mut self, name: &str) {
         *self.metrics.entry(name.to_owned()).or_insert(0) += 1;
     }
 
-    /// A broken promise, by its kind.
+    /// Records a violated guarantee, which makes the verdict invalid.
     pub fn add_anomaly(&mut self, kind: &str, detail: impl FnOnce() -> String) {
         self.verdict = Verdict::Invalid;
         self.increment(kind);
@@ -78,7 +79,7 @@ impl Finding {
         self.add_detail(kind, detail);
     }
 
-    /// Adds a remark that breaks no promise.
+    /// Adds a remark, which does not affect the verdict.
     pub fn add_remark(&mut self, kind: &str, detail: impl FnOnce() -> String) {
         self.increment(kind);
         if self.remarks.len() < DETAILS_MAX {
@@ -91,7 +92,7 @@ impl Finding {
         *self.excused.entry(excuse).or_default() += 1;
     }
 
-    /// Adds a broken rule. With an excuse it is described and counted, but is no anomaly.
+    /// Records a violation: as a remark if it has an excuse, otherwise as an anomaly.
     pub fn add_violation(&mut self, excuse: Option<Excuse>, kind: &str, detail: impl FnOnce() -> String) {
         if let Some(excuse) = excuse {
             self.record_excuse(excuse);

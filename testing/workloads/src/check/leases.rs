@@ -1,6 +1,8 @@
-//! Push consumers: no message stays hidden without a living holder, and a living holder keeps its message (docs/design/consumers.md#leases-of-grpc-push-consumers).
+//! Checks push consumers' leases: no message stays invisible without a live owner, and a live owner keeps its message
+//! (docs/design/consumers.md#leases-of-grpc-push-consumers).
 //!
-//! A fault may lose a delivery or delay a heartbeat, which no client sees. So times are measured only in calm periods.
+//! A fault may lose a delivery or delay a heartbeat without any client noticing, so timing is checked only in
+//! fault-free periods.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -10,7 +12,7 @@ use super::Incidents;
 use super::finding::Finding;
 use crate::history::{Call, OpOutcome, Operation, QUEUES_PER_NAME};
 
-/// A message without a living holder is visible after this time at the latest.
+/// A message without a live owner becomes visible within this time.
 const LEASE: Duration = Duration::from_secs(60);
 const LEASE_US: u64 = LEASE.as_secs() * 1_000_000;
 
@@ -18,23 +20,24 @@ const LEASE_US: u64 = LEASE.as_secs() * 1_000_000;
 pub const FIRST_LEASE: Duration = Duration::from_secs(37);
 const FIRST_LEASE_US: u64 = FIRST_LEASE.as_secs() * 1_000_000;
 
-/// A living holder keeps its message for so long after a leader change, also one that no fault has caused (`docs/guarantees.md`).
+/// How long a live owner keeps its message after any leader change, even one without a fault (`docs/guarantees.md`).
 const LEADER_CHANGE_GRACE_US: u64 = 35_000_000;
 
 /// A waiting consumer gets a visible message within this time.
 const DELIVERY_TIMEOUT_US: u64 = 3_000_000;
 
-/// A calm period begins so long after a fault. Until then, a long poll of a dead endpoint may still take messages.
+/// The delay from a fault's end to the next quiet period. Until then, a dead endpoint's long poll may still take
+/// messages.
 const GRACE_PERIOD_US: u64 = 25_000_000;
 
-/// The time after its last fault that a run needs to show a message that stays hidden.
+/// How long a run must continue after its last fault to detect a message that stays invisible.
 pub const QUIET_PERIOD_MIN: Duration =
     Duration::from_micros(GRACE_PERIOD_US + LEASE_US + DELIVERY_TIMEOUT_US);
 
-/// What one delivery hides: a queue of an ordered group, or else the message at an offset of a queue.
+/// What one delivery leases: a whole queue in an ordered group, otherwise one offset of a queue.
 type LeaseKey = (u32, Option<u64>);
 
-/// Judges a run in which a push consumer waits for messages at all times.
+/// Checks a run in which some push consumer is always waiting for messages.
 pub fn check(operations: &[Operation], incidents: &Incidents, is_ordered: bool) -> Finding {
     let mut finding = Finding::new("leases");
     let quiet = quiet_periods(incidents);
@@ -112,8 +115,9 @@ pub fn check(operations: &[Operation], incidents: &Incidents, is_ordered: bool) 
     finding
 }
 
-/// A response that is in flight at a disconnect is lost, and its messages come one first lease later. Returns when a message that was
-/// hidden at `hidden_at` and came at `at` may have been delivered and lost; `hidden_at` if no disconnect explains it.
+/// Returns the earliest time at which a message, invisible at `hidden_at` and received at `at`, may have been delivered
+/// and lost; `hidden_at` if no disconnect explains it. A response in flight at a disconnect is lost, and its messages
+/// reappear after `FIRST_LEASE`.
 fn first_loss(disconnects: &[u64], since: u64, hidden_at: u64, at: u64) -> u64 {
     let explains = |lost: &&u64| {
         let visible_at = **lost + FIRST_LEASE_US;

@@ -1,7 +1,7 @@
-//! Modes that promise less: losses that their documentation allows are measured, and are no anomaly.
+//! Measures and excuses the losses that weaker modes document.
 //!
-//! A lost message that was acknowledged shortly before a power cut counts as a send of unknown outcome. The window is part of the promise,
-//! and a loss outside of it stays a loss.
+//! A lost message that was acknowledged within the documented window before a power cut counts as a send of unknown
+//! outcome. A loss outside the window remains an anomaly.
 
 use std::collections::HashMap;
 
@@ -9,10 +9,10 @@ use super::log::LogHistory;
 use super::spans::{FaultEffect, FaultSpan};
 use super::{Excuse, Finding, Incidents};
 
-/// A fault may be recorded so much later than it began.
+/// How long after its start a fault may be recorded.
 const RECORDING_DELAY_US: u64 = 2_000_000;
 
-/// What a mode promises about losses at a fault.
+/// A mode's durability guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// Nothing acknowledged is ever lost.
@@ -24,7 +24,7 @@ pub enum Durability {
     },
 }
 
-/// When power cuts began and ended, and the faults beside them, which may have kept a broker from flushing since they began.
+/// The start and end times of power cuts, and of overlapping faults, which may have blocked flushes since their start.
 pub fn power_cuts(incidents: &Incidents) -> Vec<u64> {
     let counts = |span: &&FaultSpan| {
         span.effect.is_some()
@@ -78,7 +78,7 @@ pub fn excuse_losses(
     finding.set_metric("oldest lost, ms before the fault", oldest / 1_000);
     finding.set_metric("window, ms", window_ms);
     if lost > 0 {
-        // Readers may have seen the lost messages, and new messages have their offsets.
+        // Drop earlier reads: they may have seen lost messages whose offsets were then reused.
         let last = faults.iter().copied().max().unwrap_or(0);
         history.reads.retain(|seen| seen.invoked > last + RECORDING_DELAY_US);
     }

@@ -1,8 +1,7 @@
-//! Checkers: pure functions from what clients saw to a [`Finding`].
+//! Checkers: pure functions from a history to a [`Finding`].
 //!
-//! None of them knows a cluster, a clock or a socket. `log` is linear in the history; `register`
-//! searches (WGL), with every unknown outcome resolved before; both are cross-checked in tests
-//! against `wgl`, which is slow, tiny and obviously right.
+//! `log` is linear in the size of the history. `register` runs a linearizability search (WGL) after resolving unknown
+//! outcomes. Tests cross-check both against `wgl`, a slow, minimal reference implementation.
 
 pub mod availability;
 pub mod copies;

@@ -9,10 +9,10 @@ use super::incidents::{SECOND, STALLS};
 use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, OpOutcome, Operation};
 
-/// A consumer gets a lock at most so much later than the broker grants it: the timeout of a request.
+/// The longest delay between the broker granting a lock and the consumer learning of it: the request timeout.
 const LOCK_GRANT_DELAY_MAX: u64 = 2 * SECOND;
 
-/// Judges the order of deliveries.
+/// Checks the order of deliveries.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut finding = Finding::new("order");
     let mut stream_of: HashMap<u64, (u32, OpOutcome)> = HashMap::new();
@@ -58,8 +58,8 @@ pub fn check(operations: &[Operation]) -> Finding {
     finding
 }
 
-/// Judges orderly consumers: no two have the lock of a queue, or consume it, at the same time. They rely on a lock for much less than its
-/// life, so no clock of a run ends one.
+/// Checks that no two orderly consumers lock or consume a queue at the same time. They rely on a lock for much less
+/// than its TTL, so no clock fault can expire it.
 pub fn check_locks(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("locks");
     let mut active: HashMap<u32, Vec<&Operation>> = HashMap::new();
@@ -67,7 +67,7 @@ pub fn check_locks(operations: &[Operation], incidents: &Incidents) -> Finding {
         let (Call::Lock { queue } | Call::Consume { queue, .. }) = second.call else { continue };
         let active = active.entry(queue).or_default();
         active.retain(|first| first.returned.is_some_and(|released_at| released_at > second.invoked));
-        // A consumption rests on its consumer's lock, which is the oldest of its operations here.
+        // A consumption depends on its consumer's lock, which is the oldest active operation.
         let since = active.first().map_or(0, |oldest| oldest.invoked.saturating_sub(LOCK_GRANT_DELAY_MAX));
         if let Some(first) = active.iter().find(|first| first.process != second.process) {
             let is_lost = incidents.has_fault(STALLS, since, second.invoked)

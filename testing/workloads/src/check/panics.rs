@@ -1,4 +1,4 @@
-//! No server may panic, and none may end by itself unless a current fault requires it.
+//! Checks that no server panicked, or exited by itself without a fault that explains it.
 
 use super::finding::Finding;
 
@@ -19,7 +19,7 @@ pub struct ServerLog {
     pub member: String,
     /// All that it printed; `None` if the file is gone.
     pub text: Option<String>,
-    /// Ends that the harness did not cause: how the server ended, and whether a fault of that time explains it.
+    /// Exits that the harness did not cause: the status, and whether a fault explains it.
     pub exits: Vec<(String, bool)>,
 }
 
@@ -28,7 +28,7 @@ pub fn first_panic(text: &str) -> Option<&str> {
     text.lines().find(|line| PANIC_PATTERNS.iter().any(|pattern| line.contains(pattern)))
 }
 
-/// Judges the logs of all servers.
+/// Checks the logs of all servers.
 pub fn check(logs: &[ServerLog]) -> Finding {
     let mut finding = Finding::new("panics");
     if logs.is_empty() {

@@ -1,5 +1,6 @@
-//! Consumers that pop: everything acknowledged is delivered, nothing else is, and no message has two holders or comes again after its
-//! acknowledgement, except for the last moments before its leader or master fails.
+//! Checks POP consumers: every acknowledged send is delivered, and nothing that was rejected or never sent. No message
+//! is leased to two consumers or redelivered after its ack, except from the last moments before a leader or master
+//! fails.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -8,18 +9,18 @@ use super::incidents::{CLASSIC_SAVE_INTERVAL, SECOND};
 use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, FaultRecord, OpOutcome, Operation, QUEUES_PER_NAME};
 
-/// What the mode promises.
+/// The guarantees that apply to the consumer group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PopRules {
-    /// No other consumer gets a message for so long, in microseconds.
+    /// The invisible time of a delivery.
     pub invisible_us: u64,
-    /// Whether an acknowledgement without effect is refused, as over gRPC.
+    /// Whether an ack that has no effect is rejected, as over gRPC.
     pub rejects_stale_acks: bool,
-    /// Whether no fault makes a broker forget a delivery: the log has those to an ordered group before their consumers do.
+    /// Whether deliveries are logged before consumers get them, as in an ordered group, so that no fault loses one.
     pub is_delivery_logged: bool,
-    /// Whether the group is an ordered one: when a message comes again, everything behind it in its queue comes with it.
+    /// Whether the group is ordered: a redelivery includes every later message of the queue.
     pub is_ordered: bool,
-    /// Whether the number of a queue tells its broker name. Otherwise all are of the first.
+    /// Whether queue numbers encode the broker name. Otherwise all queues belong to the first name.
     pub has_broker_names: bool,
 }
 
@@ -30,13 +31,13 @@ impl PopRules {
     }
 }
 
-/// Answers that a hanging disk has stalled arrive within this time after it.
+/// Responses stalled by a hanging disk arrive within this time after it recovers.
 const STALL_RECOVERY_US: u64 = SECOND / 5;
 
-/// A stored message: its value, its queue and its offset there. A repeated send may have stored a value twice.
+/// A stored message: value, queue and offset. A send retry may have stored a value twice.
 type MessageKey = (u64, u32, u64);
 
-/// Judges a run whose consumers pop.
+/// Checks a run of POP consumers.
 pub fn check(operations: &[Operation], incidents: &Incidents, rules: PopRules) -> Finding {
     let mut finding = Finding::new("pop");
     let mut sent: HashMap<u64, OpOutcome> = HashMap::new();
@@ -122,10 +123,10 @@ pub fn check(operations: &[Operation], incidents: &Incidents, rules: PopRules) -
     finding
 }
 
-/// The deliveries that come with an earlier message of the queue. When an ordered group goes back to a message that is not done, it gets all
-/// behind it again, perhaps in several deliveries.
+/// The redeliveries that follow from that of an earlier message. When an ordered group rewinds to an unacknowledged
+/// message, it gets all later ones again, possibly in several deliveries.
 fn cascaded_redeliveries(operations: &[Operation]) -> HashSet<u64> {
-    // The newest offset that was delivered of each queue, and the one that follows the last redelivery.
+    // Per queue: the highest delivered offset, and the offset after the last redelivery.
     let mut reached: HashMap<u32, (u64, Option<u64>)> = HashMap::new();
     let mut found = HashSet::new();
     for operation in operations {
@@ -143,14 +144,14 @@ fn cascaded_redeliveries(operations: &[Operation]) -> HashSet<u64> {
 /// One delivery of a message.
 struct Lease<'a> {
     operation: &'a Operation,
-    /// When the broker was last asked to keep the message from others.
+    /// When the invisible time was last set.
     since: u64,
-    /// No other consumer may get it before.
+    /// When the invisible time ends.
     until: u64,
 }
 
 impl<'a> Lease<'a> {
-    /// What was promised for a delivery before the next one.
+    /// The lease that the broker guaranteed for `operation`, given the `hidden` requests before the `next` delivery.
     fn new(operation: &'a Operation, next: &Operation, hidden: &[&Operation], rules: PopRules) -> Self {
         let (invoked, returned) = (operation.invoked, operation.returned.unwrap_or(u64::MAX));
         let mut lease = Self { operation, since: invoked, until: invoked + rules.invisible_us };
@@ -161,11 +162,11 @@ impl<'a> Lease<'a> {
             let Call::Hide { hidden_ms, .. } = hide.call else { continue };
             // A broker counts from the beginning of the current millisecond.
             let until = hide.invoked + 1_000 * hidden_ms.saturating_sub(1);
-            // A request that arrives after the next holder's acknowledgement succeeds without an effect.
+            // A request that arrives after the next owner's ack succeeds without effect.
             let is_overtaken = next.outcome == OpOutcome::Ok && next.returned <= hide.returned;
             match hide.outcome {
                 OpOutcome::Ok if !is_overtaken => (lease.since, lease.until) = (hide.invoked, until),
-                // One of the two times is in force.
+                // Either the old or the new time applies.
                 OpOutcome::Ok | OpOutcome::Unknown => lease.until = lease.until.min(until),
                 OpOutcome::Fail => {}
             }
@@ -173,7 +174,8 @@ impl<'a> Lease<'a> {
         lease
     }
 
-    /// When it was acknowledged. A late acknowledgement may have come after the next delivery, and then it had no effect.
+    /// When the message was acknowledged. A late ack is ignored, since it may have followed the next delivery and had
+    /// no effect.
     fn acked_at(&self, rules: PopRules) -> Option<u64> {
         let counts = |at: &u64| {
             self.operation.outcome == OpOutcome::Ok && (rules.rejects_stale_acks || *at < self.until)
@@ -181,7 +183,7 @@ impl<'a> Lease<'a> {
         self.operation.returned.filter(counts)
     }
 
-    /// Why the message may come `again`, although it is acknowledged or still hidden.
+    /// The excuse, if any, for redelivering a message that is acknowledged or still invisible.
     fn excuse(
         &self,
         queue: u32,

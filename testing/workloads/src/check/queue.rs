@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::{Excuse, Finding, Incidents};
 use crate::history::{Call, OpOutcome, Operation, Response};
 
-/// A commit without an answer takes effect within so many microseconds, or never: a paused leader must not carry it out when it resumes.
+/// A commit without a response takes effect within this time, or never: a paused leader must not apply it when it
+/// resumes.
 const LATE_EFFECT_MAX_US: u64 = 3_000_000;
 
 /// The group's commits and reads of one queue's offset.
@@ -18,7 +19,7 @@ struct Commits {
     read: Vec<(u64, u64, Option<u64>)>,
 }
 
-/// Judges a run of the queue workload.
+/// Checks a run of the queue workload.
 pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("queue");
     let mut sent: HashMap<u64, &Operation> = HashMap::new();
@@ -111,7 +112,7 @@ fn value(operation: &Operation) -> Option<u64> {
 fn check_offsets(key: &str, commits: &Commits, incidents: &Incidents, finding: &mut Finding) {
     for (read_invoked, read_returned, read_offset) in &commits.read {
         let read_offset = read_offset.unwrap_or(0);
-        // The greatest commit that the answer lacks, among those that count by the time of their acknowledgement.
+        // The highest commit that the read is missing, among those whose ack time satisfies `counts`.
         let missed = |counts: &dyn Fn(u64) -> bool| {
             let before = commits.written.iter().filter(|(_, acked, value)| {
                 *value > read_offset && acked.is_some_and(|acked| acked < *read_invoked && counts(acked))
@@ -229,7 +230,7 @@ mod tests {
         let late =
             [send(1, OpOutcome::Ok), consume(1, 0), commit(9, 3, 4), commit(5, 1, 5), query_offset(5, 6)];
         assert_eq!(check(&late, &raft()).verdict, Verdict::Valid);
-        // The smaller commit got no answer. It began just before the other one, or long before.
+        // The smaller commit got no response. It was invoked just before the other, or long before.
         for (commit_invoked, went_back) in [(4_000_000, 0), (1, 1)] {
             let in_doubt =
                 Operation { outcome: OpOutcome::Unknown, returned: None, ..commit(5, commit_invoked, 0) };

@@ -1,8 +1,8 @@
-//! Registers, by a Wing-and-Gong search with unknown outcomes resolved before it starts.
+//! Checks registers for linearizability with a Wing-and-Gong search.
 //!
-//! Written values are unique, so the reads decide an unknown write. If a read returned its value, the write took effect before that read
-//! returned. If none did, a history with it is legal exactly if the one without it is. So the search has no outcomes to guess. A search
-//! that still runs out of time gives the verdict unknown.
+//! Written values are unique, so reads resolve each write of unknown outcome before the search. If a read returned its
+//! value, the write took effect before that read returned. Otherwise the write can be dropped without changing the
+//! result. A search that still times out gives the verdict unknown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -36,7 +36,7 @@ enum RegisterOp {
     Read(Option<u64>),
     /// A classic master serves again.
     Restart,
-    /// A read of a value to which a restart may have set the register back.
+    /// A read of a value to which a restart may have reverted the register.
     ReadOld(Option<u64>),
 }
 
@@ -69,7 +69,7 @@ struct ResolvedOp {
     op: RegisterOp,
 }
 
-/// Judges every register of a run.
+/// Checks every register of a run.
 pub fn check(operations: &[Operation], incidents: &Incidents, limits: SearchLimits) -> Finding {
     let mut finding = Finding::new("register");
     let mut keys: BTreeMap<&RegisterKey, Vec<&Operation>> = BTreeMap::new();
@@ -112,8 +112,8 @@ pub fn check(operations: &[Operation], incidents: &Incidents, limits: SearchLimi
     finding
 }
 
-/// Adds the restarts of a classic master to the operations on an offset. Each may set it to 0, the end of a queue without messages. With
-/// `OffsetUnsaved`, a crash may also bring back a value that only unsaved writes had replaced.
+/// Adds a classic master's restarts to the operations on a consumer offset. Each may reset it to 0, the end of an empty
+/// queue. With `OffsetUnsaved`, a crash may also restore a value that only unpersisted writes had replaced.
 fn with_restarts(resolved: &[ResolvedOp], incidents: &Incidents, excuse: Excuse) -> Vec<ResolvedOp> {
     let writes = || resolved.iter().filter(|entry| matches!(entry.op, RegisterOp::Write(_)));
     let may_be_saved = |value: Option<u64>, read: &ResolvedOp| {
@@ -127,7 +127,7 @@ fn with_restarts(resolved: &[ResolvedOp], incidents: &Incidents, excuse: Excuse)
         RegisterOp::Read(value)
             if value == Some(0) || excuse == Excuse::OffsetUnsaved && may_be_saved(value, entry) =>
         {
-            // It is unknown which process has answered a read during an outage.
+            // Drop reads during an outage: either the old or the new process may have served them.
             let is_during = incidents
                 .restarts()
                 .any(|outage| outage.from <= entry.returned && entry.invoked <= outage.to);
@@ -140,7 +140,7 @@ fn with_restarts(resolved: &[ResolvedOp], incidents: &Incidents, excuse: Excuse)
     resolved.iter().filter_map(widen).chain(incidents.restarts().map(|outage| restart(outage.to))).collect()
 }
 
-/// Decides every unknown outcome, and reports reads of values that were never written.
+/// Resolves every unknown outcome, and reports reads of values that were never written.
 fn resolve(
     key: &RegisterKey,
     operations: &[&Operation],
@@ -192,7 +192,7 @@ fn resolve(
     resolved
 }
 
-/// A return and an invocation in the same microsecond are taken as concurrent: no false alarm.
+/// A return and an invocation in the same microsecond count as concurrent, to avoid false alarms.
 fn intervals(resolved: &[ResolvedOp]) -> Vec<Interval<Register>> {
     let time = |micros: u64, half: i64| i64::try_from(micros).unwrap_or(i64::MAX / 4) * 2 + half;
     let interval = |entry: &ResolvedOp| Interval {

@@ -1,11 +1,10 @@
-//! Replicas have the same bytes at the same positions.
+//! Checks that replicas have the same bytes at the same positions.
 //!
-//! Reading gigabytes is the cluster's part (`cluster::files`); here are only their digests, one
-//! for each block of the log, so that the first difference can be named.
+//! The logs are compared by one digest per block (see `stored::LogScanner`), which locates the first difference.
 
 use super::finding::Finding;
 
-/// Bytes behind one digest.
+/// The bytes that one digest covers.
 pub const BLOCK_BYTES: u64 = 1 << 20;
 
 /// The log of one replica, digested.
@@ -13,7 +12,7 @@ pub const BLOCK_BYTES: u64 = 1 << 20;
 pub struct ReplicaDigest {
     /// The replica's name.
     pub name: String,
-    /// First byte that is kept.
+    /// The first retained position.
     pub first: u64,
     /// One past the last byte of the last record.
     pub end: u64,
@@ -21,11 +20,11 @@ pub struct ReplicaDigest {
     pub blocks: Vec<u64>,
     /// Errors in the records.
     pub errors: Vec<String>,
-    /// Queue offsets that two messages of the log have.
+    /// Queue offsets that occur twice in the log.
     pub duplicate_offsets: Vec<String>,
 }
 
-/// Judges all replicas against the first.
+/// Compares every replica with the longest one.
 pub fn check(replicas: &[ReplicaDigest]) -> Finding {
     let mut finding = Finding::new("replicas");
     let Some(longest) = replicas.iter().max_by_key(|replica| replica.end) else {

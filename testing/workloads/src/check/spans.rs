@@ -1,6 +1,6 @@
-//! When each fault of a run began and ended, and what it does to brokers.
+//! The start, end and effect of each fault of a run.
 //!
-//! Always true: a fault that [`EFFECTS`] does not name excuses nothing.
+//! Invariant: a fault that [`EFFECTS`] does not list excuses nothing.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,15 @@ use crate::view::Member;
 pub(super) enum FaultEffect {
     /// A broker's process ends without a shutdown.
     Crash,
-    /// The same, and its disk loses what was not synced.
+    /// A crash in which the disk also loses unsynced data.
     PowerCut,
     /// A broker shuts down.
     Stop,
-    /// The leader is asked to hand over.
+    /// A leadership transfer is requested.
     Transfer,
     /// Links lose packets or connections.
     Cut,
-    /// A process stands still, or its links are slow.
+    /// A process is paused, or its links are slow.
     Lag,
     /// A disk is slow, or hangs.
     SlowDisk,
@@ -30,7 +30,8 @@ pub(super) enum FaultEffect {
     Clock,
 }
 
-/// The faults of each effect: the simulator's without their targets, and then those of `jepsen`, where `*` stands for any ending.
+/// The fault names for each effect: first the simulator's, without their targets, then those of `jepsen`. `*` matches
+/// any suffix.
 const EFFECTS: [(FaultEffect, &str); 9] = [
     (
         FaultEffect::Crash,
@@ -63,7 +64,7 @@ pub(super) struct FaultSpan {
     pub(super) effect: Option<FaultEffect>,
     pub(super) nodes: Vec<Member>,
     pub(super) from: u64,
-    /// The largest number if it never ended.
+    /// `u64::MAX` if the fault was never healed.
     pub(super) to: u64,
 }
 
@@ -74,7 +75,7 @@ impl FaultSpan {
     }
 }
 
-/// The faults that struck, by their numbers.
+/// The faults that were injected, in the order of their ids.
 pub(super) fn spans(faults: &[(u64, FaultRecord)]) -> Vec<FaultSpan> {
     let mut spans: BTreeMap<u32, FaultSpan> = BTreeMap::new();
     for (at, FaultRecord { id, nemesis, phase, nodes, .. }) in faults.iter().cloned() {

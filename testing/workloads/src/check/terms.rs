@@ -1,12 +1,12 @@
-//! Raft's own promises, as far as clients can see them: a replica never forgets a term that it was in, neither in a crash nor in a power
-//! cut, and a term never has two masters that serve.
+//! Checks the Raft guarantees that clients can observe: a replica's term never decreases, even after a crash or power
+//! cut, and no term has two serving leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
 use crate::history::{Call, Operation, Response};
 
-/// One answer of a replica.
+/// A replica's response to a state request.
 #[derive(Clone, Copy, Debug)]
 struct TermObservation {
     invoked: u64,
@@ -15,7 +15,7 @@ struct TermObservation {
     is_leader: bool,
 }
 
-/// Judges the records of a run's observers. Replicas in `robbed` lost their disks, and may have forgotten their terms.
+/// Checks the observed terms. The replicas in `replaced_disks` may have lost their terms.
 pub fn check(operations: &[Operation], replaced_disks: &BTreeSet<u32>) -> Finding {
     let mut finding = Finding::new("terms");
     let mut observations: BTreeMap<u32, Vec<TermObservation>> = BTreeMap::new();
@@ -51,7 +51,7 @@ pub fn check(operations: &[Operation], replaced_disks: &BTreeSet<u32>) -> Findin
     finding
 }
 
-/// If a request began after another answer arrived, its own answer never has a lower term.
+/// Checks that no request sees a lower term than a response that arrived before it was sent.
 fn check_monotonic(node: u32, observations: &mut [TermObservation], finding: &mut Finding) {
     let mut by_return: Vec<(u64, u64)> =
         observations.iter().map(|observation| (observation.returned, observation.term)).collect();
@@ -106,7 +106,7 @@ mod tests {
         let finding = check(&run, &NONE);
         assert_eq!(finding.verdict, Verdict::Valid);
         assert_eq!(finding.count_of("terms with a master"), 2);
-        // An old master that was frozen may still answer that it leads.
+        // An old leader that was paused may still report that it leads.
         assert_eq!(
             check(&[observed(1, 20, 2, true), observed(0, 30, 1, true)], &NONE).verdict,
             Verdict::Valid

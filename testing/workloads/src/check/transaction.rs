@@ -1,5 +1,5 @@
-//! Transactions: a committed message is delivered once, a rolled back one never, whichever broker checked back and how often.
-//! After a checker's rollback, only the sender's own commit delivers a message.
+//! Checks transactions: a committed message is delivered once and a rolled-back one never, however many transaction
+//! checks there were. After a rollback in response to a check, only the sender's own commit may deliver the message.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,12 +10,12 @@ use crate::history::{Call, OpOutcome, Operation};
 /// The requests that may have ended a transaction.
 #[derive(Default)]
 struct EndRequests<'a> {
-    /// The rollbacks of checkers.
+    /// Rollbacks in response to transaction checks.
     check_rollbacks: Vec<&'a Operation>,
     sender_commits: Vec<&'a Operation>,
 }
 
-/// Judges a run of the transaction workload. `power_cuts` are the times at which `promise` allows a loss.
+/// Checks a run of the transaction workload. `power_cuts` are the times at which `durability` allows a loss.
 pub fn check(operations: &[Operation], durability: Durability, power_cuts: &[u64]) -> Finding {
     let mut finding = Finding::new("transaction");
     let mut locations: HashMap<u64, BTreeSet<(u32, u64)>> = HashMap::new();
@@ -85,7 +85,7 @@ pub fn check(operations: &[Operation], durability: Durability, power_cuts: &[u64
     finding
 }
 
-/// Whether a power cut may take back this request.
+/// Whether a power cut at `cut` may undo this request.
 fn may_lose(request: &Operation, durability: Durability, cut: u64) -> bool {
     let Durability::MayLoseTail { window_ms } = durability else { return false };
     request.invoked <= cut && request.returned.is_none_or(|returned| cut <= returned + window_ms * 1_000)

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// What an operation does to the state, and what it must find.
 pub(crate) trait Transition<S> {
-    /// The state after it, or `None` if it cannot happen in this state.
+    /// The next state, or `None` if the operation is impossible in `state`.
     fn apply(&self, state: &S) -> Option<S>;
 }
 
@@ -19,8 +19,8 @@ pub(crate) struct TimedOp<O> {
     pub(crate) step: O,
 }
 
-/// Whether some order of all returned operations, and of any of the unreturned ones, is legal
-/// and ends in a state that `accept` likes.
+/// Whether some order of all returned operations, and any subset of the others, is legal and ends in a state that
+/// satisfies `accept`.
 pub(crate) fn linearizable<S: Clone + Ord, O: Transition<S>>(
     operations: &[TimedOp<O>],
     state: &S,
@@ -36,7 +36,7 @@ fn search<S: Clone + Ord, O: Transition<S>>(
     accept: &dyn Fn(&S) -> bool,
     visited: &mut BTreeSet<(Vec<bool>, S)>,
 ) -> bool {
-    // Concurrent reads lead to the same place in each of their orders.
+    // Skip visited states: every order of concurrent reads leads to the same one.
     if !visited.insert((done.clone(), state.clone())) {
         return false;
     }

@@ -1,11 +1,11 @@
-//! One line of a history. Times are microseconds since the run began, taken from one monotonic
-//! clock, so that "returned before" means before.
+//! The events of a history. Times are microseconds since the start of the run, from one monotonic clock, so they are
+//! comparable across clients.
 
 use serde::{Deserialize, Serialize};
 
 use super::light::{LightCall, LightMessage};
 
-/// Where a topic is on several broker names, the numbers of each name's queues begin at a multiple of this.
+/// When a topic spans several broker names, each name's queue numbers start at a multiple of this.
 pub const QUEUES_PER_NAME: u32 = 1_000;
 
 /// The kind of an event.
@@ -20,11 +20,11 @@ pub enum EventKind {
     Fail,
     /// The outcome is unknown: it may have happened, or may still happen.
     Info,
-    /// No operation of a client: a fault began, was skipped, or ended.
+    /// A fault was injected, skipped or healed.
     Fault,
 }
 
-/// What is being written or read, for registers.
+/// The name of a register.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RegisterKey(pub String);
 
@@ -39,13 +39,13 @@ impl RegisterKey {
         Self(format!("queues of {topic}"))
     }
 
-    /// Whether it names a topic's configuration, which every mode keeps once it was acknowledged.
+    /// Whether the key is a topic's configuration, which is durable in every mode once acknowledged.
     pub fn is_topic(&self) -> bool {
         self.0.starts_with("queues of ")
     }
 }
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
@@ -76,7 +76,7 @@ pub enum Call {
         value: u64,
         /// Whether it is a commit; else it is a rollback.
         commits: bool,
-        /// Whether a checker says so; else the sender does.
+        /// Whether it responds to a transaction check, rather than coming from the sender.
         #[serde(rename = "answers_check")]
         from_check: bool,
     },
@@ -91,7 +91,7 @@ pub enum Call {
     Pull {
         /// Dense number of the queue.
         queue: u32,
-        /// First offset wanted.
+        /// The first requested offset.
         from: u64,
         /// Which replica was asked.
         node: u32,
@@ -141,7 +141,7 @@ pub enum Call {
         /// Dense number of the queue.
         queue: u32,
     },
-    /// Answer that a message is done. A consumer that got no answer repeats it.
+    /// Acknowledge a message. The consumer retries if it gets no response.
     Acknowledge {
         /// The message's queue.
         queue: u32,
@@ -150,7 +150,7 @@ pub enum Call {
         /// Its value.
         value: u64,
     },
-    /// Have a message that the consumer holds hidden from others for this long from now on.
+    /// Change the invisible time of a message that the consumer holds.
     Hide {
         /// The message's queue.
         queue: u32,
@@ -158,7 +158,7 @@ pub enum Call {
         offset: u64,
         /// Its value.
         value: u64,
-        /// How long.
+        /// The new invisible time, from now.
         hidden_ms: u64,
     },
     /// A consumer ends, or the connection of one of its receives breaks: a response that is in flight is lost.
@@ -184,10 +184,10 @@ impl Call {
     }
 }
 
-/// The place of an acknowledged message.
+/// Where an acknowledged message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Dense number of the queue the server names.
+    /// Dense number of the queue in the response.
     pub queue: u32,
     /// Queue offset.
     pub offset: u64,
@@ -195,7 +195,7 @@ pub struct Placement {
     pub physical: u64,
 }
 
-/// What the server answered.
+/// A server's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
@@ -207,7 +207,7 @@ pub enum Response {
         items: Vec<(u64, u64)>,
         /// One past the last offset, as the server sees it.
         end: u64,
-        /// First offset that is still kept.
+        /// The first retained offset.
         min: u64,
     },
     /// To a tail read, or to a read of a replica's files.
@@ -236,11 +236,11 @@ impl Response {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FaultPhase {
-    /// The fault took hold.
+    /// The fault took effect.
     Installed,
     /// It was not possible.
     Skipped,
-    /// It was tried, and it is unknown whether it took hold.
+    /// The fault was attempted, but may not have taken effect.
     Indeterminate,
     /// It is over.
     Healed,
@@ -255,7 +255,7 @@ pub struct FaultRecord {
     pub nemesis: String,
     /// Its phase.
     pub phase: FaultPhase,
-    /// The members that it struck.
+    /// The affected members.
     pub nodes: Vec<u32>,
     /// A description for people.
     pub what: String,
@@ -266,7 +266,7 @@ pub struct FaultRecord {
 pub struct Event {
     /// Microseconds since the run began.
     pub at: u64,
-    /// Which lane of the workload; faults have [`Event::NEMESIS`].
+    /// The workload's worker; faults have [`Event::NEMESIS`].
     pub process: u32,
     /// Number of the operation; its invocation and its completion share it.
     pub op: u64,
@@ -290,9 +290,9 @@ pub struct Event {
 impl FaultRecord {
     /// The nemesis that sets wall clocks forwards or back. Times that a broker measures with them may be wrong by as much.
     pub const CLOCK_JUMP: &'static str = "clock-jump";
-    /// The beginning of the names of the nemeses that remove files of queues.
+    /// The name prefix of the nemeses that delete queue files.
     pub const QUEUE_FILES_LOST: &'static str = "QueueFilesLost";
-    /// The same for those that make a disk hang.
+    /// The name prefix of the nemeses that make a disk hang.
     pub const HANGING_DISK: &'static str = "HangingDisk";
 }
 

@@ -1,7 +1,7 @@
-//! The history on disk: one JSON object a line, written by one thread behind a bounded channel.
+//! The history on disk: one JSON object per line, written by one thread fed by a bounded channel.
 //!
-//! A lane that records faster than the disk writes waits; no event is ever dropped, because a missing completion would turn an acknowledged
-//! message into an unknown one.
+//! A worker that outpaces the disk blocks. No event is dropped, because a missing completion would turn an acknowledged
+//! send into one of unknown outcome.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
@@ -54,7 +54,7 @@ impl HistoryWriter {
     }
 }
 
-/// Writes a history that is complete, in the same form.
+/// Writes a complete history in the format of [`HistoryWriter`].
 pub fn write(path: &Path, events: &[Event]) -> Result<()> {
     let failed = |source| Error::File { action: "writing", path: path.to_owned(), source };
     let mut out = BufWriter::new(File::create(path).map_err(failed)?);

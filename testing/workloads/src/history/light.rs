@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a client of light queues asks for. A process is one client of one group.
+/// A request about light queues. Each process is one client of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LightCall {
@@ -15,31 +15,31 @@ pub enum LightCall {
         /// The lite topics.
         queues: Vec<u32>,
     },
-    /// Take messages of the client's lite topics. The operation includes a repetition with the same attempt id.
+    /// Pop from the client's lite topics. The operation includes a retry with the same attempt id.
     Pop {
         /// The number of the group.
         group: usize,
     },
-    /// Answer that a message of the client's last pop is done.
+    /// Acknowledge a message of the client's last pop.
     Acknowledge {
         /// The message's position in the log.
         position: u64,
     },
-    /// Have such a message hidden for this long from now on.
+    /// Change the invisible time of a popped message.
     Hide {
         /// The message's position in the log.
         position: u64,
-        /// How long.
+        /// The new invisible time, from now.
         hidden_ms: u64,
         /// Whether this applies to the whole delivery of its lite topic.
         is_suspension: bool,
     },
-    /// Have such a message moved to the dead letter queue.
+    /// Move a popped message to the dead letter queue.
     GiveUp {
         /// The message's position in the log.
         position: u64,
     },
-    /// Confirm the delivery of such a message, and renew all of the client's leases.
+    /// Confirm the delivery of a popped message, and renew all of the client's leases.
     Renew {
         /// The message's position in the log.
         position: u64,
@@ -53,7 +53,7 @@ pub enum LightCall {
     },
     /// Read the plain light queue. A process begins at offset 0, and continues where the broker tells it to.
     Pull {
-        /// First offset wanted.
+        /// The first requested offset.
         from: u64,
         /// Which replica was asked.
         node: u32,

@@ -21,7 +21,7 @@ pub enum OpOutcome {
 pub struct Operation {
     /// Number in the run.
     pub op: u64,
-    /// Which lane did it.
+    /// The worker that ran it.
     pub process: u32,
     /// The time just before it was sent.
     pub invoked: u64,
@@ -31,7 +31,7 @@ pub struct Operation {
     pub outcome: OpOutcome,
     /// The request.
     pub call: Call,
-    /// The answer.
+    /// The response.
     pub response: Option<Response>,
     /// Why it failed.
     pub error: Option<String>,

@@ -25,7 +25,7 @@ enum Sink {
     Memory(EventBuffer),
 }
 
-/// The events of a history that is kept in memory.
+/// An in-memory history.
 #[derive(Clone, Debug, Default)]
 pub struct EventBuffer(Arc<Mutex<Vec<Event>>>);
 

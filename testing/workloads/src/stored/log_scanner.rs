@@ -1,7 +1,7 @@
-//! Reads the files of a replica's commit log with separate code, because the code under test must not judge its own files.
+//! An independent parser of a replica's commit log, so that the code under test does not verify its own files.
 //!
-//! The layout is RocketMQ's (big-endian; total size and magic first) and, in Raft mode, an envelope of 64 bytes in the same form around
-//! each batch of records.
+//! The layout is RocketMQ's (big-endian; total size and magic first). Raft mode adds a 64-byte envelope of the same
+//! form around each batch of records.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hasher;
@@ -17,10 +17,10 @@ const FILLER_MAGIC: u32 = 0xcbd4_3194;
 const ENVELOPE_MAGIC: u32 = 0x5452_4952;
 /// Bytes of an envelope before its body.
 const ENVELOPE_BYTES: usize = 64;
-/// The place of an envelope's kind; 1 is messages.
+/// The offset of an envelope's kind field.
 const ENVELOPE_KIND_AT: usize = 13;
 const ENVELOPE_KIND_MESSAGES: u8 = 1;
-/// The places of an envelope's index, its term, and its position in the log.
+/// The offsets of an envelope's index, term and log position fields.
 const ENVELOPE_INDEX_AT: usize = 16;
 const ENVELOPE_TERM_AT: usize = 24;
 const ENVELOPE_POSITION_AT: usize = 40;
@@ -46,7 +46,7 @@ pub struct LogScanner {
 }
 
 impl LogScanner {
-    /// Begins with the log of the replica `name` whose first file begins at `first`.
+    /// A scanner for the log of replica `name`, whose first segment starts at `first`.
     pub fn new(name: &str, first: u64) -> Self {
         let digest = ReplicaDigest {
             name: name.to_owned(),
@@ -200,7 +200,7 @@ fn duplicate_offsets(messages: &[StoredMessage]) -> Vec<String> {
 pub fn drains(source: &str, messages: &[StoredMessage], topic: &str) -> Vec<Drain> {
     let mut queues: BTreeMap<u32, BTreeMap<u64, u64>> = BTreeMap::new();
     let mut drains = Vec::new();
-    // Of two messages at one offset the first is drained; `repeats` names the second.
+    // Of two messages at one offset the first is drained; `duplicate_offsets` reports the second.
     for message in messages.iter().filter(|message| message.topic == topic) {
         queues.entry(message.queue).or_default().entry(message.offset).or_insert(message.value);
     }

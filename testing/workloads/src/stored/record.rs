@@ -1,4 +1,4 @@
-//! Parses one stored message with separate code, because the code under test must not judge its own files.
+//! An independent parser of one stored message, so that the code under test does not verify its own files.
 
 use crate::history::Response;
 use crate::workload::body;
@@ -9,15 +9,15 @@ pub(super) const RECORD_MAGICS: [u32; 2] = [0xdaa3_20a7, 0xdaa3_20ab];
 /// One message, as far as checkers care.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMessage {
-    /// Its topic.
+    /// The topic.
     pub topic: String,
-    /// Its queue.
+    /// The queue id.
     pub queue: u32,
-    /// Its queue offset.
+    /// The queue offset.
     pub offset: u64,
-    /// The physical offset that the record itself has.
+    /// The physical offset stored in the record.
     pub physical: u64,
-    /// Its value, or [`Response::GARBLED`].
+    /// The value in the body, or [`Response::GARBLED`].
     pub value: u64,
 }
 
@@ -58,7 +58,7 @@ pub fn records(body: &[u8]) -> Option<Vec<StoredMessage>> {
 /// The light queues of a message, each with its offset there.
 type LightOffsets = Vec<(String, u64)>;
 
-/// The same, each with the light queues and offsets that its properties name.
+/// Like [`records`], with the light queues and offsets from each record's properties.
 pub fn light_records(body: &[u8]) -> Option<Vec<(StoredMessage, LightOffsets)>> {
     let with_offsets = |record| {
         let (message, properties) = parse_with_properties(record)?;
@@ -92,7 +92,7 @@ pub fn split_records(body: &[u8]) -> Option<Vec<&[u8]>> {
     Some(records)
 }
 
-/// The number at a position; 0 behind the end.
+/// The big-endian number at `at`; 0 past the end.
 pub(super) fn u32_or_zero(bytes: &[u8], at: usize) -> u32 {
     u32_at(bytes, at).unwrap_or(0)
 }

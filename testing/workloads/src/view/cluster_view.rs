@@ -1,5 +1,5 @@
-//! The servers' addresses, and the network and clock of their clients. Real processes and a simulation provide the same type, so that
-//! workloads do not know with which of the two they work.
+//! The servers' addresses, and their clients' network and clock. Workloads use the same view for real processes and for
+//! a simulation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub type Member = u32;
 /// What clients have to know of a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
-    /// Its mode, which decides what it promises.
+    /// The mode, which determines the guarantees.
     pub mode: Mode,
     /// Name of the broker, or of the group.
     pub broker_name: String,
@@ -28,7 +28,7 @@ pub struct ClusterView {
     pub name_servers: Vec<SocketAddr>,
     /// The topic that workloads use.
     pub topic: String,
-    /// Its queues.
+    /// Queues of the topic.
     pub queues: u32,
     /// The user of all clients, if the cluster has authentication.
     pub user: Option<User>,
@@ -39,7 +39,7 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// The end of the name of a topic that is deleted and created again, so that its offsets begin at 0 again.
+    /// The name suffix of a topic that is deleted and recreated, so that its offsets restart at 0.
     pub const RECREATED_SUFFIX: &'static str = "Again";
 
     /// The numbers of the brokers.

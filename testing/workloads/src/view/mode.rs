@@ -1,13 +1,13 @@
-//! What a cluster promises: how its brokers replicate and flush.
+//! The replication and flush modes, which determine a cluster's guarantees.
 
 /// How the brokers replicate and flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Three replicas, Raft over the commit log, SYNC_FLUSH.
     Raft,
-    /// The same with ASYNC_FLUSH.
+    /// Three Raft replicas, ASYNC_FLUSH.
     RaftAsync,
-    /// One master, SYNC_FLUSH, until a fault makes its store the beginning of a group of three.
+    /// One master, SYNC_FLUSH, until a fault bootstraps a group of three from its store.
     Bootstrapping,
     /// One master, ASYNC_FLUSH.
     SingleAsync,
@@ -31,7 +31,7 @@ impl Mode {
         ("sync-master", Self::SyncMaster),
     ];
 
-    /// Its name on the command line.
+    /// The mode's name on the command line.
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, mode)| *mode == self).map_or("unnamed", |(name, _)| name)
     }

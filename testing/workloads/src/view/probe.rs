@@ -12,17 +12,16 @@ use super::cluster_view::{ClusterView, Member};
 use super::mode::Mode;
 use crate::history::{Call, Completion, Recorder, Response};
 
-/// A request without an answer within this time counts as unanswered.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A request that changes a group waits for the whole group.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a step of a planned move is repeated, and how often.
+/// How long a step of a site move is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Makes or changes a topic with so many queues.
+/// A request that creates or updates a topic with `queues` queues.
 pub fn topic_request(topic: &str, queues: u64) -> RemotingCommand {
     let queues = queues.to_string();
     RemotingCommand::request(RequestCode::UpdateAndCreateTopic)
@@ -70,12 +69,12 @@ impl Probe {
         Self { cluster, client: Arc::new(client) }
     }
 
-    /// Sends one command; `None` if there is no answer.
+    /// Sends one command; `None` if there is no response.
     pub async fn call(&self, address: SocketAddr, command: RemotingCommand) -> Option<RemotingCommand> {
         self.client.call(&address.to_string(), command, REQUEST_TIMEOUT).await.ok()
     }
 
-    /// A broker's role and term; `None` if it does not answer.
+    /// A broker's role and term; `None` if it does not respond.
     pub async fn role(&self, member: Member) -> Option<(Role, u64)> {
         if !self.cluster.mode.is_raft() {
             let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
@@ -86,7 +85,7 @@ impl Probe {
         Some((if state.is_serving { Role::Leader } else { Role::Follower }, state.term))
     }
 
-    /// Where a broker's commit log ends; `None` if it does not answer.
+    /// The end of a broker's commit log; `None` if it does not respond.
     pub async fn log_end(&self, member: Member) -> Option<u64> {
         let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
         let response = self.call(self.cluster.broker(member), request).await?;
@@ -94,7 +93,7 @@ impl Probe {
         info["table"]["commitLogMaxOffset"].as_str()?.parse().ok()
     }
 
-    /// The state of a replica of a group; `None` if it does not answer.
+    /// A Raft replica's state; `None` if it does not respond.
     pub async fn state(&self, member: Member) -> Option<ReplicaState> {
         let request = RemotingCommand::request(RequestCode::RaftStatus);
         let response = self.call(self.cluster.broker(member), request).await?;
@@ -149,7 +148,8 @@ impl Probe {
         leader.or_else(|| (self.cluster.mode == Mode::Bootstrapping).then_some(0))
     }
 
-    /// The address that a name server, the first being 0, gives for id 0 of the topic's broker. A host name is resolved.
+    /// The master address (broker id 0) in the topic's route, as the name server with this index reports it. Resolves
+    /// host names.
     pub async fn master_in_route(&self, name_server: usize) -> Option<String> {
         let request = RemotingCommand::request(RequestCode::GetRouteInfoByTopic)
             .with_ext("topic", &self.cluster.topic)
@@ -188,8 +188,8 @@ impl Probe {
         self.command(member, request.with_ext("node", to)).await
     }
 
-    /// Moves a group to a second site and back, as the manual does. The replica `far` is that site, and the first of `near` leads
-    /// before and after. The group works for `stay` at each site. The error names the step that no leader took.
+    /// Moves a group to a second site and back, following the manual. The replica `remote` is that site, and the first
+    /// of `local` leads before and after. The error names the step that no leader accepted.
     pub async fn move_site_and_back(
         &self,
         local: &[String],
@@ -218,7 +218,7 @@ impl Probe {
         Ok(())
     }
 
-    /// Repeats a command at the current leader.
+    /// Retries a command at the current leader until it succeeds.
     async fn retry_at_leader(&self, request: RemotingCommand) -> Result<(), String> {
         let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
         while tokio::time::Instant::now() < deadline {

@@ -8,19 +8,19 @@ const SIGNED_TIME: &str = "20260101T000000Z";
 /// A user of a cluster with authentication.
 #[derive(Clone, Debug)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// Its password.
+    /// The password.
     pub password: String,
 }
 
 impl User {
-    /// What signs its remoting requests.
+    /// The credentials that sign remoting requests.
     pub fn credentials(&self) -> Credentials {
         Credentials::new(&self.name, &self.password)
     }
 
-    /// The same connection, with this user's signature on every call.
+    /// Makes `client` sign every call as this user.
     pub fn sign(&self, client: grpc::Client) -> grpc::Client {
         let mac = SigningKey::new(&self.password).mac(SIGNED_TIME.as_bytes());
         let signature = mac.map(|byte| format!("{byte:02X}")).concat();

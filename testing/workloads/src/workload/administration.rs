@@ -1,8 +1,8 @@
-//! Runs beside any workload: creates topics and groups, uses them, deletes them and creates them again under the same name, and sends the
-//! requests of tools.
+//! Admin traffic that runs alongside any workload: it creates, uses, deletes and recreates topics and groups, and sends
+//! tools' queries.
 //!
-//! A group's offset in a topic is a register for as long as both exist. The next topic of that name has a new register. If the broker kept
-//! the old offset, the checker finds a read of a value that was never written.
+//! A group's offset in a topic is a register for as long as both exist, and a recreated topic has a new register. If
+//! the broker retains the old offset, the checker sees a read of a value that was never written.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::view::ClusterView;
 /// Time between two steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The beginning of the registers' names.
+/// The prefix of the registers' names.
 const KEY_PREFIX: &str = "progress in ";
 
-/// Requests of tools about a whole broker.
+/// Admin requests about a whole broker.
 const ADMIN_QUERIES: &[RequestCode] = &[
     RequestCode::GetAllConsumerOffset,
     RequestCode::GetAllDelayOffset,
@@ -35,7 +35,7 @@ const ADMIN_QUERIES: &[RequestCode] = &[
     RequestCode::CleanExpiredConsumeQueue,
 ];
 
-/// Administers a cluster until the lanes end.
+/// Runs the admin traffic until the workers stop.
 pub async fn administer(ctx: WorkloadContext) {
     let rng = ctx.rng.fork("administration");
     let mut admin = AdminClient {
@@ -47,13 +47,14 @@ pub async fn administer(ctx: WorkloadContext) {
     };
     let mut name = 0;
     while !ctx.is_stopped() {
-        // A request without an answer may take effect later, and would look like an error of the next topic of that name.
+        // Change the name after a failure: an unacknowledged request may take effect later, and look like an anomaly of
+        // the next topic of that name.
         while admin.use_topic(&format!("{name}{}", ClusterView::RECREATED_SUFFIX)).await {}
         name += 1;
     }
 }
 
-/// Judges the registers of these topics and groups.
+/// Checks the registers that [`administer`] used.
 pub fn check_administration(operations: &[Operation], incidents: &Incidents) -> Finding {
     let is_admin_register = |operation: &&Operation| match &operation.call {
         Call::Write { key, .. } | Call::Read { key } => key.0.starts_with(KEY_PREFIX),
@@ -87,8 +88,8 @@ struct AdminClient {
 }
 
 impl AdminClient {
-    /// Creates a topic and a group, uses them, and deletes one of them or both. Returns whether all requests were answered, so that the
-    /// names can be used again.
+    /// Creates a topic and a group, uses them, and deletes one or both. Returns whether all requests succeeded, so that
+    /// the names can be reused.
     async fn use_topic(&mut self, name: &str) -> bool {
         let (topic, group) = (format!("Made{name}"), format!("Users{name}"));
         let queues = self.rng.between(1, 4);
@@ -109,8 +110,8 @@ impl AdminClient {
             let sent =
                 self.client.send_to(self.selector.next(), &topic, 0, value, self.ctx.body_bytes, "").await;
             if !self.check_ok(&sent) {
-                // The offset would lie past the end of the queue. A classic broker sets it back when it starts, to a value that the
-                // checker may know as refused.
+                // The offset would be past the end of the queue. A restarting classic broker would reset it, possibly
+                // to a value whose write was rejected.
                 all_succeeded = false;
                 break;
             }
@@ -145,7 +146,7 @@ impl AdminClient {
         self.check_ok(&completion)
     }
 
-    /// Sends a request of a tool, whose answer is not checked.
+    /// Sends an admin query, without checking the response.
     async fn send_query(&mut self) {
         let request = match self.rng.pick(ADMIN_QUERIES) {
             Some(code) => RemotingCommand::request(*code),

@@ -1,6 +1,6 @@
-//! Which queues a member of a group owns: RocketMQ's averaging rule. Pure.
+//! RocketMQ's average allocation of queues to the members of a consumer group.
 
-/// The queues of `me` when the members of a group share `queues` queues.
+/// The queues of `client_id` when `members` share `queues` queues.
 pub(super) fn allocate_queues(members: &[String], client_id: &str, queues: u32) -> Vec<u32> {
     let Some(index) = members.iter().position(|member| member == client_id) else { return Vec::new() };
     let (index, count) = (u32::try_from(index).unwrap_or(0), u32::try_from(members.len()).unwrap_or(1));

@@ -1,11 +1,11 @@
-//! The body of a test message: a value, and padding that follows from it, so that a body with any changed byte is recognised.
+//! The body of a test message: a value and padding derived from it, so that any changed byte is detected.
 
 use crate::Rng;
 
 /// The beginning of every test body.
 const MAGIC: &[u8; 8] = b"trireme\x01";
 
-/// Bytes of the smallest body: the mark, the value, and eight bytes that follow from it.
+/// The size of the smallest body: magic, value, and eight bytes of padding.
 pub const BYTES_MIN: usize = 24;
 
 /// The body of a value.

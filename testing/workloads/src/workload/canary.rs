@@ -1,5 +1,5 @@
-//! A client that demands service while faults last (docs/adr/0078). It sends, pops and acknowledges, and writes enough to keep
-//! retention at work. It knows the brokers' addresses, and tries the next one after a failure.
+//! A client that requires service while faults last (docs/adr/0078). It sends, pops and acknowledges, and writes enough
+//! to keep retention busy. It connects to brokers directly, and tries the next one after a failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use super::broker_client::{BrokerClient, MessageDelay, PoppedMessage};
 use crate::history::{Completion, Response};
 use crate::view::{ClusterView, Member};
 
-/// The longest time without an acknowledged send: an election, the checks after which a full follower has space again, and
-/// this client's timeouts.
+/// The longest allowed time without a successful round. It covers an election, the retention checks that free space on
+/// a full follower, and this client's timeouts.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How late a delivery may be: the response to a pop may be lost before a pause.
 const LATENESS_MAX: Duration = Duration::from_secs(30);
 const INVISIBLE_TIME: Duration = Duration::from_secs(3);
-/// The pauses after a round that has succeeded, and after a failure.
+/// The pause after a successful round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const FAILOVER_DELAY: Duration = Duration::from_millis(200);
-/// How long the messages wait that retention has to move.
+/// The invisible time of the POP retry that stays pending, for retention to move.
 const POP_RETRY_DELAY: Duration = Duration::from_secs(600);
 const TIMER_DELAY: Duration = Duration::from_secs(75);
 
@@ -30,10 +30,10 @@ const BULK_TOPIC: &str = "CanaryBulk";
 const GROUP: &str = "Canaries";
 const BODY_BYTES: usize = 64;
 
-/// The client. Each error is a finding.
+/// The canary client. Every error that its methods return is a test failure.
 #[derive(Debug)]
 pub struct Canary {
-    /// How much it adds to the log in each round, which takes a second.
+    /// The bytes that each round adds to the log. A round takes a second.
     pub bulk_bytes: usize,
     client: BrokerClient,
     broker_count: Member,
@@ -43,31 +43,31 @@ pub struct Canary {
     retry: PopRetry,
 }
 
-/// The message that waits for its retry.
+/// The state of the one message that is left pending as a POP retry.
 #[derive(Debug)]
 enum PopRetry {
     None,
-    /// The next one that is popped.
+    /// The next popped message is to be left pending.
     Requested,
     Pending(PoppedMessage),
     /// It is about to be made visible.
     Due(PoppedMessage),
 }
 
-/// What the cluster owes its client.
+/// The deadlines that the cluster must meet.
 #[derive(Debug)]
 struct Deadlines {
     /// When the last round succeeded.
     last_success: Instant,
-    /// When each acknowledged value is due that has not arrived.
+    /// The due time of each acknowledged value that has not arrived.
     due: BTreeMap<u64, Instant>,
-    /// The latest failure at each broker since `served`.
+    /// The latest failure at each broker since `last_success`.
     failures: BTreeMap<Member, String>,
     longest_pause: Duration,
 }
 
 impl Canary {
-    /// Creates its topics and its consumer group.
+    /// Creates the canary's topics and consumer group.
     pub async fn new(view: &ClusterView, bulk_bytes: usize) -> Result<Self, String> {
         let mut canary = Self {
             bulk_bytes,
@@ -86,7 +86,8 @@ impl Canary {
         Ok(canary)
     }
 
-    /// Demands service until `check_ok`, which has to come within this time. `what` names it, as in "retention deletes a segment".
+    /// Requires service until `is_done`, which must hold within `timeout`. `description` names that condition in
+    /// errors, as in "retention deletes a segment".
     pub async fn require_service_until(
         &mut self,
         description: &str,
@@ -108,7 +109,7 @@ impl Canary {
         }
     }
 
-    /// Goes on for this time while there may be no majority.
+    /// Continues for `time` without requiring service.
     pub async fn run_for(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -116,12 +117,13 @@ impl Canary {
         }
     }
 
-    /// Notes that there is a majority again. All that is owed is due from now on.
+    /// Restarts all deadlines, because the quorum is back.
     pub fn on_majority_restored(&mut self) {
         self.deadlines.postpone_to(Instant::now());
     }
 
-    /// Leaves a timer and a POP retry in the log, which retention has to move. Returns a position behind both.
+    /// Leaves a timer message and a POP retry pending, so that retention must move them. Returns a log position after
+    /// both.
     pub async fn leave_pending_messages(&mut self) -> Result<u64, String> {
         self.retry = PopRetry::Requested;
         self.require_service_until("a message fails", LATENESS_MAX, |canary| {
@@ -137,7 +139,7 @@ impl Canary {
         }
     }
 
-    /// Demands every message that was acknowledged until now, also those that were left waiting.
+    /// Requires delivery of every message acknowledged so far, including the pending ones.
     pub async fn drain(&mut self) -> Result<(), String> {
         if let PopRetry::Pending(message) = &self.retry {
             self.deadlines.due.insert(message.value, Instant::now());
@@ -149,7 +151,7 @@ impl Canary {
             .await
     }
 
-    /// The longest time without service while it was demanded.
+    /// The longest time without service while it was required.
     pub fn longest_pause(&self) -> Duration {
         self.deadlines.longest_pause
     }
@@ -161,7 +163,7 @@ impl Canary {
         into_result(self.client.create_group(self.current_broker, GROUP).await).map(drop)
     }
 
-    /// Returns whether all of its requests succeeded.
+    /// Runs one round, and returns whether all its requests succeeded.
     async fn round(&mut self) -> bool {
         if let Err(reason) = self.send_and_consume().await {
             self.fail_over(reason).await;
@@ -198,7 +200,7 @@ impl Canary {
         let should_fail = match &self.retry {
             PopRetry::None => false,
             PopRetry::Requested => true,
-            // A leader that fails may forget the last invisible times.
+            // A failing leader may lose the latest invisible times.
             PopRetry::Pending(pending) => pending.value == message.value,
             PopRetry::Due(due) => {
                 if due.value == message.value {

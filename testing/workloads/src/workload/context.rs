@@ -1,4 +1,4 @@
-//! What all lanes share: the cluster's addresses, the recorder, the random numbers, the stop signal, and the counters of the progress line.
+//! What all workers share: the cluster view, the recorder, the random numbers, the stop signal and the counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ pub struct OpCounters {
     pub unknown: AtomicU64,
 }
 
-/// What lanes share. Cheap to clone.
+/// What a workload's workers share. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct WorkloadContext {
     /// The servers and their addresses.
@@ -38,9 +38,9 @@ pub struct WorkloadContext {
     pub probe: Probe,
     /// The history.
     pub recorder: Recorder,
-    /// Operations a second, all lanes together.
+    /// Operations per second, over all workers.
     pub rate: u32,
-    /// A factor for the pauses of lanes. In a simulation, more frequent polls cost more than they reveal.
+    /// A multiplier for workers' pauses. In a simulation, frequent polls cost more than they reveal.
     pub pause_factor: u32,
     /// Bytes of a message body.
     pub body_bytes: usize,
@@ -48,26 +48,26 @@ pub struct WorkloadContext {
     pub counters: Arc<OpCounters>,
     /// The seed of the run.
     pub rng: Rng,
-    /// Becomes true when lanes must end.
+    /// Becomes true when workers must stop.
     pub stop: watch::Receiver<bool>,
     started: Instant,
     next_process: Arc<AtomicU64>,
     acked: Arc<Mutex<AckTracker>>,
 }
 
-/// The values whose producers got an acknowledgement.
+/// Tracks which acknowledged sends have been delivered.
 #[derive(Debug, Default)]
 struct AckTracker {
-    /// Those that no consumer has seen.
+    /// Acknowledged values that no consumer has seen.
     undelivered: BTreeSet<u64>,
     /// Values that a consumer saw before their producers got the acknowledgement.
     delivered_early: BTreeSet<u64>,
-    /// How many consumers have begun to answer for each value, where more than one may get it.
+    /// How many consumers have started to acknowledge or dead-letter each value.
     ack_attempts: BTreeMap<u64, u32>,
 }
 
 impl WorkloadContext {
-    /// A field for one run.
+    /// The context of one run.
     pub fn new(cluster: Arc<ClusterView>, recorder: Recorder, rng: Rng, stop: watch::Receiver<bool>) -> Self {
         Self {
             probe: Probe::new(cluster.clone()),
@@ -86,7 +86,7 @@ impl WorkloadContext {
         }
     }
 
-    /// A client with its own connections, for one lane or a few.
+    /// A client with its own connections.
     pub fn new_client(&self) -> BrokerClient {
         BrokerClient::new(self.cluster.clone())
     }
@@ -101,12 +101,12 @@ impl WorkloadContext {
         u32::try_from(self.next_process.fetch_add(1, Ordering::Relaxed)).unwrap_or(u32::MAX - 1)
     }
 
-    /// Whether lanes must end.
+    /// Whether workers must stop.
     pub fn is_stopped(&self) -> bool {
         *self.stop.borrow()
     }
 
-    /// Pauses, unless lanes must end before.
+    /// Sleeps for `time` times `pause_factor`, or until the stop signal.
     pub async fn pause(&self, time: Duration) {
         self.wait(time * self.pause_factor).await;
     }
@@ -118,13 +118,13 @@ impl WorkloadContext {
         }
     }
 
-    /// Waits for a lane's next operation. Returns `false` when lanes must end.
+    /// Waits until a worker's next operation is due. Returns `false` when workers must stop.
     pub async fn wait_for_next_op(&self, pacer: &mut Pacer) -> bool {
         self.wait(pacer.next_delay(self.started.elapsed())).await;
         !self.is_stopped()
     }
 
-    /// Records one operation around the request that does it.
+    /// Runs `request`, and records it in the history as one operation.
     pub async fn record(
         &self,
         process: u32,
@@ -143,7 +143,7 @@ impl WorkloadContext {
         completion
     }
 
-    /// Notes a value as acknowledged, for drains that wait until every one has been seen.
+    /// Records an acknowledged send, whose delivery a drain will wait for.
     pub fn record_acked_send(&self, value: u64) {
         let mut acked = self.acked();
         if !acked.delivered_early.remove(&value) {
@@ -151,7 +151,7 @@ impl WorkloadContext {
         }
     }
 
-    /// Notes a value as seen; what is left is what a drain still waits for.
+    /// Records a delivery, so that a drain no longer waits for the value.
     pub fn record_delivery(&self, value: u64) {
         let mut acked = self.acked();
         if !acked.undelivered.remove(&value) {
@@ -159,12 +159,12 @@ impl WorkloadContext {
         }
     }
 
-    /// Notes that a consumer begins to answer for a value.
+    /// Records that a consumer starts to acknowledge or dead-letter a value.
     pub(super) fn record_ack_attempt(&self, value: u64) {
         *self.acked().ack_attempts.entry(value).or_default() += 1;
     }
 
-    /// Whether a single consumer has answered for a value.
+    /// Whether exactly one consumer has tried to acknowledge or dead-letter a value.
     pub(super) fn has_single_ack_attempt(&self, value: u64) -> bool {
         self.acked().ack_attempts.get(&value) == Some(&1)
     }
@@ -178,7 +178,7 @@ impl WorkloadContext {
         self.acked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A drain by so many consumers, which returns when they have seen everything.
+    /// A drain that runs `consumers` until every acknowledged value is delivered, or until `timeout`.
     pub(super) fn drain_with<L>(
         self,
         timeout: Duration,
@@ -194,7 +194,7 @@ impl WorkloadContext {
         })
     }
 
-    /// The same, and an error names a message that they have not consumed in time.
+    /// Like [`Self::drain_with`], but fails if a value is still undelivered at the timeout.
     pub(super) fn drain_strictly_with<L>(
         self,
         timeout: Duration,
@@ -214,8 +214,8 @@ impl WorkloadContext {
         })
     }
 
-    /// Runs so many lanes until every acknowledged value has been seen, or `wait_max` is over. They have their own stop signal, since a
-    /// drain begins after that of the run.
+    /// Runs `workers` until every acknowledged value is delivered, or until `timeout`. They get their own stop signal,
+    /// because the run's is already raised.
     pub async fn run_until_drained<L>(
         &self,
         timeout: Duration,
@@ -239,7 +239,7 @@ impl WorkloadContext {
     }
 }
 
-/// The broker to which a lane sends its requests.
+/// Chooses the broker for a worker's requests.
 #[derive(Clone, Debug)]
 pub struct BrokerSelector {
     brokers: Vec<Member>,
@@ -249,7 +249,7 @@ pub struct BrokerSelector {
 }
 
 impl BrokerSelector {
-    /// A lane that stays with a broker that serves it, or one that takes a random broker for each operation.
+    /// A selector that stays with a broker until it fails or, with `is_random`, switches for each operation.
     pub fn new(cluster: &ClusterView, is_random: bool, mut rng: Rng) -> Self {
         // In the classic modes only the master serves.
         let brokers: Vec<Member> = if cluster.mode.is_raft() { cluster.members().collect() } else { vec![0] };
@@ -265,7 +265,7 @@ impl BrokerSelector {
         self.current
     }
 
-    /// Notes how the last operation ended, and changes the broker if it failed.
+    /// Switches the broker unless the last operation succeeded.
     pub fn record_outcome(&mut self, completion: &Completion) {
         if !matches!(completion, Completion::Ok(_)) {
             self.switch();

@@ -1,4 +1,4 @@
-//! *delay*: messages that must stay hidden for a while, across every fault.
+//! The *delay* and *timer* workloads: messages that must not be delivered before their due time, whatever the faults.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::history::{Call, Completion, Response};
 /// The first levels of the run's `messageDelayLevel`, in milliseconds.
 const LEVELS_MS: [u64; 3] = [1_000, 2_000, 5_000];
 
-/// After the last fault, the last message is due this much later at most.
+/// The time limit for delivering every message after the last fault.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All members have one clock, whose timestamps are rounded to a millisecond.
@@ -25,8 +25,8 @@ const CLOCK_SKEW_US: u64 = 1_000;
 /// The longest delay of a message that is delayed by time, in milliseconds.
 const DELAY_MAX_MS: u64 = 8_000;
 
-/// The number of messages that a broker delivers before it saves its progress. They may be delivered again when it dies. Source:
-/// `broker/src/scheduled/timer`.
+/// How many timer messages a broker delivers before it persists its progress, and so may redeliver after a crash.
+/// Source: `broker/src/scheduled/timer`.
 const TIMERS_BATCH: u64 = 2_048;
 
 /// A classic broker saves the progress of its delay levels this often. Source: `flushDelayOffsetInterval`.
@@ -151,7 +151,7 @@ pub(super) async fn listen(ctx: WorkloadContext, queue: u32) {
     };
     let mut pulls = 0_u32;
     let pick_broker = move || {
-        // This reader ignores the results of its pulls, and changes its broker now and then instead.
+        // This closure does not see pull results, so it switches brokers periodically instead of on failure.
         pulls += 1;
         if pulls.is_multiple_of(50) {
             selector.switch();

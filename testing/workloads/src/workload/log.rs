@@ -1,5 +1,5 @@
-//! *log*: writers send unique values to many queues, readers follow every queue at the master and at the others, tails are asked for
-//! everywhere; in the end every replica's copy is read completely.
+//! The *log* workload: writers send unique values to many queues, readers follow every queue at leader and followers,
+//! and tail reads query max offsets. At the end, every replica is read completely.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::check::{Finding, log, loss};
 use crate::history::{Call, Completion};
 use crate::view::Member;
 
-/// Lanes that ask for tails, and how often each does.
+/// The number of workers that query max offsets.
 const TAIL_WORKERS: u32 = 2;
 const TAIL_READS_PER_SECOND: u32 = 40;
 
-/// One lane in this many takes a random broker each time: followers must serve too.
+/// One worker in this many picks a random broker for each send, since followers must serve too.
 const RANDOM_BROKER_ONE_IN: u32 = 4;
 
 /// The time between two sends to each broker, and so the precision with which recovery is measured.
@@ -83,7 +83,7 @@ pub(super) fn prepare_topic(ctx: WorkloadContext) -> BoxFuture<bool> {
     })
 }
 
-/// Makes a consumer group, and then the run's topic.
+/// Creates a consumer group, and then the run's topic.
 pub(super) fn prepare_group_and_topic(ctx: WorkloadContext, group: &'static str) -> BoxFuture<bool> {
     Box::pin(async move {
         let Some(leader) = ctx.probe.leader().await else { return false };
@@ -109,8 +109,8 @@ async fn write(ctx: WorkloadContext, worker: u32, worker_count: u32) {
     }
 }
 
-/// One send to one broker every [`PROBE_INTERVAL`], whether or not the ones before were answered: the first success after a fault is the time of
-/// recovery, even while lanes still wait.
+/// Sends to one broker every [`PROBE_INTERVAL`] without waiting for responses, so that recovery is measured precisely
+/// even while other workers wait for timeouts.
 async fn probe_recovery(ctx: WorkloadContext, member: Member) {
     let (client, process) = (ctx.new_client(), ctx.new_process_id());
     let mut choices = ctx.rng.fork(&format!("pulse {member}"));

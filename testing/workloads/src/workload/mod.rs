@@ -1,8 +1,8 @@
-//! What clients do: one file a workload. Workloads use the protocol directly, without a client library, so that each operation is sent
-//! exactly once and its outcome is known.
+//! The workloads. They use the protocol directly, without a client library, so that each operation is sent exactly once
+//! and its outcome can be classified.
 //!
-//! A workload starts lanes that run until the stop signal, drains when all faults are healed, and passes the finished history to its
-//! checkers. A new workload is one file and one line in [`WorkloadKind::build`].
+//! A workload runs workers (client tasks) until the stop signal, drains when all faults are healed, and passes the
+//! history to its checkers. A new workload needs one file and one line in [`WorkloadKind::build`].
 
 mod administration;
 mod allocation;
@@ -39,10 +39,10 @@ use crate::check::{Finding, Incidents};
 use crate::history::{FaultRecord, Operation};
 use crate::view::Mode;
 
-/// The future of a lane or a drain.
+/// The future of a worker or a drain.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// One lane for each item of `of`.
+/// One boxed worker for each of `items`.
 fn box_workers<T, L: Future<Output = ()> + Send + 'static>(
     items: impl IntoIterator<Item = T>,
     worker: impl Fn(T) -> L,
@@ -63,11 +63,11 @@ pub struct CompletedRun<'a> {
     pub incidents: Incidents,
     /// The messages that every source has at the end.
     pub drains: Vec<Drain>,
-    /// What the mode promises under these faults.
+    /// The mode's durability guarantee under these faults.
     pub durability: Durability,
     /// Old messages may be gone.
     pub retention: bool,
-    /// Whether a broker that may have lost messages can leave offsets out.
+    /// Whether a broker that may have lost messages can skip offsets.
     pub allows_gaps: bool,
 }
 
@@ -80,15 +80,15 @@ impl CompletedRun<'_> {
 
 /// One workload.
 pub trait Workload: Send + Sync {
-    /// Creates the topics and groups that the lanes need. `false`: try again.
+    /// Creates the topics and groups that the workers need. Returns `false` if it must be retried.
     fn prepare(&self, ctx: &WorkloadContext) -> BoxFuture<bool>;
-    /// The lanes, which run until the field's stop signal.
+    /// The workers, which run until the context's stop signal.
     fn workers(&self, ctx: &WorkloadContext) -> Vec<BoxFuture<()>>;
     /// Runs when all faults are healed: reads until nothing is left to read. `Err` has the reason why it cannot.
     fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>>;
     /// Whether messages of the topic in the replicas' files are drains too.
     fn drains_from_files(&self) -> bool;
-    /// The verdicts.
+    /// Runs the workload's checkers.
     fn check(&self, run: CompletedRun<'_>) -> Vec<Finding>;
 }
 
@@ -107,17 +107,17 @@ pub enum WorkloadKind {
     Timer,
     /// Ordered streams and queue locks.
     Order,
-    /// Consumers of any queue that acknowledge each message, and topics that are deleted and created again.
+    /// POP consumers, and topics that are deleted and recreated.
     Pop,
-    /// Transactions that are committed, rolled back, or left open until the broker checks back.
+    /// Transactions that are committed, rolled back, or left open until a transaction check.
     Transaction,
-    /// Clients over gRPC that receive, acknowledge, hide for longer and give up messages at any endpoint.
+    /// gRPC simple consumers that acknowledge, extend and dead-letter messages at any endpoint.
     Receive,
-    /// The same for message groups and an ordered consumer group.
+    /// gRPC simple consumers of message groups, in an ordered consumer group.
     Fifo,
     /// Push consumers over gRPC that die while they hold messages.
     Push,
-    /// The same for message groups and an ordered consumer group.
+    /// Like `Push`, with message groups and an ordered consumer group.
     PushFifo,
     /// Lite topics with shared, exclusive and wildcard groups, their expiry, and a plain light queue.
     Lite,
@@ -159,7 +159,7 @@ impl WorkloadKind {
         matches!(self, Self::Lite | Self::Tiered)
     }
 
-    /// Its name.
+    /// The workload's name on the command line.
     pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, kind)| *kind == self).map_or("unnamed", |(name, _)| name)
     }
@@ -169,7 +169,7 @@ impl WorkloadKind {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind)
     }
 
-    /// Makes it.
+    /// Creates the workload.
     pub fn build(self) -> Box<dyn Workload> {
         match self {
             Self::Log => Box::new(log::LogWorkload),

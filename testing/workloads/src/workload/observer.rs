@@ -1,7 +1,6 @@
-//! Records the term of every replica, and whether it leads, while the workload runs.
+//! Records every replica's term, and whether it leads, for `check::terms`.
 //!
-//! The answers are part of the history, and `check::terms` judges them. Clients cannot see a forgotten vote, but they can see a term that
-//! goes back.
+//! Clients cannot observe a lost vote, but they can observe a term that decreases.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use crate::view::Member;
 /// Time between two requests to a replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls one replica until the lanes end.
+/// Polls one replica until the workers stop.
 pub async fn observe(ctx: WorkloadContext, member: Member) {
     let process = ctx.new_process_id();
     while !ctx.is_stopped() {

@@ -1,4 +1,5 @@
-//! *order*: streams of values, one writer and one queue each. The consumer that holds the queue's lock consumes them.
+//! The *order* workload: streams of values with one writer and one queue each, consumed by the holder of the queue's
+//! lock.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const CONSUMERS: u32 = 2;
 /// How long a consumer keeps its locks before it releases them for the others.
 const LOCK_HOLD_TIME: Duration = Duration::from_secs(4);
 
-/// Locks are renewed this often; a broker forgets them after a minute.
+/// Locks are renewed this often; they expire after a minute.
 const LOCK_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After the last fault, everything must be delivered within this; longer than the lease of a lost lock.
@@ -55,8 +56,8 @@ impl Workload for OrderWorkload {
     }
 }
 
-/// One writer: the next value is sent only after the one before it was answered. A value of unknown outcome is never sent again, so the
-/// stream stays in order whether it was stored or not.
+/// Writes one stream, with one send in flight at a time. A value of unknown outcome is never resent, so the stream
+/// stays in order whether or not it was stored.
 async fn write(ctx: WorkloadContext, stream: u32, streams: u32) {
     let (client, process) = (ctx.new_client(), ctx.new_process_id());
     let rng = ctx.rng.fork(&format!("stream {stream}"));

@@ -1,13 +1,13 @@
-//! The time of each lane's next operation.
+//! Paces each worker's operations.
 //!
-//! A lane is a closed loop with one operation at a time. After a fault has delayed it, it continues at its rate and does not catch up,
-//! because a burst after every fault would hide how the cluster behaves at that rate.
+//! A worker is a closed loop with one operation at a time. After a fault delays it, it does not catch up, because a
+//! burst after every fault would hide how the cluster behaves at the configured rate.
 
 use std::time::Duration;
 
 use crate::Rng;
 
-/// The times of one lane's operations.
+/// The schedule of one worker's operations.
 #[derive(Clone, Debug)]
 pub struct Pacer {
     interval_micros: f64,
@@ -16,7 +16,7 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// One of `lanes` lanes that together do `rate` operations a second.
+    /// The pacer for one of `worker_count` workers that together run `rate` operations per second.
     pub fn new(rate: u32, worker_count: u32, worker: u32, mut rng: Rng) -> Self {
         let interval_micros = 1e6 * f64::from(worker_count.max(1)) / f64::from(rate.max(1));
         let _ = rng.next_u64();
@@ -24,7 +24,7 @@ impl Pacer {
         Self { interval_micros, next_micros, rng }
     }
 
-    /// How long to wait from `now`, both counted from the start of the run.
+    /// How long to wait for the next operation. `now` is the time since the start of the run.
     pub fn next_delay(&mut self, now: Duration) -> Duration {
         let now_micros = now.as_secs_f64() * 1e6;
         let due = self.next_micros;
@@ -33,7 +33,7 @@ impl Pacer {
         Duration::from_secs_f64((due - now_micros).max(0.0) / 1e6)
     }
 
-    /// The number of lanes for a rate: enough for round trips of a few milliseconds.
+    /// The number of workers for a rate: enough for round trips of a few milliseconds.
     pub fn worker_count(rate: u32) -> u32 {
         (rate / 100).clamp(6, 160)
     }

@@ -1,5 +1,5 @@
-//! *pop*: consumers of any queue that acknowledge each message, skip some, and sometimes end with unacknowledged ones; and topics that are
-//! deleted and created again while consumers still acknowledge messages of the old one.
+//! The *pop* workload: POP consumers that acknowledge most messages and skip some, and a topic that is deleted and
+//! recreated while acks for the old one still arrive.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const CONSUMERS: u32 = 4;
 /// No other consumer gets a message for so long.
 const INVISIBLE_TIME: Duration = Duration::from_secs(6);
 
-/// A consumer gets its messages at most so much later than the broker pops them.
+/// The longest delay between the broker's pop and the consumer's receipt.
 const RESPONSE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// After the last fault, everything must be delivered within this.
@@ -34,10 +34,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two topics of the same name.
 const RECREATE_DELAY: Duration = Duration::from_millis(100);
 
-/// Queues of topics that are created again have numbers from here on, so that no two topics share one.
+/// The first history queue number for recreated topics. Each generation gets its own number.
 const RECREATED_QUEUE_BASE: u32 = 1_000;
 
-/// Messages of such a topic.
 const MESSAGES_PER_GENERATION: u64 = 12;
 
 #[derive(Debug)]
@@ -78,7 +77,7 @@ async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
     let topic = ctx.cluster.topic.clone();
     while !ctx.is_stopped() {
         if is_drain {
-            // The lane that alone consumed this topic has ended.
+            // The only worker that consumed this topic has stopped.
             let recreated = recreated_topic(&ctx);
             for (op, message) in &consumer.pop(&recreated).await {
                 consumer.ack_or_skip(&recreated, 0, *op, message, false).await;
@@ -178,7 +177,7 @@ impl PopConsumer {
     }
 }
 
-/// The number of the topic to which a value was sent.
+/// The generation of the recreated topic to which a value was sent.
 fn generation(value: u64) -> u32 {
     u32::try_from((value & 0xffff_ffff) / MESSAGES_PER_GENERATION).unwrap_or(0)
 }
@@ -187,8 +186,8 @@ fn recreated_topic(ctx: &WorkloadContext) -> String {
     format!("{}{}", ctx.cluster.topic, ClusterView::RECREATED_SUFFIX)
 }
 
-/// Creates one topic after the other with the same name. Messages of the last one are acknowledged in the next, which must have no effect
-/// there.
+/// Repeatedly deletes and recreates one topic. Acks for the previous generation's messages are sent again in the next,
+/// where they must have no effect.
 async fn recreate_topics(ctx: WorkloadContext) {
     let topic = recreated_topic(&ctx);
     let rng = ctx.rng.fork("made again");
@@ -218,7 +217,7 @@ async fn recreate_topics(ctx: WorkloadContext) {
         for message in late.drain(..) {
             let _ = consumer.client.acknowledge(consumer.selector.next(), &topic, GROUP, &message).await;
         }
-        // The topic is deleted when its consumer has got every message, so that a message that is still missing was never delivered.
+        // Delete the topic only after consuming every message, so that a missing one proves a lost delivery.
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while !missing.is_empty() && Instant::now() < deadline && !ctx.is_stopped() {
             let messages = consumer.pop(&topic).await;

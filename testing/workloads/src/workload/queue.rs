@@ -1,4 +1,4 @@
-//! *queue*: a group of consumers that join and leave, share the queues, and commit their offsets.
+//! The *queue* workload: a group of pull consumers that join, leave, rebalance and commit offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,6 @@ const CONSUMERS: u32 = 3;
 /// How often a consumer sends a heartbeat and reads the group's members.
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(1_000);
 
-/// How often it commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A consumer lives about this long. Then it ends without unregistering, and another one begins.
@@ -60,7 +59,7 @@ impl Workload for QueueWorkload {
     }
 }
 
-/// Sends unique values to random queues, and notes which of them were acknowledged.
+/// Sends unique values to random queues, and records the acknowledged ones.
 pub(super) async fn write(ctx: WorkloadContext, worker: u32, worker_count: u32) {
     let (client, process) = (ctx.new_client(), ctx.new_process_id());
     let rng = ctx.rng.fork(&format!("writer {worker}"));
@@ -81,7 +80,7 @@ pub(super) async fn write(ctx: WorkloadContext, worker: u32, worker_count: u32) 
     }
 }
 
-/// Lives of one consumer, one after the other.
+/// Runs short-lived consumers one after another.
 async fn consume(ctx: WorkloadContext, worker: u32) {
     let mut rng = ctx.rng.fork(&format!("consumer {worker}"));
     let mut incarnation = 0;
@@ -95,7 +94,7 @@ async fn consume(ctx: WorkloadContext, worker: u32) {
     }
 }
 
-/// One consumer, from its first heartbeat to its silent end.
+/// One consumer, which exits without unregistering.
 struct PullConsumer {
     ctx: WorkloadContext,
     client: BrokerClient,
@@ -104,7 +103,7 @@ struct PullConsumer {
     selector: BrokerSelector,
     /// Next offset of each owned queue.
     owned: BTreeMap<u32, u64>,
-    /// What was committed last of each owned queue.
+    /// The last committed offset of each owned queue.
     committed: BTreeMap<u32, u64>,
 }
 
@@ -211,7 +210,7 @@ impl PullConsumer {
             return;
         }
         let call = Call::Write { key: key(queue), value: offset };
-        // Two of three consumers do not wait for an answer, as RocketMQ's do.
+        // Two consumers in three commit one-way, as RocketMQ's do.
         let (member, waits) = (self.selector.next(), self.process.is_multiple_of(3));
         let completion = if waits {
             self.ctx.record(self.process, call, self.client.commit(member, GROUP, queue, offset)).await

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// A final drain that makes no progress for this long has failed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Follows a queue until the stop signal. `at` picks the replica for each pull.
+/// Follows a queue until the stop signal. `pick_broker` chooses the replica for each pull.
 pub(super) async fn follow(
     ctx: WorkloadContext,
     queue: u32,

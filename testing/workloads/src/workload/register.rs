@@ -1,6 +1,6 @@
-//! *register*: a consumer offset and a topic's number of queues, each as a linearizable register.
+//! The *register* workload: consumer offsets and a topic's queue count as linearizable registers.
 //!
-//! Registers are used for a while and then left for new ones, so that no search grows too long.
+//! Registers are replaced by new ones after a while, to bound the length of each search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,16 +14,16 @@ use crate::check::log::Drain;
 use crate::check::register::{SearchLimits, check};
 use crate::history::{Call, Completion, RegisterKey, Response};
 
-/// Lanes. With more, the search takes too long.
+/// With more workers, the search takes too long.
 const WORKERS: u32 = 6;
 
 /// Operations a second at most, whatever the run's rate is.
 const RATE_MAX: u32 = 400;
 
-/// Operations on one register before the lanes use the next.
+/// Operations on one register before the workers move to the next.
 const OPS_PER_REGISTER: u64 = 600;
 
-/// After a failed operation, a lane reads so often before it writes again.
+/// How many reads a worker does after a failed operation before it writes again.
 const READS_AFTER_FAILURE: u32 = 2;
 
 /// How many registers are in use at once.
@@ -55,7 +55,6 @@ impl Workload for RegisterWorkload {
     }
 }
 
-/// The state that the lanes share.
 #[derive(Debug, Default)]
 struct SharedCounters {
     operations: AtomicU64,
@@ -75,7 +74,7 @@ async fn run_worker(ctx: WorkloadContext, shared: Arc<SharedCounters>, worker: u
         // A value that a crash lost shows only in a read before the next write.
         let number = if reads_left > 0 { u64::from(worker) } else { choices.below(ACTIVE_REGISTERS) };
         let register = Register::new(epoch, number % ACTIVE_REGISTERS);
-        // The group must be known before an offset of it can be; that is not part of the register.
+        // The group must exist before its offset can. Creating it is not a register operation.
         if let Register::Offset { group, .. } = &register
             && !created_groups.contains(group)
         {

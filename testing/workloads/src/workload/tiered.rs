@@ -1,7 +1,8 @@
-//! *tiered*: late and slow readers of a topic whose old messages are only in an object store.
+//! The *tiered* workload: late and slow readers of a topic whose old messages are only in an object store.
 //!
-//! The log and pop checkers judge the history, and excuse nothing by retention. Replays and look-ups are compared at once with the
-//! acknowledgements that have arrived. A read may fail while faults strike. It may never skip a message or return another one.
+//! The log and pop checkers verify the history, with no excuse for retention. Replays and look-ups are compared
+//! immediately with the acks received so far. A read may fail during faults, but must never skip a message or return a
+//! wrong one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,13 +23,13 @@ use crate::history::{Call, Completion, Placement, Response};
 use crate::stored::{StoredMessage, records};
 use crate::view::{Member, topic_request};
 
-/// Lanes that replay queues. Every second one has a tag filter.
+/// The number of workers that replay queues. Every second one has a tag filter.
 const REPLAY_WORKERS: u32 = 2;
-/// The pause of a slow reader, before the factor `calm`.
+/// The pause of a slow reader, before `pause_factor`.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Look-ups are for messages that are so old that every leader has them, even a deposed one.
 const LOOKUP_AGE_MIN_MS: i64 = 60_000;
-/// The last look-ups are for one message in so many.
+/// The drain looks up one message in this many.
 const LOOKUP_ONE_IN: usize = 40;
 /// By how much the clocks of two machines differ without a fault.
 const CLOCK_SKEW_MS: i64 = 2;
@@ -57,7 +58,7 @@ struct AckedMessage {
     placed: Placement,
     /// The wall clock before and after its send.
     between_ms: (i64, i64),
-    /// The same on the clock of the history.
+    /// The same interval on the history's clock.
     sent: (u64, u64),
 }
 
@@ -151,7 +152,7 @@ impl Workload for TieredWorkload {
     }
 }
 
-/// One lane.
+/// One worker.
 struct TieredClient {
     ctx: WorkloadContext,
     client: BrokerClient,
@@ -332,7 +333,7 @@ impl TieredClient {
         };
         let found = self.client.query_by_key(member, &key).await?;
         if found.is_empty() {
-            // A broker answers from a local index that it is still rebuilding.
+            // A broker may respond from a local index that it is still rebuilding.
             let cause = Some(PossibleCause::IndexLost);
             self.add_anomaly("not found by key", format!("{key} of {message:?} at n{member}"), cause);
         } else if !matches!(&found[..], [record] if message.matches(record)) {
@@ -364,7 +365,7 @@ impl TieredClient {
         ext_u64(&self.call(member, request).await?, "offset")
     }
 
-    /// The successful answer to a request about the topic.
+    /// Sends a request about the topic, and returns the response if it succeeded.
     async fn call(&self, member: Member, request: RemotingCommand) -> Option<RemotingCommand> {
         let response = self.client.call(member, request.with_ext("topic", &self.ctx.cluster.topic)).await;
         response.ok().filter(|response| response.code == SUCCESS)

@@ -1,8 +1,9 @@
-//! *transaction*: producers that commit, roll back, end a transaction twice at two brokers, or leave it open until the broker checks back.
+//! The *transaction* workload: producers that commit, roll back, end a transaction at two brokers, or leave it open for
+//! a transaction check.
 //!
-//! The checker is the usual one: it commits what the database has, and rolls back the rest. In a simulation some senders save their
-//! value only after the first check, and none saves it before its half message is acknowledged. There the checker also changes its mind
-//! once a broker has acknowledged its rollback, as if the customer had repeated the order.
+//! Checks are handled the usual way: commit what the database has, and roll back the rest. In a simulation, no sender
+//! saves its value before its half message is acknowledged, and some only after the first check. There the handler also
+//! switches to commit once its rollback is acknowledged, as if the customer had repeated the order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,8 +38,8 @@ const ROLLBACK: i32 = 12;
 /// How often producers send a heartbeat to all brokers.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest local transaction, from the beginning of its send. A simulated broker checks back after a second and then every second,
-/// and at once if its clock has jumped.
+/// The longest local transaction, from the start of its send. A simulated broker checks after a second, then every
+/// second, and at once after a clock jump.
 const LOCAL_TRANSACTION_MS_MAX: u64 = 1_900;
 
 #[derive(Debug, Default)]
@@ -49,7 +50,7 @@ pub(super) struct TransactionWorkload {
 /// How long the checker waits for the acknowledgement of a rollback.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What senders and the checker share.
+/// The application's database, shared by the senders and the [`TransactionChecker`].
 #[derive(Debug, Default)]
 struct Database(Mutex<Rows>);
 
@@ -66,7 +67,7 @@ struct Rows {
 }
 
 impl Database {
-    /// Lets the drain wait for a saved value, unless a rollback of the checker may have decided.
+    /// Makes the drain wait for a saved value, unless a check may have rolled it back.
     fn expect_delivery(&self, ctx: &WorkloadContext, value: u64, is_committed: bool) {
         let mut rows = self.rows();
         let is_due = is_committed || rows.check_rollbacks.get(&value).is_none_or(|count| *count == 0);
@@ -80,7 +81,7 @@ impl Database {
     }
 }
 
-/// Answers the brokers' checks.
+/// Responds to the brokers' transaction checks.
 #[derive(Debug, Clone)]
 struct TransactionChecker {
     ctx: WorkloadContext,
@@ -111,7 +112,7 @@ impl Workload for TransactionWorkload {
     fn drain(&self, ctx: &WorkloadContext) -> BoxFuture<Result<Vec<Drain>, String>> {
         let (ctx, database) = (ctx.clone(), Arc::clone(&self.database));
         Box::pin(async move {
-            // Producers must stay connected, because brokers check back about open transactions.
+            // A producer must stay connected to receive the checks for open transactions.
             let (stop, receiver) = runtime::watch::channel(false);
             let mut responder = ctx.clone();
             responder.stop = receiver;
@@ -147,7 +148,7 @@ async fn produce(ctx: WorkloadContext, database: Arc<Database>, worker: u32, wor
         let queue = u32::try_from(choices.below(u64::from(ctx.cluster.queues))).unwrap_or(0);
         let (broker, commits) = (selector.next(), decision(value) == COMMIT);
         let call = Call::SendHalf { value, commits };
-        // Real clusters may have brokers that take a checker's rollback for final at once.
+        // Real clusters may have brokers that treat a check's rollback as final at once.
         let is_simulated = ctx.cluster.runtime.is_simulated();
         if commits && !is_simulated {
             database.rows().saved.insert(value);
@@ -158,7 +159,7 @@ async fn produce(ctx: WorkloadContext, database: Arc<Database>, worker: u32, wor
         selector.record_outcome(&completion);
         let Completion::Ok(Response::Placed(half)) = completion else { continue };
         let end_brokers = match choices.below(3) {
-            // The producer leaves the transaction open, and the broker checks back.
+            // The producer leaves the transaction open for a check.
             0 => Vec::new(),
             1 => vec![broker],
             _ => vec![broker, other.next()],
@@ -191,7 +192,7 @@ async fn produce(ctx: WorkloadContext, database: Arc<Database>, worker: u32, wor
     slow.join_all().await;
 }
 
-/// Puts the end of a transaction into the history. The tally counts only sends.
+/// Records the end of a transaction in the history, but not in the counters, which count only sends.
 async fn record(ctx: &WorkloadContext, call: Call, request: impl Future<Output = Completion>) -> Completion {
     let process = ctx.new_process_id();
     let op = ctx.recorder.invoke(process, call);
@@ -220,7 +221,7 @@ fn end_request(half: Placement, decision: i32) -> RemotingCommand {
         .with_ext("msgId", "")
 }
 
-/// A producer that is connected to all brokers, and answers when they check back.
+/// Runs a producer that stays connected to all brokers and responds to their checks.
 async fn serve_checks(ctx: WorkloadContext, database: Arc<Database>) {
     let client = BrokerClient::with_handler(
         ctx.cluster.clone(),
@@ -239,7 +240,7 @@ async fn serve_checks(ctx: WorkloadContext, database: Arc<Database>) {
 }
 
 impl TransactionChecker {
-    /// Rolls back, and sends a commit after the acknowledgement: the answer to a check that was held up.
+    /// Rolls back and, once that is acknowledged, sends a commit, like a delayed response to a check.
     async fn roll_back_then_commit(self, connection: Arc<Connection>, value: u64, half: Placement) {
         let rollback = async {
             match connection.call(check_response(half, ROLLBACK), ROLLBACK_TIMEOUT).await {
@@ -285,7 +286,7 @@ impl Handler for TransactionChecker {
             };
             let half = Placement { queue: 0, offset, physical };
             let mut rows = self.database.rows();
-            // If an answer is lost, the broker checks back again.
+            // If a response is lost, the broker checks again.
             if rows.saved.contains(&value) || rows.acked_rollbacks.contains(&(value, physical)) {
                 let _ = connection.oneway(check_response(half, COMMIT));
             } else if self.ctx.cluster.runtime.is_simulated() {

@@ -1,4 +1,4 @@
-//! One machine's disk, clock or mount is wrong. None of these faults excuses a finding: the other copies are intact.
+//! Faults of one machine's disk, clock or mount. None excuses a finding, because the other copies are intact.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use crate::fault::kind::{Fault, FaultTarget};
 use crate::fault::plan::{BOOTSTRAP_MS, Planned};
 use crate::world::{BrokerGroup, ClusterShape, Machine, StoreDirectory};
 
-/// The number of the first of these faults in a run; the others have lower ones.
+/// The first fault number of this family, distinct from other families' numbers.
 const FIRST_FAULT_NUMBER: u32 = 500;
-/// How wrong a clock is, in seconds: it was never synchronised, shows local time, or has lost its date.
+/// Clock errors in seconds: never synchronised, set to local time, or wrong date.
 const CLOCK_ERRORS_S: [i64; 3] = [90, 8 * 3_600, 4 * 86_400];
-/// How often the neighbour takes the space that the broker has freed.
+/// How often the other program takes the space that the broker has freed.
 const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Three to seven faults that threaten the copies of messages.
+/// Draws three to seven faults that threaten the copies of messages.
 pub fn draw_bad_machines(mut rng: Rng, shape: ClusterShape, time_ms: u64) -> Vec<Planned> {
     let mut kinds = vec![Fault::Unmounted(FaultTarget::Any), Fault::DamagedQueues];
     if shape.is_raft() {
@@ -37,7 +37,8 @@ pub fn draw_bad_machines(mut rng: Rng, shape: ClusterShape, time_ms: u64) -> Vec
 }
 
 impl FaultInjector {
-    /// Another program keeps a disk so full that a classic broker would delete early. Afterwards that replica is asked to lead.
+    /// Simulates another program keeping a disk so full that a classic broker would delete early, then transfers
+    /// leadership to that replica.
     pub(in crate::fault) async fn fill_disk_externally(
         &self,
         targets: &[u8],
@@ -60,8 +61,8 @@ impl FaultInjector {
         self.transfer_to(targets).await;
     }
 
-    /// A machine boots with a wrong clock, and is asked to lead, or stands for election. The clock is corrected while it runs, or at
-    /// another boot.
+    /// Boots a machine with a wrong clock, then transfers leadership to it or forces an election. The clock is later
+    /// corrected, with or without a restart.
     pub(in crate::fault) async fn boot_with_wrong_clock(
         &self,
         targets: &[u8],
@@ -93,7 +94,7 @@ impl FaultInjector {
         });
     }
 
-    /// Restarts a replica on the empty directory below its volume, and later on the volume.
+    /// Restarts a replica on its empty mount point, and later on its volume again.
     pub(in crate::fault) async fn start_without_volume(&self, targets: &[u8], duration: Duration) {
         let mut volumes = Vec::new();
         self.on_machines(targets, |machine| volumes.push(machine.unmount()));

@@ -1,7 +1,8 @@
-//! Damage on the disks of all brokers.
+//! Disk corruption on all brokers.
 //!
-//! Always true: an entry of a log is damaged only while another replica has it intact and durable. The last entry of a log is left
-//! alone, because after a power cut it cannot be told from a torn write.
+//! Invariant: a log entry is corrupted only while another replica has it intact and durable; such an entry is called
+//! redundant. The last entry of a log is never corrupted, because after a power cut that is indistinguishable from a
+//! torn write.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -18,17 +19,18 @@ use workloads::Rng;
 use super::FaultInjector;
 use crate::world::{BLOCK_BYTES, BrokerGroup, Machine, SEGMENT_BYTES, SimCluster, read_range};
 
-/// The messages that still wait for their delivery are among so many last entries.
+/// Undelivered messages are within this many entries of the log's end.
 const RECENT_ENTRIES: usize = 40;
 /// The header of an entry, and the fields of its first message.
 const HEADERS_BYTES: u64 = 160;
-/// For so long after a message has become visible, a consumer's read does not check it (docs/design/storage.md#every-read-is-verified).
+/// How long after a message becomes visible a consumer's read skips verification
+/// (docs/design/storage.md#every-read-is-verified).
 const UNVERIFIED_READ_WINDOW: Duration = Duration::from_millis(300);
-/// One unit of a consume queue.
+/// The size of a consume queue unit.
 pub(crate) const UNIT_BYTES: u64 = 20;
 
 impl FaultInjector {
-    /// Flips bits and loses blocks in the logs of all replicas, at times in the same entry of two.
+    /// Flips bits and loses blocks in the logs of all replicas, sometimes in the same entry on two of them.
     pub(in crate::fault) async fn corrupt_logs(&self, targets: &[u8], rng: &mut Rng) {
         let mut visible = Vec::new();
         self.on_machines(targets, |machine| {
@@ -46,7 +48,7 @@ impl FaultInjector {
                 _ => machine.take_down(),
             }
             if !machine.is_running() && rng.chance(25) {
-                // The queues are rebuilt from the damaged log.
+                // Force a rebuild of the queues from the corrupt log.
                 let _ = machine.disk().remove_dir_all(&consume_queue_dir());
             }
             for _ in 0..rng.between(1, 4) {
@@ -59,8 +61,8 @@ impl FaultInjector {
         }
     }
 
-    /// The largest minority is away while the others append. These lose their power, and one of them a bit of those entries. The
-    /// replicas with the intact copies start last.
+    /// Takes the largest minority down while the majority appends. The majority then loses power, and one of its
+    /// replicas gets a corrupt entry among the new ones. The replicas with intact copies start last.
     pub(in crate::fault) async fn corrupt_log_tail(&self, targets: &[u8], rng: &mut Rng) {
         let mut machines = targets.to_vec();
         rng.shuffle(&mut machines);
@@ -73,7 +75,7 @@ impl FaultInjector {
         sleep(Duration::from_millis(rng.between(1_000, 6_000))).await;
         self.on_machines(majority, |machine| {
             machine.disable_restart();
-            // Each sync rewrites the durable mark, so it falls far behind only if none of these writes is kept.
+            // Each sync rewrites the durable watermark, so it lags far only if none of those writes survives.
             if machine.number() == victim && rng.chance(70) {
                 machine.cut_power_before_writeback();
             } else {
@@ -95,8 +97,8 @@ impl FaultInjector {
         self.on_machines(&machines[..=offline.len()], Machine::start);
     }
 
-    /// An operator removes the finished segments of one replica by hand, as far as another replica has all their entries. That
-    /// replica is asked to lead afterwards.
+    /// Deletes one replica's sealed segments by hand, as far as another replica has all their entries, then transfers
+    /// leadership to it.
     pub(in crate::fault) async fn remove_segments(&self, targets: &[u8], rng: &mut Rng) {
         let [number] = *targets else { return };
         self.fill_segments(1, rng).await;
@@ -105,7 +107,7 @@ impl FaultInjector {
         {
             let cluster = self.cluster.lock();
             let log = DiskLog::from_machine(cluster.machine(number));
-            // The spare entries up to the first one that is not.
+            // Find the end of the redundant prefix of the log.
             let mut end = log.durable.start;
             for entry in redundant_entries(&cluster, number, &[]) {
                 if entry.range.start != end
@@ -126,7 +128,7 @@ impl FaultInjector {
         self.transfer_to(targets).await;
     }
 
-    /// Flips bits and loses files' blocks in the consume queues of all brokers. The log has what they say.
+    /// Flips bits and loses blocks in the consume queues of all brokers. The log can restore them.
     pub(in crate::fault) fn corrupt_queues(&self, targets: &[u8], rng: &mut Rng) {
         if rng.chance(50) {
             self.on_machines(targets, Machine::take_down);
@@ -151,15 +153,15 @@ impl FaultInjector {
     }
 }
 
-/// How many segments, counted from position 0, may be removed from a log whose entries are spare up to `spare_end`.
+/// How many segments, from position 0, may be removed from a log that is redundant up to `redundant_end`.
 ///
-/// The segment with the last durable byte stays. The other replicas may have synced entries that this one has only written. If
-/// nothing but these is left, the replica cannot tell its log from a foreign one, and refuses to start (docs/design/membership.md#half-a-store).
+/// The segment with the last durable byte stays. The other replicas may have synced entries that this one has only
+/// written. With only those left, the replica cannot tell its log from a foreign one, and refuses to start
+/// (docs/design/membership.md#half-a-store).
 fn removable_segments(redundant_end: u64, durable_end: u64) -> u64 {
     redundant_end.min(durable_end.saturating_sub(1)) / SEGMENT_BYTES
 }
 
-/// An entry of a log.
 struct LogEntry {
     range: Range<u64>,
     has_messages: bool,
@@ -174,7 +176,7 @@ fn choose_entry<'a>(entries: &'a [LogEntry], rng: &mut Rng) -> Option<&'a LogEnt
     }
 }
 
-/// Flips a bit of the entry, or loses a block of it in which all entries are spare.
+/// Flips a bit in the entry, or loses one of its blocks if that block holds only redundant entries.
 fn corrupt_entry(machine: &mut Machine, entry: &LogEntry, redundant: &[LogEntry], rng: &mut Rng) {
     let bytes = entry.range.end - entry.range.start;
     let span = if rng.chance(30) { bytes.min(HEADERS_BYTES) } else { bytes };
@@ -190,7 +192,8 @@ fn corrupt_entry(machine: &mut Machine, entry: &LogEntry, redundant: &[LogEntry]
     }
 }
 
-/// The sound entries of a machine's log that another machine has too. Everything on a machine in `powerless` is durable.
+/// The intact entries of a machine's log that another machine has durably. On a machine in `powerless`, everything on
+/// disk counts as durable.
 fn redundant_entries(cluster: &SimCluster, number: u8, powerless: &[u8]) -> Vec<LogEntry> {
     let own = DiskLog::from_machine(cluster.machine(number));
     let other = |other: u8| {
@@ -247,7 +250,7 @@ impl DiskLog {
         self.read(&(position + 4..position + 8)).is_some_and(|magic| *magic == FILLER_MAGIC.to_be_bytes())
     }
 
-    /// The entry that begins at this position, if it is sound.
+    /// The entry that starts at this position, if it is intact.
     fn entry(&self, position: u64) -> Option<(EntryHeader, Bytes)> {
         let header = EntryHeader::decode(&self.read(&(position..position + ENTRY_HEADER_BYTES as u64))?)?;
         let total = u64::from(header.total_bytes);

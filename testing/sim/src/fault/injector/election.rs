@@ -1,8 +1,8 @@
-//! Faults at the moment of an election, again and again.
+//! Faults that are injected repeatedly at the moment of an election.
 //!
-//! Random faults hardly ever cut off a leader whose first entry is still on its way. Such faults leave entries of many terms on single
-//! replicas, and leaders come back with entries that no other replica has: Figure 8 of the Raft paper. And when the replicas that elected
-//! the leader lose their power at that moment, only their saved votes have its term.
+//! Random faults rarely isolate a leader whose first entry is still in flight. Doing so leaves entries of many terms on
+//! single replicas, and lets leaders return with entries that no other replica has: Figure 8 of the Raft paper. If the
+//! voters also lose power at that moment, only their persisted votes record the new term.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use workloads::view::Member;
 use super::FaultInjector;
 use crate::world::{Machine, address};
 
-/// The latency of the network during this fault: a vote needs two of these, and so does an entry.
+/// The one-way network latency during this fault. A vote takes two of these, and so does an entry.
 const LINK_DELAY: Duration = Duration::from_millis(20);
 /// How often the injector checks for a new leader: much more often than an entry can arrive.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How often the injector reads the terms of replicas that lost their power, to find one that went back.
+/// How often the injector reads the terms of replicas after a power cut, to detect a decrease.
 const TERM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TERM_POLL_COUNT: u32 = 10;
 
@@ -53,7 +53,7 @@ impl FaultInjector {
         self.set_links(brokers, None);
     }
 
-    /// Cuts the power of these replicas. Afterwards no term may be lower than the one that the replica reported before.
+    /// Cuts the power of these replicas, and records their terms before and after for the term checker.
     async fn cut_power_of(&self, electors: &[u8], rng: &mut Rng) {
         self.record_terms(electors).await;
         self.on_machines(electors, |machine| {

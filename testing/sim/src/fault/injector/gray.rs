@@ -1,4 +1,4 @@
-//! Gray failures: every process runs and every link between the replicas' logs works, and the group is still in trouble.
+//! Gray failures: every process runs and replication links work, yet the group is degraded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::fault::kind::Fault;
 use crate::fault::plan::{BOOTSTRAP_MS, Planned};
 use crate::world::{BrokerGroup, ELECTION_TIMEOUT_MAX};
 
-/// The number of the first of these faults in a run.
+/// The first fault number of this family.
 const FIRST_FAULT_NUMBER: u32 = 600;
 /// The number and the size of the messages of a flood: six times what a leader has in flight.
 const FLOOD: (u64, usize) = (64, 400_000);
 
-/// Up to three gray failures of a Raft group. `may_flood` allows the one that fills several segments.
+/// Draws up to three gray failures of a Raft group. `may_flood` allows `Overload`, which fills several segments.
 pub fn draw_gray(mut rng: Rng, may_flood: bool, time_ms: u64) -> Vec<Planned> {
     let mut kinds = [Fault::SlowSyncs, Fault::HangingLeader].repeat(2);
     kinds.extend(may_flood.then_some(Fault::Overload));
@@ -42,7 +42,7 @@ impl FaultInjector {
         self.on_machines(targets, |machine| machine.runtime().delay_steps(sync));
     }
 
-    /// Nothing passes through the client port of the leader, while its heartbeats go on.
+    /// Hangs the leader's client port, while its heartbeats continue.
     pub(in crate::fault) async fn hang_client_port(&self, targets: &[u8], duration: Duration) {
         let network = self.cluster.lock().network().clone();
         let set = |hangs| {
@@ -55,7 +55,7 @@ impl FaultInjector {
         set(false);
     }
 
-    /// Sends more at once than slow disks take before producers give up.
+    /// Sends more at once than slow disks can write before producers time out.
     pub(in crate::fault) async fn flood(&self, targets: &[u8], rng: &mut Rng) {
         let client = BrokerClient::new(Arc::clone(&self.view));
         let member = Member::from(*rng.pick(targets).expect("there are brokers") - 1);

@@ -1,5 +1,5 @@
-//! Faults of what a broker keeps beside its log: queue files, saved tables, and its own keys. None of them takes anything from a log, so
-//! none excuses a finding.
+//! Faults of a broker's local state other than its log: queue files, persisted tables and configuration. None removes
+//! anything from a log, so none excuses a finding.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::fault::kind::{Fault, FaultTarget};
 use crate::fault::plan::{BOOTSTRAP_MS, Planned};
 use crate::world::{BrokerGroup, ClusterShape, Machine};
 
-/// The number of the first of these faults in a run; the others have lower ones.
+/// The first fault number of this family, distinct from other families' numbers.
 const FIRST_FAULT_NUMBER: u32 = 300;
 /// Longer than the pause between two saves of the tables.
 const TABLE_SAVE_WAIT: Duration = Duration::from_secs(3);
 /// The lowest value of `topicsMax` and `groupsMax`, and their default.
 const LIMITS: (u32, u32) = (100, 100_000);
 
-/// Up to three of these faults. `expires` says whether the run may delete old messages.
+/// Draws up to three of these faults. `expires` says whether the run may delete old messages.
 pub fn draw_local(mut rng: Rng, shape: ClusterShape, expires: bool, time_ms: u64) -> Vec<Planned> {
     let mut kinds = vec![Fault::QueueFilesLost(FaultTarget::Any), Fault::QueueFilesLost(FaultTarget::Leader)];
     if shape.is_raft() {
@@ -65,14 +65,15 @@ impl FaultInjector {
         });
     }
 
-    /// Kills a replica after `meanwhile`, and gives it the tables that it had saved before: a damaged `raftState` has this effect, too.
+    /// Kills a replica after `meanwhile`, and restores its earlier `raftState` file. A corrupt `raftState` has the same
+    /// effect.
     pub(in crate::fault) async fn restore_stale_tables(
         &self,
         targets: &[u8],
         meanwhile: impl Future<Output = ()>,
     ) {
         let (path, mut saved) = (store_path("raftState"), None);
-        // The machine may get another disk meanwhile, whose store these tables do not belong to.
+        // Hold on to the disk: the machine may get another one, to which these tables do not belong.
         self.on_machines(targets, |machine| {
             saved = read_file(machine.disk(), &path)
                 .ok()
@@ -88,8 +89,8 @@ impl FaultInjector {
         });
     }
 
-    /// A follower applies the end of a segment again after a start, takes over as leader, and sends the snapshot that it took there
-    /// to another follower, which was away.
+    /// Makes a follower replay the end of a segment at startup, become leader, and send the snapshot that it took there
+    /// to a follower that was down.
     pub(in crate::fault) async fn snapshot_from_replay(&self, targets: &[u8], rng: &mut Rng) {
         let leader = self.cluster.lock().leader();
         let followers: Vec<u8> = targets.iter().copied().filter(|number| Some(*number) != leader).collect();
@@ -109,7 +110,8 @@ impl FaultInjector {
         self.purge(&[replaying]).await;
     }
 
-    /// Restarts a follower with low limits, and creates more topics or groups than these allow. Its other new keys stay.
+    /// Restarts a follower with low limits, and creates more topics or groups than they allow. The limits are then
+    /// restored; its other changed settings stay.
     pub(in crate::fault) async fn run_with_other_keys(&self, targets: &[u8], rng: &mut Rng) {
         let restart_with = |limit: u32| {
             self.on_machines(targets, |machine| {

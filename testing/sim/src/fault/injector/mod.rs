@@ -1,4 +1,4 @@
-//! Carries out faults and undoes them.
+//! Injects and heals faults.
 
 pub(super) mod bad_machine;
 pub(super) mod corruption;
@@ -32,17 +32,17 @@ const SLAVE: u8 = 2;
 /// The largest free space of a full disk. A broker writes little during a fault: with more space it would never reach the limit.
 const FREE_BYTES_MAX: u64 = 2_000;
 
-/// How far a clock jumps at most, in milliseconds: a time that a broker took from such a clock must pass before the end of the run.
+/// The largest clock jump. A deadline that a broker computes from the wrong clock must still pass before the run ends.
 const CLOCK_JUMP_MAX_MS: i64 = 10_000;
 
-/// Carries out the faults of a plan on a cluster.
+/// Executes a fault plan on a simulated cluster.
 #[derive(Clone)]
 pub struct FaultInjector {
     pub(super) cluster: Arc<Mutex<SimCluster>>,
     pub(super) recorder: Recorder,
     pub(super) view: Arc<ClusterView>,
     pub(super) probe: Probe,
-    /// The only broker whose disk loses synced bytes, so that a majority keeps them.
+    /// The only broker whose disk may lose synced bytes, so that a majority retains them.
     faulty_broker: u8,
 }
 
@@ -55,7 +55,7 @@ impl FaultInjector {
         rng: &mut Rng,
     ) -> Self {
         let shape = cluster.lock().shape();
-        // The others copy the store of the first one.
+        // Spare the bootstrapping replica: the others copy its store.
         let is_copy = |number: &u8| *number > 1 || !matches!(shape, ClusterShape::Founding(_));
         let brokers: Vec<u8> = shape.brokers().filter(is_copy).collect();
         let faulty_broker = *rng.pick(&brokers).expect("there are brokers");
@@ -69,7 +69,7 @@ impl FaultInjector {
         }
     }
 
-    /// Carries out the plan, and returns when the last fault is undone and every process runs again.
+    /// Executes the plan, and returns when every fault is healed and every process runs again.
     pub async fn run(&self, plan: &[Planned]) {
         if plan.iter().any(|planned| planned.fault == Fault::Found) {
             self.end_classic_mode().await;
@@ -78,7 +78,7 @@ impl FaultInjector {
         self.heal_all();
     }
 
-    /// Carries out the faults. If it is dropped, those that last at that moment stay.
+    /// Injects the planned faults. If this future is dropped, active faults stay in effect.
     pub(crate) async fn inject_all(&self, plan: &[Planned]) {
         let started = Instant::now();
         let mut tasks = JoinSet::new();
@@ -102,7 +102,7 @@ impl FaultInjector {
         }
     }
 
-    /// Carries out a fault, and undoes it when its time is up.
+    /// Injects one fault, and heals it when its time is up.
     async fn inject(&self, planned: Planned, targets: &[u8]) {
         let mut rng = Rng::new(planned.seed).fork("strength");
         let duration = Duration::from_millis(planned.lasts_ms);
@@ -225,7 +225,7 @@ impl FaultInjector {
         }
         tokio::time::sleep(duration).await;
         if planned.fault == Fault::Unreadable {
-            // A replica finds an unreadable part when it reads it for a request, when it checks its log each hour, and when it starts.
+            // Restart: a replica detects an unreadable block only on a read, in its hourly scrub, or at startup.
             self.on_machines(targets, |machine| machine.kill());
         }
         if matches!(planned.fault, Fault::FullDisk(_)) {
@@ -277,7 +277,8 @@ impl FaultInjector {
         self.recorder.record_fault(self.recorder.now(), record);
     }
 
-    /// Notes the end of the slave's log when its master has just died: if the master never came back, the messages behind it would be lost.
+    /// If the master has just died, records the end of the slave's log: later messages would be lost if the master
+    /// never returned.
     fn record_slave_log_end(&self, dead: &[u8]) {
         let end = {
             let cluster = self.cluster.lock();
@@ -345,7 +346,7 @@ impl FaultInjector {
             Fault::Bucket(_) | Fault::SlowBucket | Fault::AtUpload(_) => return Vec::new(),
             // Only one disk may lose synced bytes: the others still have them.
             Fault::FailedSync(_) | Fault::Emptied | Fault::VolumeMissing => return vec![self.faulty_broker],
-            // A majority that is short of space, or agrees on a wrong time, may delete.
+            // A majority that is low on space, or agrees on a wrong time, would be allowed to delete.
             Fault::Neighbour | Fault::WrongClock | Fault::SegmentsRemoved => return vec![self.faulty_broker],
             Fault::Unreadable | Fault::FlippedBit | Fault::Replace => {
                 let is_repaired = cluster.shape().is_raft();
@@ -430,7 +431,7 @@ impl FaultInjector {
     }
 }
 
-/// Removes all effects from a machine, and starts its process. Its disk keeps its size.
+/// Heals a machine and starts its process. The disk's capacity is not reset.
 fn heal(machine: &mut Machine) {
     machine.pause(false);
     machine.kill_after(u64::MAX);
@@ -438,7 +439,7 @@ fn heal(machine: &mut Machine) {
     machine.start();
 }
 
-/// A random place in the first group's log with records in the whole part that would be lost.
+/// A random segment and offset in the first group's log whose whole block is filled with records.
 fn random_log_position(machine: &Machine, rng: &mut Rng) -> Option<(PathBuf, u64)> {
     let files = machine.disk().list(&BrokerGroup::FIRST.commit_log()).ok()?;
     let starts = files.iter().filter_map(|file| Some((file.name.parse::<u64>().ok()?, file.bytes)));

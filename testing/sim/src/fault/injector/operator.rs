@@ -1,4 +1,4 @@
-//! What operators do to a cluster while it works.
+//! Operator actions on a running cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,16 @@ use workloads::workload::BrokerClient;
 use super::FaultInjector;
 use crate::world::{BrokerGroup, ClusterShape, Machine};
 
-/// How long an operator repeats the request for a change of the members.
+/// How long a membership change is retried.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time between two such requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a master works before its store becomes the beginning of a group.
+/// How long a classic master runs before a group is bootstrapped from its store.
 const CLASSIC_PHASE_DURATION: Duration = Duration::from_secs(15);
 /// A topic that no workload uses.
 pub(crate) const FILLER_TOPIC: &str = "First";
-/// So many messages of this size fill a segment.
+/// The count and size of the messages that fill one segment.
 pub(crate) const FILLERS: (u64, usize) = (8, 900_000);
-/// Keys that take effect at once, and leave the promises of a run as they are.
+/// Settings that apply at once and do not change a run's guarantees.
 const DYNAMIC_KEYS: [&str; 4] = [
     "maxTransferBytesOnMessageInMemory=4096",
     "maxTransferBytesOnMessageInMemory=262144",
@@ -32,7 +31,6 @@ const DYNAMIC_KEYS: [&str; 4] = [
     "maxMessageSize=1048576",
 ];
 
-/// A change of the group's members.
 #[derive(Debug, Clone, Copy)]
 enum MembershipChange {
     Remove,
@@ -40,7 +38,7 @@ enum MembershipChange {
 }
 
 impl FaultInjector {
-    /// Asks the leader to hand over.
+    /// Transfers leadership to a random follower.
     pub(in crate::fault) async fn transfer(&self, rng: &mut Rng) {
         let others: Vec<u8> = {
             let cluster = self.cluster.lock();
@@ -50,7 +48,7 @@ impl FaultInjector {
         self.transfer_to(rng.pick(&others).copied().as_slice()).await;
     }
 
-    /// Asks the leader to hand over to this machine, as `mqadmin transferLeader` does.
+    /// Transfers leadership to this machine, as `mqadmin transferLeader` does.
     pub(in crate::fault) async fn transfer_to(&self, targets: &[u8]) {
         let (leader, [to]) = (self.cluster.lock().leader(), targets) else { return };
         if let Some(leader) = leader.filter(|leader| leader != to) {
@@ -79,7 +77,8 @@ impl FaultInjector {
         changed.into_iter().all(|is_done| is_done)
     }
 
-    /// Asks the leader among the other replicas to remove or add this one, until it has done so. If this one leads, it hands over first.
+    /// Removes or adds this machine's replica through the leader, with retries. If the replica leads, it transfers
+    /// leadership first.
     async fn change_membership(&self, group: BrokerGroup, machine: u8, change: MembershipChange) -> bool {
         let (name, raft) = (format!("n{machine}"), group.raft_address(machine));
         let probe = Probe::new(Arc::new(self.cluster.lock().view_of(group, &self.view.runtime)));
@@ -103,9 +102,9 @@ impl FaultInjector {
         false
     }
 
-    /// Makes brokers delete the files that they may delete.
+    /// Makes brokers delete their expired segments.
     pub(in crate::fault) async fn purge(&self, targets: &[u8]) {
-        // A slave that needs what its master has deleted must be emptied, which no operator does here.
+        // A slave that needs segments that its master deleted must be wiped, which this run never does.
         if self.cluster.lock().shape() == ClusterShape::Pair {
             let ends = self.probe.log_end(0).await.zip(self.probe.log_end(1).await);
             if ends.is_none_or(|(master, slave)| slave < master) {
@@ -118,7 +117,8 @@ impl FaultInjector {
         }
     }
 
-    /// Kills followers, lets the others fill and delete two segments, and starts the followers for a few changes of their disks.
+    /// Kills followers, lets the others fill and delete two segments, then restarts the followers and kills them after
+    /// a few disk writes.
     pub(in crate::fault) async fn leave_behind(&self, targets: &[u8], rng: &mut Rng) {
         self.on_machines(targets, Machine::take_down);
         self.fill_segments(2, rng).await;
@@ -132,7 +132,7 @@ impl FaultInjector {
         });
     }
 
-    /// Sends enough to fill so many segments.
+    /// Sends enough to fill this many segments.
     pub(in crate::fault) async fn fill_segments(&self, segments: u64, rng: &mut Rng) {
         let (client, (count, bytes)) = (BrokerClient::new(Arc::clone(&self.view)), FILLERS);
         for _ in 0..segments * count {
@@ -141,7 +141,7 @@ impl FaultInjector {
         }
     }
 
-    /// Changes a key of the first group's running brokers.
+    /// Changes a setting of the first group's running brokers.
     pub(in crate::fault) async fn reconfigure(&self, targets: &[u8], rng: &mut Rng) {
         let key = *rng.pick(&DYNAMIC_KEYS).expect("there are keys");
         for machine in targets {
@@ -151,10 +151,10 @@ impl FaultInjector {
         }
     }
 
-    /// Stops the master whose store becomes the beginning of a group, after some time, and in order: a killed classic broker loses the last
-    /// seconds.
+    /// Runs the classic master for a while, then stops it gracefully before the bootstrap: a kill would lose its last
+    /// seconds of state.
     pub(in crate::fault) async fn end_classic_mode(&self) {
-        // A store without a message would begin as a new group, without its offsets.
+        // A store without messages would bootstrap as a new group, without its offsets.
         let client = BrokerClient::new(Arc::clone(&self.view));
         let _ = client.set_topic(0, FILLER_TOPIC, 1).await;
         while !matches!(client.send_to(0, FILLER_TOPIC, 0, 0, 1, "").await, Completion::Ok(_)) {

@@ -1,7 +1,7 @@
-//! Faults of tiered storage: the bucket misbehaves, or a broker is struck at a step of an upload.
+//! Tiered storage faults: the bucket misbehaves, or a broker fails at a chosen step of an upload.
 //!
-//! An upload takes a fraction of a second, so a fault at a random time hardly ever meets one. These faults fill a segment, and wait in
-//! the bucket's hook.
+//! An upload takes a fraction of a second, so a fault at a random time rarely hits one. These faults fill a segment,
+//! and wait for the step in the bucket's hook.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use crate::fault::kind::{Fault, FaultTarget, UploadFault};
 use crate::fault::plan::{BOOTSTRAP_MS, Planned};
 use crate::world::{BUCKET_LATENCY, BrokerGroup, ClusterShape, SimCluster};
 
-/// The number of the first of these faults in a run; the others have lower ones.
+/// The first fault number of this family, distinct from other families' numbers.
 const FIRST_FAULT_NUMBER: u32 = 400;
-/// How long a fault waits for its step. A deletion follows two passes of the leader.
+/// How long a fault waits for its step. A deletion takes two of the leader's expiry scans.
 const STEP_TIMEOUT: Duration = Duration::from_secs(35);
-/// Each period of this length has one fault that waits: the bucket has a single hook.
+/// Only one fault per period waits for a step, because the bucket has a single hook.
 const PERIOD_MS: u64 = 45_000;
 
 /// The faults of the bucket. `None` makes it slow.
@@ -45,9 +45,10 @@ const BUCKET_FAULTS: &[Option<doubles::Fault>] = &[
 pub(crate) enum UploadStep {
     /// The put of an object.
     Object,
-    /// A read of the new object, after so many others: the read-back, or a master's read of the directory.
+    /// A read of the new object, after this many earlier ones: the read-back, or a master's read of the object's
+    /// directory.
     Read(u64),
-    /// Its first read by another machine: the leader's read of the directory.
+    /// The first read of the new object by another machine: the leader reading its directory.
     Directory,
     /// The list of the manifests before a change.
     List,
@@ -57,7 +58,7 @@ pub(crate) enum UploadStep {
     Deletion,
 }
 
-/// In each period a fault of the bucket and one at a step of an upload. Once a broker loses local files.
+/// Draws a bucket fault and an upload fault for each period, and one loss of local files.
 pub fn draw_tiered(mut rng: Rng, shape: ClusterShape, is_async: bool, time_ms: u64) -> Vec<Planned> {
     let mut upload_faults = vec![UploadFault::Kill, UploadFault::Pause];
     if shape.is_raft() {
@@ -70,7 +71,7 @@ pub fn draw_tiered(mut rng: Rng, shape: ClusterShape, is_async: bool, time_ms: u
         let start_ms = BOOTSTRAP_MS + period * PERIOD_MS;
         let at_ms = start_ms + rng.below(PERIOD_MS - STEP_TIMEOUT.as_millis() as u64);
         faults.push((at_ms, 8_000, Fault::AtUpload(*rng.pick(&upload_faults).expect("there are faults"))));
-        // Every second one meets that upload.
+        // Half of the bucket faults coincide with that upload.
         let at_ms = if rng.chance(50) { at_ms + rng.below(1_500) } else { start_ms + rng.below(PERIOD_MS) };
         let fault =
             rng.pick(BUCKET_FAULTS).expect("there are faults").map_or(Fault::SlowBucket, Fault::Bucket);
@@ -87,7 +88,7 @@ pub fn draw_tiered(mut rng: Rng, shape: ClusterShape, is_async: bool, time_ms: u
 }
 
 impl FaultInjector {
-    /// Waits for a step of an upload. Returns the fault that strikes now and its targets, or `None` if the step did not come.
+    /// Waits for a step of an upload. Returns the fault to inject and its targets, or `None` on a timeout.
     pub(in crate::fault) async fn await_upload_fault(
         &self,
         blow: UploadFault,
@@ -136,7 +137,8 @@ impl FaultInjector {
     }
 }
 
-/// Causes an upload, and returns at a moment of it with the machine that makes the request. No simulated time has passed since.
+/// Triggers an upload and waits for `step`. Returns the machine that makes that request, before any more simulated time
+/// passes.
 pub(crate) async fn reach_upload_step(
     cluster: &Mutex<SimCluster>,
     view: &Arc<ClusterView>,
@@ -169,7 +171,7 @@ pub(crate) async fn refill(cluster: &Mutex<SimCluster>, view: &Arc<ClusterView>)
     }
 }
 
-/// Follows the requests to a bucket until a step comes.
+/// Watches the requests to a bucket for one step.
 struct StepTrap {
     phase: HookPhase,
     step: UploadStep,

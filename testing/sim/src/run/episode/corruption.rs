@@ -1,6 +1,6 @@
-//! Episodes in which the leader derives something from a damaged message, while its followers have intact copies.
+//! Episodes in which the leader derives data from a corrupt message, while its followers have intact copies.
 //!
-//! Random damage hardly ever gets this far: some consumer meets it first, and it is repaired.
+//! Random corruption rarely gets this far: a consumer reads it first, and it is repaired.
 
 use std::ops::Range;
 
@@ -13,15 +13,15 @@ use crate::fault::{UNIT_BYTES, consume_queue_dir, segment_path};
 use crate::run::integrity_client::{commit_request, half_properties};
 use crate::world::SEGMENT_BYTES;
 
-/// A body is most of its record.
+/// Large enough that the body is most of its record.
 pub(super) const BODY_BYTES: u64 = 512;
-/// Where a record has its queue, its flag and its queue offset. Only the checksum of its entry covers them.
+/// The offsets of a record's queue id, flag and queue offset. Only the entry's checksum covers them.
 const POSITION_FIELDS_IN_RECORD: Range<u64> = 12..28;
 /// A unit begins with the position and the size of its record.
 const UNIT_POSITION_FIELDS_BYTES: u64 = 12;
 
 impl EpisodeContext<'_> {
-    /// A commit copies its half message under a new checksum.
+    /// Corrupts half messages before their commit, which copies them under a new checksum.
     pub(super) async fn corrupt_half_message(&self, rng: &mut Rng) -> Result<(), String> {
         for half in self.store_post_fault_messages(&half_properties()).await {
             if rng.chance(20) {
@@ -33,7 +33,8 @@ impl EpisodeContext<'_> {
         check_all_delivered(&self.consume(&mut 0).await, "intact committed message")
     }
 
-    /// The consumer meets the wrong unit first, so the rebuild is the first to read the damaged record.
+    /// Corrupts a record and an earlier unit. The consumer hits the unit first, so the queue rebuild is the first to
+    /// read the corrupt record.
     pub(super) async fn corrupt_rebuild(&self, rng: &mut Rng) -> Result<(), String> {
         let (stored, leader) = (self.store_post_fault_messages("").await, self.leader().await);
         let record = rng.pick(&stored[1..]).expect("there are messages");

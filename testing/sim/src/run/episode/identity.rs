@@ -1,4 +1,5 @@
-//! Episodes in which a second group could get the broker name, or a leader could lack acknowledged entries (docs/design/membership.md#who-owns-a-broker-name).
+//! Episodes in which a second group could claim the broker name, or a leader could be missing acknowledged entries
+//! (docs/design/membership.md#who-owns-a-broker-name).
 //!
 //! Each ends with one group of three again. They include the counterexamples of `testing/model`.
 
@@ -19,9 +20,9 @@ use crate::world::{BrokerGroup, Machine, SEGMENT_BYTES, address};
 const ALL_REPLICAS: [u8; 3] = [1, 2, 3];
 /// Within this time every replica has an entry, and every name server has heard of it.
 const PROPAGATION_WAIT: Duration = Duration::from_secs(4);
-/// Empty replicas found a group within this time, and others elect a leader.
+/// Within this time empty replicas bootstrap a group, and others elect a leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(20);
-/// The size of the messages that make the ones before them old.
+/// The size of the messages that push earlier ones into an old segment.
 const LARGE_BYTES: usize = 1 << 20;
 
 impl EpisodeContext<'_> {
@@ -40,13 +41,14 @@ impl EpisodeContext<'_> {
         let is_cut_off = rng.chance(50);
         old.iter().filter(|_| is_cut_off).for_each(|old| network.cut(address(*old), address(survivor)));
         self.on_machines(&old, Machine::start);
-        // Behind the partition only the name servers know better.
+        // If partitioned, the old majority can learn of the take-over only from the name servers.
         self.check_none_acknowledges(&old, "the old majority").await?;
         old.iter().for_each(|old| network.repair(address(*old), address(survivor)));
         self.retire_and_rejoin(survivor, old).await
     }
 
-    /// The take-over does not read the damaged entry. A consumer or the check of the log meets it, and only superseded replicas have it.
+    /// A take-over by a replica with a corrupt old entry, which the take-over does not read. A consumer or the scrub
+    /// finds it, and only superseded replicas have an intact copy.
     pub(super) async fn corrupt_take_over(&self, rng: &mut Rng) -> Result<(), String> {
         let [survivor, old @ ..] = self.settle_and_shuffle(rng).await;
         let stored = self.store_post_fault_messages("").await;
@@ -82,7 +84,7 @@ impl EpisodeContext<'_> {
             self.on_machines(&old, Machine::start);
         };
         tokio::join!(reading, returning).0?;
-        // The operator waits for this, however long the check takes.
+        // Like an operator, wait for the retirement however long the scrub takes.
         for machine in old {
             while !self.probe.is_retired(Member::from(machine - 1)).await {
                 sleep(RETRY_DELAY).await;
@@ -160,12 +162,12 @@ impl EpisodeContext<'_> {
             machine.set_boot_id(rng.next_u64());
         };
         self.on_machines(&followers, &mut cut_power);
-        // A start syncs the log, so this copy stands for what the second cut leaves.
+        // Startup syncs the log, so this copy simulates what the second power cut leaves.
         let before = self.cluster.lock().machine(leader).copy_disk();
         self.client.send(Member::from(leader - 1), 0, 1_000, BODY_BYTES, MessageDelay::default()).await;
         self.on_machines(&[leader], &mut cut_power);
         self.on_machines(&ALL_REPLICAS, Machine::start);
-        // All have reported, and no election timeout is over.
+        // By then all have reported, but no election timeout has expired.
         sleep(SECOND * 3 / 4).await;
         self.take_down(&[leader]).await;
         drop(self.cluster.lock().machine_mut(leader).swap_disk(before));
@@ -175,7 +177,7 @@ impl EpisodeContext<'_> {
         check_all_delivered(&self.consume(&mut 0).await, "message")
     }
 
-    /// Returns the machines of a group without damage, in any order.
+    /// Undoes corruption, lets the group settle, and returns its machines in random order.
     async fn settle_and_shuffle(&self, rng: &mut Rng) -> [u8; 3] {
         self.settle().await;
         let mut machines = ALL_REPLICAS;
@@ -253,7 +255,8 @@ impl EpisodeContext<'_> {
     }
 }
 
-/// Whether this replica was added under an address that its own file lacks. A take-over then reads its whole log first, as in a drill.
+/// Whether this replica was added under an address that is not in its own configuration. A take-over then reads its
+/// whole log first, as in a drill.
 fn counts_as_copy(machine: &Machine) -> Option<bool> {
     let broker = machine.broker()?;
     let status = broker.raft_log()?.status().borrow().clone();

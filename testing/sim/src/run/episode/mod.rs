@@ -1,7 +1,8 @@
-//! Episodes: faults that need clients of their own, and follow the drawn faults of a run on the cluster that these have left.
+//! Episodes: scripted faults with their own clients, which run after the random faults on the same cluster.
 //!
-//! A power cut under ASYNC_FLUSH may take acknowledged messages, and a reset brings acknowledged ones back. The checkers of the
-//! workloads allow neither, so each episode has its own topic and judges what was acknowledged after its fault.
+//! A power cut under ASYNC_FLUSH may lose acknowledged messages, and an offset reset redelivers acknowledged ones. The
+//! workloads' checkers allow neither, so each episode has its own topic, and checks the messages acknowledged after its
+//! fault.
 
 mod corruption;
 mod identity;
@@ -31,7 +32,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// An episode ends within this time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
-/// How many of a hundred runs that allow it have an episode about the identity of the group.
+/// The percentage of eligible runs with an episode about the group's identity.
 const IDENTITY_PERCENT: u64 = 60;
 /// The size of every body.
 const BODY_BYTES: usize = 64;
@@ -56,21 +57,21 @@ pub enum Episode {
     UploadPowerLoss,
     /// The group moves to a standby and back, under a producer and a consumer.
     Move,
-    /// One replica takes the group over, and the old majority returns, at times behind a partition.
+    /// One replica takes the group over, and the old majority returns, sometimes partitioned from it.
     TakeOver,
-    /// The same, and an old entry of that replica is damaged.
+    /// Like `TakeOver`, with a corrupt old entry on the surviving replica.
     DamagedTakeOver,
     /// Two replicas take the group over at once.
     TwoTakeOvers,
     /// Two machines boot without their volumes while the third is down.
     MissingVolumes,
-    /// An old copy of a disk and a replica that was away are a majority, while the leader is down.
+    /// A replica restored from an old disk copy and one that was offline form a majority, while the leader is down.
     OldDisk,
     /// All machines lose power, and the one with the latest entry loses it in a second cut, after it has reported it.
     TwoPowerCuts,
-    /// The leader's disk damages half messages just before their commits.
+    /// The leader's disk corrupts half messages just before their commits.
     DamagedHalf,
-    /// The leader's disk damages a consume queue, and the records from which it is rebuilt.
+    /// The leader's disk corrupts a consume queue, and the records from which it is rebuilt.
     DamagedRebuild,
 }
 
@@ -87,7 +88,7 @@ impl Episode {
         chances.into_iter().filter(|(_, percent)| rng.chance(*percent)).map(|(episode, _)| episode).collect()
     }
 
-    /// At most one of those that put the identity of a single group at risk.
+    /// Draws at most one episode that puts a single group's identity at risk.
     pub(super) fn draw_for_identity(mut rng: Rng, is_async: bool) -> Option<Self> {
         let all = [
             Self::TakeOver,
@@ -101,7 +102,7 @@ impl Episode {
         rng.chance(IDENTITY_PERCENT).then_some(episode)
     }
 
-    /// At most one of those that damage a message just before a group derives something from it.
+    /// Draws at most one episode that corrupts a message just before the group derives data from it.
     pub(super) fn draw_for_copies(mut rng: Rng) -> Option<Self> {
         *rng.pick(&[Some(Self::DamagedHalf), Some(Self::DamagedRebuild), None])?
     }
@@ -111,7 +112,7 @@ impl Episode {
         matches!(self, Self::TakeOver | Self::DamagedTakeOver | Self::TwoTakeOvers)
     }
 
-    /// Carries it out, and returns its finding. All machines run afterwards.
+    /// Runs the episode, and returns its finding. All machines run afterwards.
     pub(super) async fn run(
         self,
         cluster: &Mutex<SimCluster>,
@@ -243,7 +244,8 @@ impl<'a> EpisodeContext<'a> {
         let mut popped = BTreeSet::new();
         loop {
             let member = Member::from(self.leader().await - 1);
-            // Retention keeps a popped message until after its invisible time, and the run's last fault may need the space.
+            // Keep the invisible time short: it pins the message's segment, and the run's last fault may need the
+            // space.
             match self.client.pop(member, topic, GROUP, 10 * SECOND).await {
                 Some(more) if more.is_empty() => {
                     return check_all_delivered(&popped, "message of the reset group");
@@ -269,7 +271,7 @@ impl<'a> EpisodeContext<'a> {
         let leader = self.leader().await;
         let mut machines: Vec<u8> = self.cluster.lock().brokers().collect();
         if rng.chance(30) {
-            // This follower keeps its power, and lacks the last messages.
+            // This follower keeps its power, but misses the last messages.
             let spared =
                 machines.iter().position(|machine| *machine != leader).map(|index| machines.remove(index));
             self.on_machines(spared.as_slice(), |machine| machine.kill());
@@ -403,7 +405,7 @@ impl<'a> EpisodeContext<'a> {
         request.with_ext("topic", &self.view.topic).with_ext("queueId", "0")
     }
 
-    /// Repeats a request at the leader until its response has one of these codes.
+    /// Retries a request at the leader until its response has one of these codes.
     async fn call_until_code(&self, request: RemotingCommand, codes: &[i32]) -> RemotingCommand {
         loop {
             let address = self.view.broker(Member::from(self.leader().await - 1));
@@ -414,7 +416,7 @@ impl<'a> EpisodeContext<'a> {
         }
     }
 
-    /// Repeats a call at the leader until it succeeds.
+    /// Retries a call at the leader until it succeeds.
     async fn retry_at_leader(&self, call: impl AsyncFn(Member) -> Completion) -> Response {
         loop {
             match call(Member::from(self.leader().await - 1)).await {
@@ -433,7 +435,8 @@ impl<'a> EpisodeContext<'a> {
         }
     }
 
-    /// A process that ends is restarted within a second, unless it is kept down.
+    /// Applies `action` to each machine. A process that exits is restarted within a second, unless restarts are
+    /// disabled.
     fn on_machines(&self, machines: &[u8], mut action: impl FnMut(&mut Machine)) {
         let mut cluster = self.cluster.lock();
         machines.iter().for_each(|number| action(cluster.machine_mut(*number)));

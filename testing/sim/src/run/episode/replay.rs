@@ -1,4 +1,4 @@
-//! The replay of a group that pops, while older messages wait for their retry.
+//! An episode that resets a POP group to an earlier offset, while older messages wait for their retry.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use super::{EpisodeContext, GROUP, POST_FAULT_VALUES, SECOND};
 const INVISIBLE_TIME: Duration = Duration::from_secs(20);
 
 impl EpisodeContext<'_> {
-    /// The retries and the replayed messages must come, whatever happens to the leader, and no older acknowledged message.
+    /// Checks that, after the leader stops or dies, the retries and the replayed messages are delivered, and no older
+    /// acknowledged message is.
     pub(super) async fn replay(&self, rng: &mut Rng) -> Result<(), String> {
         self.prepare().await;
         self.send_all(POST_FAULT_VALUES, MessageDelay::default()).await;

@@ -1,7 +1,7 @@
-//! Disks of unequal size that stand at their limit.
+//! Disks of unequal size that are at their usage limit.
 //!
-//! A file without content takes most of each disk. So a few segments reach the limit, and the margins above it are those of a large
-//! disk.
+//! An empty ballast file takes most of each disk. So a few segments reach the limit, while the margins above it are
+//! those of a large disk.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ const BALLAST: &str = "/ballast";
 /// `diskSpaceCleanForciblyRatio`, and a usage just below `diskSpaceWarningLevelRatio`.
 const LIMIT_PERCENT: u64 = 85;
 const WRITABLE_PERCENT: u64 = 89;
-/// So many segments fit below the limit of the smallest disk.
+/// The number of segments that fit below the limit of the smallest disk.
 const SEGMENTS_MIN: u64 = 4;
 /// The most segments that the client writes to a group that deletes nothing.
 const SEGMENTS_WRITTEN_MAX: u64 = 30;
@@ -23,13 +23,13 @@ const SEGMENTS_WRITTEN_MAX: u64 = 30;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DiskSize {
     total: u64,
-    /// How many of them the log has at the limit.
+    /// The log's size when the disk is at its limit.
     pub(super) log: u64,
 }
 
 impl DiskSize {
-    /// The sizes of three machines, whose stores have up to so many bytes now. The middle one decides what the group keeps. The
-    /// smallest may be too small for that, and fills up.
+    /// Draws the sizes of three disks whose stores use up to `used` bytes. The median size determines what the group
+    /// retains. The smallest disk may be too small for that, and fill up.
     pub(super) fn draw(rng: &mut Rng, used: u64) -> [Self; 3] {
         let total = rng.between(40, 50).max(used / SEGMENT_BYTES * 5 / 4);
         let middle = *rng.pick(&[0, 0, 0, 0, 0, 1, 2, 8]).expect("there are sizes");
@@ -40,20 +40,21 @@ impl DiskSize {
         sizes
     }
 
-    /// A disk whose whole log is above its limit, for a group that deletes nothing early. Its store has up to so many bytes now. The
-    /// disk either fills up soon, or stays writable throughout the phase.
+    /// A disk that is above its limit even without a log, for a group that deletes nothing early. Its store uses up to
+    /// `used` bytes. It either fills up soon, or stays writable throughout the phase.
     pub(super) fn above_limit(used: u64, fills_up: bool) -> Self {
         let used = used / SEGMENT_BYTES;
         let writable = (used + SEGMENTS_WRITTEN_MAX) * 100 / (WRITABLE_PERCENT - LIMIT_PERCENT);
         Self { total: if fills_up { used + SEGMENTS_WRITTEN_MAX } else { writable }, log: 0 }
     }
 
-    /// Whether a log of so many segments fits, with space to grow between two checks.
+    /// Whether a log of this many segments fits, with space to grow between two retention checks.
     pub(super) fn can_hold(self, segments: u64) -> bool {
         segments + 2 <= self.log + self.total * (100 - LIMIT_PERCENT) / 100
     }
 
-    /// Gives a disk this size. A log that is too long for it shrinks in steps, so that sends go on. Returns whether this was the last.
+    /// Moves a disk one step towards this size, and returns whether it is reached. A disk with too long a log shrinks
+    /// in steps, so that sends continue.
     pub(super) fn resize_step(self, machine: &Machine) -> bool {
         let (disk, total) = (machine.disk(), self.total * SEGMENT_BYTES);
         disk.set_capacity(None);

@@ -1,6 +1,8 @@
-//! The liveness phase, with which a run ends: only a majority is healed, and must serve with no command (docs/adr/0078).
+//! The liveness phase that ends a run: only a majority is healed, and must serve without an operator's help
+//! (docs/adr/0078). The third replica is called the outsider.
 //!
-//! Always true: no disk of the majority loses a synced byte, so it holds every acknowledged entry, and nothing excuses a finding.
+//! Invariant: no disk of the majority loses a synced byte, so the majority has every acknowledged entry, and nothing
+//! excuses a finding.
 
 mod disks;
 mod operator;
@@ -39,7 +41,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Liveness {
     /// The fault that stays on the replica outside the majority.
     pub outsider: MinorityFault,
-    /// The same for each name server.
+    /// The fault that stays on each name server.
     pub names: [NameServerFault; 2],
     /// Whether a replica of the majority ends in the middle of a write to its log.
     pub tears: bool,
@@ -52,7 +54,7 @@ pub struct Liveness {
 /// The disk with which a replica returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RejoinDisk {
-    /// Its own.
+    /// The replica's own disk.
     OwnDisk,
     /// An empty one.
     EmptyDisk,
@@ -95,7 +97,7 @@ impl Liveness {
         }
     }
 
-    /// Carries it out on a healthy group of three. The error is a finding.
+    /// Runs the phase on a healthy group of three. The error is a finding.
     pub(super) async fn run(
         self,
         cluster: &Arc<Mutex<SimCluster>>,
@@ -180,7 +182,7 @@ impl LivenessPhase<'_> {
             .await
     }
 
-    /// Lets faults strike all machines, and heals the majority and the name servers in the midst of them.
+    /// Injects faults on all machines, and heals the majority and the name servers while some are still active.
     async fn storm(&mut self) {
         let faults = draw_storm(self.rng.fork("storm"));
         tracing::info!(?faults, "a storm begins");
@@ -199,7 +201,7 @@ impl LivenessPhase<'_> {
         tracing::info!("only a majority is healed");
     }
 
-    /// Demands sends, deliveries, routes, and the deletion of the log up to this position.
+    /// Requires sends, deliveries, routes, and deletion of the log before `deleted_before`.
     async fn serve(&mut self, deleted_before: u64, view: &Arc<ClusterView>) -> Result<(), String> {
         let (cluster, majority, end) =
             (self.cluster, self.roles.majority, Instant::now() + FAULT_DURATION_MIN);
@@ -218,8 +220,8 @@ impl LivenessPhase<'_> {
         self.check_routes(view).await
     }
 
-    /// The leader's process ends in the middle of a write, or that of a follower if the outsider leads. At times the whole majority
-    /// loses power then.
+    /// Kills the leader in the middle of a write, or a follower if the outsider leads. Sometimes the whole majority
+    /// then loses power.
     async fn tear_a_write(&mut self) -> Result<(), String> {
         let (cluster, majority) = (self.cluster, self.roles.majority);
         let torn = cluster.lock().leader().filter(|leader| majority.contains(leader)).unwrap_or(majority[1]);
@@ -264,7 +266,7 @@ impl LivenessPhase<'_> {
         Ok(())
     }
 
-    /// The outsider returns, and has to become a voter that can stand in for another.
+    /// Brings the outsider back. It must become a voter that can replace another in the quorum.
     async fn rejoin_outsider(&mut self) -> Result<(), String> {
         let (cluster, ReplicaRoles { majority, outsider }) = (self.cluster, self.roles);
         tracing::info!(machine = outsider, "the outsider returns");
@@ -299,7 +301,7 @@ impl LivenessPhase<'_> {
         self.canary
             .require_service_until("the replica that has returned is a voter", STEP_TIMEOUT, votes)
             .await?;
-        // The promotion is complete.
+        // Let the promotion complete.
         self.canary.drain().await?;
         let leader = cluster.lock().leader().filter(|leader| *leader != outsider);
         on_machines(cluster, &[leader.unwrap_or(majority[0])], Machine::take_down);
@@ -309,7 +311,7 @@ impl LivenessPhase<'_> {
         self.canary.drain().await
     }
 
-    /// How many segments the whole group keeps.
+    /// How many segments the whole group retains.
     fn retained_segments(&self) -> u64 {
         let mut limits = self.sizes.lock().map(|size| size.log);
         limits.sort_unstable();

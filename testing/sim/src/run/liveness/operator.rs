@@ -1,6 +1,8 @@
-//! The one refusal that a live majority may end in: it needs a full disk, and no majority is over its limit (docs/design/retention.md#deletion-in-a-raft-group).
+//! Handles the one case in which a live majority may reject sends: the quorum needs a full disk, and no majority is
+//! over its limit (docs/design/retention.md#deletion-in-a-raft-group).
 //!
-//! The operator then grows that disk, as the doctor advises. The client's limit for a pause stays, so any other refusal is a finding.
+//! A simulated operator then grows that disk, as the doctor advises. The client's pause limit still applies, so any
+//! other refusal is a finding.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,9 +16,9 @@ use crate::run::deletion_bound::ReplicaDisk;
 use crate::world::{BrokerGroup, SEGMENT_BYTES, SimCluster};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A follower that can evict has done so by then.
+/// By then a follower that can evict segments has done so.
 const OPERATOR_DELAY: Duration = Duration::from_secs(6);
-/// A replica whose disk holds the log has its vote by then.
+/// By then a learner whose disk can hold the log has become a voter.
 const LEARNER_STUCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
@@ -46,7 +48,7 @@ pub(super) async fn grow_needed_disks(
     }
 }
 
-/// The group deletes nothing for a replica without a vote, so a disk that is too small for the voters' log has to grow.
+/// Grows the disk of a stuck learner if it is too small for the voters' log: the group deletes nothing for a learner.
 pub(super) fn grow_disk_of_learner(cluster: &SimCluster, learner: u8, returned: Instant) {
     let is_stuck = || {
         let leader = cluster.leader()?;
@@ -63,14 +65,14 @@ pub(super) fn grow_disk_of_learner(cluster: &SimCluster, learner: u8, returned: 
     }
 }
 
-/// The follower for which this leader refuses sends, if the disks show that it is right.
+/// The full follower for which this leader rejects sends, if the disks confirm that.
 fn needed_disk(cluster: &SimCluster, leader: u8) -> Option<u8> {
     let broker = cluster.machine(leader).broker()?;
     let full = broker.full_follower()? as u8;
     let third = REPLICAS.into_iter().find(|number| ![leader, full].contains(number))?;
     let disk = |number| ReplicaDisk::for_replica(cluster, BrokerGroup::FIRST, number);
     let status = broker.raft_log()?.status().borrow().clone();
-    // A replica whose syncs hang applies what the others have committed, and confirms none of it.
+    // A replica whose syncs hang applies what the others have committed, but acknowledges none of it.
     let is_third_stalled = cluster.machine(third).runtime().are_steps_delayed()
         && status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
     let is_third_unavailable = is_third_stalled

@@ -15,22 +15,22 @@ use crate::world::{ClusterShape, ConfigKeys, Machine, SimCluster, address};
 /// Within this time a new group has a leader that its name server knows.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The lasting fault of a replica.
+/// A permanent fault of the replica outside the majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MinorityFault {
     /// Its process has ended, and its machine refuses connections.
     Down,
     /// Its machine has no power.
     Dark,
-    /// Its process stands still.
+    /// Its process is paused.
     Frozen,
     /// It reaches only clients and name servers.
     Isolated,
-    /// It gets no packet of the other replicas.
+    /// It receives no packets from the other replicas.
     Deaf,
-    /// They get none of its packets.
+    /// The other replicas receive none of its packets.
     Mute,
-    /// It reaches one of them.
+    /// It reaches only one of the other replicas.
     HalfConnected,
     /// Its disk hangs.
     Hanging,
@@ -41,7 +41,7 @@ pub enum MinorityFault {
 }
 
 impl MinorityFault {
-    /// Strikes again and again, until it is dropped.
+    /// Injects the fault, repeatedly if it is a recurring one, until dropped.
     pub(super) async fn inject_repeatedly(
         self,
         cluster: &Mutex<SimCluster>,
@@ -78,7 +78,7 @@ impl MinorityFault {
     }
 }
 
-/// The lasting state of a name server.
+/// A permanent fault of a name server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameServerFault {
     /// It works.
@@ -89,14 +89,14 @@ pub enum NameServerFault {
     Blank,
     /// It restarts with the record of another group of this broker name.
     Foreign,
-    /// It accepts connections, and answers nothing.
+    /// It accepts connections, but never responds.
     Silent,
     /// Its process has ended.
     Gone,
 }
 
 impl NameServerFault {
-    /// The disk that this name server gets later, if it gets another.
+    /// The disk that replaces this name server's own, if the fault needs one.
     pub(super) async fn replacement_disk(
         self,
         cluster: &Mutex<SimCluster>,

@@ -13,7 +13,7 @@ const SLOW_SERVE_DURATION: Duration = Duration::from_secs(15);
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 impl LivenessPhase<'_> {
-    /// Begins while one replica is down.
+    /// Runs the step. One replica is down at its start.
     pub(super) async fn slow_down(&mut self) -> Result<(), String> {
         on_machines(self.cluster, &REPLICAS, |machine| machine.disk().set_capacity(None));
         self.serve_for("the disks have space", SETTLE_TIME).await?;

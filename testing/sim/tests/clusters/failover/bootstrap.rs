@@ -1,4 +1,4 @@
-//! A classic store becomes a group, and its broker stops leading in the first moments.
+//! A group is bootstrapped from a classic store, and its first leader is disturbed in the first moments.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ async fn bootstrap(cluster: &mut SimCluster, client: &BrokerClient) {
     cluster.machine(1).stop();
     sleep(Duration::from_secs(10)).await;
     cluster.convert_to_raft_group();
-    // The others have looked for a group in vain before the founder starts.
+    // The others search for a group in vain before the bootstrapping replica starts.
     (2..=3).for_each(|number| cluster.machine_mut(number).start());
     sleep(Duration::from_secs(1)).await;
     cluster.machine_mut(1).start();
@@ -48,7 +48,7 @@ fn a_transfer_to_a_replica_without_a_vote_is_refused_and_the_group_is_formed() {
     });
 }
 
-/// No name server is left that knows the group: its record alone would hold them back.
+/// The name server is taken down, because its record of the group would alone prevent a second one.
 #[test]
 fn empty_replicas_that_have_met_the_founder_form_no_second_group_even_after_a_power_cut() {
     with_client(ClusterShape::Founding(3), async |cluster, client| {
@@ -94,7 +94,7 @@ fn a_classic_record_whose_properties_end_in_an_unreadable_block_is_repaired() {
         sleep(Duration::from_secs(20)).await;
         let segment = BrokerGroup::FIRST.commit_log().join(format!("{:020}", 0));
         cluster.machine_mut(2).lose_block(&segment, BLOCK_BYTES);
-        // This read meets the block, and so starts the repair.
+        // This read hits the block, and so starts the repair.
         let _ = cluster.machine(2).broker().expect("it runs").store.message_at(next);
         sleep(Duration::from_secs(20)).await;
         let last_bytes = |number| read_range(cluster.machine(number).disk(), &segment, &(BLOCK_BYTES..next));

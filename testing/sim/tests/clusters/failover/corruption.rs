@@ -1,4 +1,4 @@
-//! The disk of a running replica damages messages that the other replicas have.
+//! A running replica's disk corrupts messages of which the other replicas have intact copies.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use workloads::workload::BrokerClient;
 
 use super::{leader, send, with_client};
 
-/// More than one file of a queue holds.
+/// More than one consume queue file holds.
 const MESSAGES: u64 = 120;
 
 /// Reads the queue as a consumer does: after a failure it tries again.
@@ -29,7 +29,8 @@ async fn assert_nothing_is_skipped(cluster: &SimCluster, client: &BrokerClient) 
     assert_eq!(offsets, (0..MESSAGES).collect::<Vec<u64>>());
 }
 
-/// Fills the queue, and flips a bit in the body of an early message. A restart has made the leader forget that it wrote the message.
+/// Fills the queue, restarts the group so that the leader no longer trusts what it wrote, and flips a bit in an early
+/// message's body.
 async fn flip_a_bit(cluster: &mut SimCluster, client: &BrokerClient) -> u8 {
     send(cluster, client, MESSAGES, 4_000).await;
     sleep(Duration::from_secs(5)).await;

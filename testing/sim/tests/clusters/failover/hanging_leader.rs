@@ -1,4 +1,4 @@
-//! A leader whose log runs on while its client port is dead.
+//! A leader that keeps replicating while its client port hangs.
 
 use std::time::Duration;
 

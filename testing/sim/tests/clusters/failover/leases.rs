@@ -1,4 +1,4 @@
-//! A leader serves as long as a majority answers it, and no longer.
+//! A leader serves as long as a majority responds to it, and no longer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +71,8 @@ fn a_leader_whose_majority_returns_serves_the_pending_requests_and_loses_no_deli
         let popped = client.pop(at, "T", "G", INVISIBLE_TIME).await.expect("it leads");
         let others = followers(cluster, leader);
         others.iter().for_each(|other| cluster.network().cut_one_way(address(*other), address(leader)));
-        // No heartbeat follows one that is unanswered. This entry keeps the followers from electing until the cut is mended.
+        // The leader sends no heartbeat while one is unacknowledged. This entry keeps the followers from an election
+        // until the cut is repaired.
         let send = async {
             sleep(LEASE * 2 / 3).await;
             client.send(at, 0, 2, 100, MessageDelay::default()).await

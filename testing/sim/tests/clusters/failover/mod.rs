@@ -22,7 +22,7 @@ use workloads::history::Completion;
 use workloads::view::Member;
 use workloads::workload::{BrokerClient, MessageDelay};
 
-/// The timeouts of a group by default. The last one is also the length of a leader's lease.
+/// A group's default timeouts. The last is also the length of a leader's lease.
 const TIMEOUTS: [(&str, &str); 3] =
     [("raftHeartbeatInterval", "50"), ("raftElectionTimeoutMin", "150"), ("raftElectionTimeoutMax", "300")];
 const LEASE: Duration = Duration::from_millis(300);
@@ -137,7 +137,7 @@ fn a_leader_that_only_one_follower_has_lost_keeps_the_lead() {
     });
 }
 
-/// Pauses, and bursts in which packets are lost, so that the system sends them again after 200 ms or more.
+/// Disturbs machines with pauses and bursts of packet loss, which delay packets by a retransmission of 200 ms or more.
 async fn assert_leader_survives_busy_machine(cluster: &SimCluster, leader: u8, time: Duration) {
     let (end, mut rng) = (Instant::now() + time, Rng::new(7));
     let lossy = LinkDelay { delay_min: Duration::from_millis(1), delay_max: Duration::from_millis(250) };

@@ -1,4 +1,4 @@
-//! A leader on a machine that is unhealthy transfers the leadership, and counts why. Its producer continues meanwhile.
+//! A leader on an unhealthy machine transfers leadership and counts the reason, while a producer keeps sending.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) struct BackgroundProducer {
 }
 
 impl BackgroundProducer {
-    /// Returns when the disks have shown how long their syncs usually take.
+    /// Starts sending, and returns when the brokers have measured their usual sync latency.
     pub(super) async fn start(cluster: &SimCluster, replica: u8) -> Self {
         let client = BrokerClient::new(Arc::new(cluster.view(&Runtime::simulated(1, 0))));
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
@@ -42,7 +42,7 @@ impl BackgroundProducer {
         Self { task, acknowledged }
     }
 
-    /// Ends it, and returns its longest time without an acknowledgement.
+    /// Stops the producer, and returns its longest time without an ack.
     pub(super) fn longest_ack_gap(self) -> Duration {
         self.task.abort();
         let mut times = self.acknowledged.lock();
@@ -163,7 +163,7 @@ async fn elect_with_one_follower(cluster: &SimCluster, leader: u8, elected: u8) 
     log.transfer_leader(elected.into(), SECOND).await.unwrap();
 }
 
-/// It never serves, and its heartbeats keep the follower that it reaches from voting.
+/// The elected replica never serves, and its heartbeats keep the follower that it reaches from voting.
 #[test]
 fn an_elected_replica_whose_syncs_hang_transfers_leadership_although_it_cannot_commit_its_first_entry() {
     with_group(async |cluster, leader| {
@@ -171,7 +171,7 @@ fn an_elected_replica_whose_syncs_hang_transfers_leadership_although_it_cannot_c
         BackgroundProducer::start(cluster, leader).await.task.abort();
         sleep(5 * SECOND).await;
         let elected = 1 + leader % 3;
-        // Its disk hangs from the moment at which it has its vote.
+        // The disk hangs from the moment the replica is elected.
         let log = cluster.machine(elected).broker().and_then(|broker| broker.raft_log()).expect("it runs");
         cluster.machine(elected).runtime().delay_steps(Duration::from_millis(50));
         let hang = async {

@@ -20,7 +20,7 @@ everywhere!(
 );
 
 const OLD: ConsumerSpec = ConsumerSpec::with_filter("paid");
-/// It is slow, so that the old member asks for messages first.
+/// The new member is slow, so that the old one requests messages first.
 const NEW: ConsumerSpec = ConsumerSpec {
     listener: |_, _| ListenerAction::DoneAfter(2),
     ..ConsumerSpec::with_filter("paid || refunded")

@@ -16,7 +16,8 @@ everywhere!(
 
 const AUDIT: &str = "audit";
 
-/// Has these messages become dead letters of the consumer's group. Returns a position between the originals and the dead letters.
+/// Turns these messages into dead letters of the consumer's group. Returns a log position between the originals and the
+/// dead letters.
 async fn dead_letter(cluster: &TestCluster, consumer: ConsumerSpec, bodies: &str) -> u64 {
     cluster.start_consumer(consumer).await.stop().await;
     cluster.send(bodies).await;

@@ -51,14 +51,14 @@ fn names(readers: &[UnreadMessages]) -> Vec<String> {
     readers.iter().map(|reader| format!("{} {}", reader.group, reader.topic)).collect()
 }
 
-/// Has `billing` begin the topic, stop, and miss two messages.
+/// Has `billing` start on the topic, stop, and miss two messages.
 async fn leave_unread(cluster: &TestCluster) {
     cluster.start_consumer(ConsumerSpec::ALL).await.stop().await;
     cluster.send("unread-1 unread-2").await;
     sleep_secs(OFFSETS_SAVED_SECS).await;
 }
 
-/// The Raft terms of the replicas. Every hand-over raises them.
+/// The replicas' Raft terms. Every leadership transfer raises them.
 fn terms(cluster: &TestCluster) -> Vec<u64> {
     let logs = cluster.machines(BROKER_A).iter().filter_map(|machine| machine.broker()?.raft_log());
     logs.map(|log| log.status().borrow().term).collect()
@@ -139,7 +139,7 @@ async fn unread_messages_stay_on_a_disk_that_other_files_fill(cell: MatrixCell) 
     let cluster = cell.start().await;
     leave_unread(&cluster).await;
     let position = cluster.expire().await;
-    // No deletion is needed at the first levels, and none would let sends in at the last ones.
+    // The lower levels need no deletion, and at the higher ones no deletion would allow sends.
     for percent in [83, 87, 89, 92, 99] {
         cluster.fill_disks(percent).await;
         delete_expired(&cluster).await;
@@ -286,7 +286,7 @@ async fn an_abandoned_group_causes_no_error_when_other_files_grow_at_once(cell: 
     cluster.finish_segment().await;
     cluster.expire().await;
     let (errors, terms_before) = (ServerLogs::errors(), terms(&cluster));
-    // Only the segments that the group holds take the leader's disk over the limit.
+    // Only the segments that the group pins take the leader's disk over the limit.
     cluster.overfill_leader(85).await;
     cluster.expect_retained(SEGMENT_BYTES).await;
     assert_eq!((ServerLogs::errors(), terms(&cluster)), (errors, terms_before));
@@ -296,7 +296,7 @@ async fn an_abandoned_group_stops_no_send_and_is_named(cell: MatrixCell) {
     let cluster = cell.start().await;
     leave_unread(&cluster).await;
     let position = cluster.expire().await;
-    // The segment that the group holds takes the disks above the limit for sends.
+    // The segment that the group pins takes the disks above the limit for sends.
     cluster.fill_disks(90).await;
     cluster.expect_deleted(position).await;
     wait_until("sends are accepted", async || cluster.accepts_sends(BROKER_A).await).await;

@@ -328,7 +328,7 @@ async fn a_new_group_inherits_no_retry_from_a_deleted_one(cell: MatrixCell) {
     consumer.stop().await;
     cluster.delete_group(BILLING).await;
     cluster.start_consumer(ConsumerSpec::ALL).await;
-    // The new group begins the young topic at its first message.
+    // The new group starts at the first message, since none of the topic's has expired.
     cluster.expect(BILLING, "failed").await;
     cluster.skip_time(Duration::from_mins(10));
     cluster.expect_nothing_for(BILLING, 20).await;

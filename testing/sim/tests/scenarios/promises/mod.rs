@@ -1,4 +1,4 @@
-//! The promises of the manual that name no mode or protocol. Each module has those of one page.
+//! The manual's guarantees that hold for every mode and protocol. Each module covers one page.
 
 mod absent_names;
 mod change_filter;

@@ -40,7 +40,7 @@ async fn add_old_topic(mut cluster: TestCluster, names: &[sim::world::BrokerGrou
     cluster.send(&numbered("last", queues)).await;
     let old = cluster.start_consumer(ConsumerSpec { topics: &[REFUNDS], ..ConsumerSpec::ALL }).await;
     cluster.start_consumer(ConsumerSpec { topics: &[ORDERS, REFUNDS], ..ConsumerSpec::ALL }).await;
-    // As in RocketMQ, a pop that asks for the end gets the last message of each queue.
+    // As in RocketMQ, a pop that starts at the end gets the last message of each queue.
     cluster
         .expect(BILLING, &numbered("last", if cluster.cell.protocol == Protocol::Pull { 0 } else { queues }))
         .await;
@@ -62,7 +62,7 @@ async fn a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name(cell
     add_old_topic(two_names(cell).await, &[BROKER_A, BROKER_B]).await;
 }
 
-/// The group begins on the first name while the second is down, and stops.
+/// Starts the group on the first broker name while the second is down, then stops it.
 async fn start_without_second(cell: MatrixCell) -> TestCluster {
     let cluster = two_names(cell).await;
     cluster.age_orders().await;
@@ -116,7 +116,8 @@ async fn with_history(cell: MatrixCell) -> TestCluster {
     cluster
 }
 
-/// Checks that the group gets nothing old from these many queues. As in RocketMQ, a pop gets the last message of each.
+/// Checks that the group gets no old message from this many queues. As in RocketMQ, a pop gets the last message of
+/// each.
 async fn expect_no_history(cluster: &TestCluster, queues: usize) {
     let count = if cluster.cell.protocol == Protocol::Pull { 0 } else { queues };
     let bodies = cluster.expect_any(BILLING, count).await;

@@ -13,7 +13,7 @@ everywhere!(a_stall_of_two_seconds_refuses_no_send, a_send_that_waits_too_long_i
 const SENDS: u64 = 48;
 const BYTES: usize = 256 << 10;
 
-/// Sends all at once, while the disks stand still for so long. Returns the codes of the responses.
+/// Sends all messages at once, while the disks stall for `stall`. Returns the response codes.
 async fn send_during_stall(cluster: &TestCluster, stall: Duration) -> Vec<Option<i32>> {
     let delay =
         |delay| cluster.machines(BROKER_A).iter().for_each(|machine| machine.runtime().delay_steps(delay));

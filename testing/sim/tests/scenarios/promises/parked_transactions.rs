@@ -25,7 +25,7 @@ const PAYMENTS_CONSUMER: ConsumerSpec =
     ConsumerSpec { topics: &[TestCluster::PAYMENTS], ..ConsumerSpec::ALL };
 const FREQUENT_CHECKS: (&str, &str) = ("transactionCheckInterval", "2000");
 
-/// A site with one parked transaction, whose producer is gone.
+/// A cluster with one parked transaction, whose producer is gone.
 async fn with_parked(cell: MatrixCell) -> TestCluster {
     let cluster = cell.start_with(&[FREQUENT_CHECKS]).await;
     park(&cluster).await;
@@ -64,7 +64,7 @@ async fn resume_all(cluster: &TestCluster) {
     }
 }
 
-/// What that command does with `--dismiss`.
+/// What `mqadmin resumeCheckHalfMessage --dismiss` does.
 async fn dismiss_all(cluster: &TestCluster) {
     for parked in list_parked(cluster).await {
         let position = OffsetMessageId::parse(&parked.offset_id).expect("an id").physical_offset;

@@ -36,7 +36,7 @@ async fn a_dropped_topic_keeps_no_segment_once_its_offsets_are_deleted(cell: Mat
     before.stop().await;
     cluster.start_consumer(ConsumerSpec { listener, ..ConsumerSpec::ALL }).await;
     cluster.send_to(CLICKS, "unread-1 unread-2").await;
-    // No consumer takes this reset.
+    // No consumer applies this reset.
     cluster.reset_offsets(BILLING, CLICKS, 0).await;
     sleep_secs(OFFSETS_SAVED_SECS).await;
 
@@ -78,7 +78,7 @@ async fn a_group_that_returns_to_a_topic_without_offsets_starts_anew(cell: Matri
     without.stop().await;
     cluster.send_to(CLICKS, "unread-3 unread-4 last-1 last-2").await;
     cluster.start_consumer(BOTH_TOPICS_CONSUMER).await;
-    // As in RocketMQ, a pop that asks for the end gets the last message of each queue.
+    // As in RocketMQ, a pop that starts at the end gets the last message of each queue.
     cluster.expect(BILLING, if cell.protocol == Protocol::Pull { "" } else { "last-1 last-2" }).await;
     cluster.send_to(CLICKS, "new-1 new-2").await;
     cluster.expect(BILLING, "new-1 new-2").await;

@@ -78,7 +78,7 @@ async fn adds_a_tag_and_is_rolled_back(cell: MatrixCell) {
     cluster.expect_with_duplicates(BILLING, &sent).await;
     let (_, sent) = rolling_replace(&cluster, members, old, &sends[1..]).await;
     cluster.expect_with_duplicates(BILLING, &sent).await;
-    // Once the last new member has left, no queue stands still before its tag.
+    // Once the last new member has left, no queue waits at a message with its tag.
     let started = tokio::time::Instant::now();
     cluster.send("refunded-1 refunded-2 paid-1 paid-2").await;
     cluster.expect_with_duplicates(BILLING, "paid-1 paid-2").await;

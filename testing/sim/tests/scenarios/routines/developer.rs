@@ -22,7 +22,7 @@ everywhere!(
     uses_a_laptop_whose_disk_is_four_fifths_full,
 );
 
-/// A site whose running consumer has got some messages.
+/// A cluster whose running consumer has received some messages.
 async fn in_use(cell: MatrixCell) -> TestCluster {
     let cluster = cell.start().await;
     cluster.start_consumer(ConsumerSpec::ALL).await;
@@ -32,7 +32,8 @@ async fn in_use(cell: MatrixCell) -> TestCluster {
     cluster
 }
 
-/// Starts the brokers on empty stores. A master serves at once. Replicas wait until the name server has forgotten their messages.
+/// Starts the brokers on empty stores. A master serves at once. Replicas wait until `forgetBroker` removes the name
+/// server's record of their group.
 async fn start_empty(cluster: &mut TestCluster) {
     if cluster.cell.mode == Mode::Raft {
         cluster.machines_mut(BROKER_A).iter_mut().for_each(|machine| machine.start());
@@ -46,7 +47,7 @@ async fn start_empty(cluster: &mut TestCluster) {
     cluster.create_topic(ORDERS, 2).await;
 }
 
-/// The clients have kept running.
+/// Checks that the clients, which have kept running, still work.
 async fn expect_new_messages(cluster: &TestCluster) {
     cluster.send("one two").await;
     cluster.expect(BILLING, "one two").await;
@@ -66,7 +67,8 @@ async fn deletes_the_store(cell: MatrixCell) {
     expect_new_messages(&cluster).await;
 }
 
-/// A site with new stores, whose one queue has three messages. A pop that starts at the end would get only the last one.
+/// A cluster with new stores, whose one queue has three messages. A pop that starts at the end would get only the last
+/// one.
 async fn after_a_loss(cell: MatrixCell) -> TestCluster {
     let mut cluster = cell.start_with(&[("initPopOffsetByCheckMsgInMem", "false")]).await;
     delete_stores(&mut cluster).await;
@@ -127,7 +129,8 @@ async fn changes_the_path_before_the_first_message(cell: MatrixCell) {
     expect_no_epoch(&cluster).await;
 }
 
-/// Checks that a job continues at its own offset, and that the leader reports no epoch. The one queue has three messages.
+/// Checks that a job continues at its own offset, and that the leader reports no loss epoch. The only queue has three
+/// messages.
 async fn expect_no_epoch(cluster: &TestCluster) {
     if cluster.cell.protocol != Protocol::Pop {
         for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! What users do every day, without doing anything wrong. A changed rule must leave these as quick and as quiet as they are.
+//! What users do every day, without mistakes. No change to the broker may make these slower or noisier.
 
 mod application;
 mod deployment;

@@ -4,16 +4,17 @@ use super::{Incidents, SECOND};
 use crate::check::spans::{FaultEffect, FaultSpan};
 use crate::history::FaultRecord;
 
-/// So long after a fault, its requests and their invisible times are over.
+/// How long after a fault its requests and their invisible times may still have an effect.
 const GRACE_PERIOD: u64 = 12 * SECOND;
-/// The same for a clock that was ahead.
+/// Like `GRACE_PERIOD`, for a clock that was ahead.
 const CLOCK_GRACE_PERIOD: u64 = 37 * SECOND;
-/// So long after a disk was full, a group may get nothing from the segments that retention wanted to delete (docs/design/retention.md#what-pins-the-log).
+/// How long after a full disk a group may get no messages from the segments that retention wanted to delete
+/// (docs/design/retention.md#what-pins-the-log).
 const RETENTION_PAUSE: u64 = 33 * SECOND;
 
 impl Incidents {
-    /// The end of each fault between these two times in which a classic master may have lost the ends of its queues.
-    /// A replica also has them in its snapshot.
+    /// The end times of the faults in `from..=to` in which a classic master may have lost its queues' max offsets. A
+    /// Raft replica also has those in its snapshot.
     pub(in crate::check) fn queue_end_losses(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
         let is_loss = |span: &&FaultSpan| {
             !self.mode.is_raft()
@@ -23,7 +24,7 @@ impl Incidents {
         self.faults(&[FaultEffect::Crash], from, to).filter(is_loss).map(|span| span.to)
     }
 
-    /// From when on a classic master may have rebuilt its light queues, because files of its queues were lost or damaged.
+    /// The earliest time at which a classic master may have rebuilt its light queues from lost or corrupt queue files.
     pub(crate) fn light_queues_rebuilt(&self) -> Option<u64> {
         let master_faults = self.spans.iter().filter(|span| !self.mode.is_raft() && span.nodes.contains(&0));
         let corrupts_queues = |span: &&FaultSpan| {

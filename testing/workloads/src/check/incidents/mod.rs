@@ -1,7 +1,8 @@
-//! What happened to the brokers of a run: the facts on which excuses rest. Times are microseconds since the run began.
+//! The faults and observed outages of a run, from which checkers derive excuses. Times are microseconds since the start
+//! of the run.
 //!
-//! Always true: a broker forgets something only in an outage that was observed. A fault that left the leader in place is no excuse for
-//! that, and an election without a fault is one.
+//! Invariant: a broker may lose state only in an observed outage. A fault that left the leader in place does not excuse
+//! a loss; an election without a fault does.
 
 mod lite;
 
@@ -15,42 +16,42 @@ use crate::view::{Member, Mode};
 
 /// A second, in the unit of a history.
 pub(super) const SECOND: u64 = 1_000_000;
-/// A leader logs what consumers hold and acknowledge within this time.
+/// A leader logs pop deliveries and acks within this time.
 const POP_LOG_INTERVAL: u64 = 2 * SECOND;
-/// A classic broker saves offsets and pops within this time.
+/// A classic broker persists consumer offsets and pop state within this time.
 pub(super) const CLASSIC_SAVE_INTERVAL: u64 = 5 * SECOND;
-/// What a write or a response takes at most while no fault holds it up.
+/// The longest that a write or a response takes without a fault.
 const LATENCY_MAX: u64 = SECOND;
-/// So long after a fault, a replica may still catch up, stand for election, or lack the clock of another.
+/// How long after a fault a replica may still be catching up, campaigning, or missing a peer's clock reading.
 const RECOVERY_TIME: u64 = 10 * SECOND;
-/// A group that has followed the wrong clocks of its majority keeps their time until it has compared them again: a second until the
-/// comparison, and a second for the answers.
+/// How long a group keeps a wrong time adopted from its majority: a second until the next clock comparison, and a
+/// second for the responses.
 const CLOCK_SYNC_TIME: u64 = 2 * SECOND;
-/// So long after the last fault, a broker has started, repaired the log of a run, and read it into its index.
+/// How long after the last fault a broker needs to start, repair its log and rebuild its index.
 const REINDEX_TIME: u64 = 20 * SECOND;
-/// The largest jump of a clock that a fault makes. A drift reaches a fifth of its duration.
+/// The largest clock jump that a fault causes. A drift reaches a fifth of its duration.
 const JUMP_MAX: u64 = 10 * SECOND;
-/// A replica uses its own clock while that is less than a second ahead or behind.
+/// The largest undetected skew: a replica trusts its own clock within a second in either direction.
 const UNDETECTED_SKEW_MAX: u64 = 2 * SECOND;
 
-/// The faults during which a running broker may be unable to save anything.
+/// The faults during which a running broker may be unable to persist anything.
 pub(super) const STALLS: &[FaultEffect] = &[FaultEffect::Lag, FaultEffect::SlowDisk, FaultEffect::FullDisk];
 /// The faults that can keep replicas from reaching each other.
 const DISCONNECTS: &[FaultEffect] =
     &[FaultEffect::Crash, FaultEffect::PowerCut, FaultEffect::Cut, FaultEffect::Lag, FaultEffect::SlowDisk];
-/// The faults after which a broker starts.
+/// The faults that restart a broker.
 const RESTARTS: &[FaultEffect] = &[FaultEffect::Crash, FaultEffect::PowerCut, FaultEffect::Stop];
 
-/// A time in which a broker name lost its leader or master.
+/// A period in which a broker name had no leader or master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outage {
-    /// The number of the broker name.
+    /// The index of the broker name.
     pub name: u32,
-    /// How it began.
+    /// How the leader or master was lost.
     pub kind: OutageKind,
-    /// When the old one was last known to work.
+    /// When the old leader was last known to work.
     pub from: u64,
-    /// When the next one served; the largest number if none did.
+    /// When the next leader served; `u64::MAX` if none did.
     pub to: u64,
 }
 
@@ -63,7 +64,7 @@ pub enum OutageKind {
     Restart,
     /// A leader died, or lost its majority.
     Failover,
-    /// Another replica led sooner than an election takes.
+    /// Another replica became leader faster than an election allows.
     Transfer,
 }
 
@@ -81,7 +82,7 @@ impl Incidents {
         Self { mode, spans: spans(faults), outages }
     }
 
-    /// The faults with one of these effects that lasted at some time between these two.
+    /// The faults with one of `effects` that overlap `from..=to`.
     pub(super) fn faults(
         &self,
         effects: &[FaultEffect],
@@ -92,13 +93,13 @@ impl Incidents {
         self.spans.iter().filter(has_effect).filter(move |span| span.overlaps(from, to))
     }
 
-    /// Whether there is such a fault.
+    /// Whether a fault with one of `effects` overlaps `from..=to`.
     pub(super) fn has_fault(&self, effects: &[FaultEffect], from: u64, to: u64) -> bool {
         self.faults(effects, from, to).next().is_some()
     }
 
-    /// Since when the slave of an ASYNC_MASTER that died at this time may lack messages. It catches up only between faults, and stops
-    /// following a master that has lost messages in a power cut.
+    /// The time from which a slave may be missing messages of an ASYNC_MASTER that died at `crashed_at`. The slave
+    /// catches up only between faults, and stops following a master that lost messages in a power cut.
     pub(super) fn slave_behind_since(&self, crashed_at: u64) -> u64 {
         let cuts = self.faults(&[FaultEffect::PowerCut], 0, crashed_at);
         let followed_until = cuts.map(|cut| cut.from).min().unwrap_or(crashed_at);
@@ -115,8 +116,8 @@ impl Incidents {
         self.outages.iter().filter(|outage| matches!(outage.kind, OutageKind::Crash | OutageKind::Restart))
     }
 
-    /// The outages of a broker name, up to `noticed`, that may have taken what a client saw happen within `seen`. A classic broker saves
-    /// it within `saved_within`.
+    /// The outages of a broker name, up to `detected_at`, that may have lost a state change that a client observed
+    /// during `seen`. A classic broker persists the change within `save_interval`.
     pub(super) fn lossy_outages(
         &self,
         name_index: u32,
@@ -136,13 +137,14 @@ impl Incidents {
         })
     }
 
-    /// Whether a classic broker may have forgotten, by `noticed`, a consumer's request that it answered at this time.
+    /// Whether a classic broker may have lost, by `detected_at`, the effect of a consumer request that it acknowledged
+    /// at `at`.
     pub(super) fn classic_may_lose(&self, at: u64, detected_at: u64) -> bool {
         !self.mode.is_raft()
             && self.lossy_outages(0, at..=at, detected_at, CLASSIC_SAVE_INTERVAL).next().is_some()
     }
 
-    /// The excuse for a time that a broker measured from `from` on, and that ended at `to`, by `early` too soon.
+    /// The excuse, if any, for a broker's timer that started at `from` and expired at `to`, too soon by `early`.
     pub(super) fn clock_excuse(&self, from: u64, to: u64, early: u64) -> Option<Excuse> {
         if !self.mode.is_raft() {
             let mut jumps = self.faults(&[FaultEffect::Clock], from.saturating_sub(LATENCY_MAX), to);
@@ -155,7 +157,8 @@ impl Incidents {
             .or_else(|| Excuse::ClockUnnoticed.when(early < UNDETECTED_SKEW_MAX && jumps().next().is_some()))
     }
 
-    /// Whether a lost key index may be incomplete at this time. A rebuild that meets a full disk waits for the next start.
+    /// Whether a lost key index may still be incomplete at `at`. A rebuild that hits a full disk waits for the next
+    /// start.
     pub(crate) fn may_rebuild_index(&self, at: u64) -> bool {
         let since = self.quiet_period_start(&[DISCONNECTS, RESTARTS, STALLS].concat(), at, REINDEX_TIME);
         let mut lossy_outages =
@@ -165,8 +168,8 @@ impl Incidents {
         })
     }
 
-    /// Whether store times may be out of order around a message that was sent between these times. A wrong time misleads a search
-    /// only as far as it is wrong, and the errors of a clock add up.
+    /// Whether store times may be out of order around a message sent in `from..=to`. A search by time is off by at most
+    /// the clock error, and the errors of successive jumps add up.
     pub(crate) fn may_disorder_times(&self, from: u64, to: u64, detected_at: u64) -> bool {
         let jumps = || self.faults(&[FaultEffect::Clock], 0, detected_at);
         let error: u64 = jumps().map(|jump| JUMP_MAX.max((jump.to.min(detected_at) - jump.from) / 5)).sum();
@@ -178,7 +181,8 @@ impl Incidents {
         jumps().any(|jump| jump.overlaps(since, to + error + LATENCY_MAX))
     }
 
-    /// Whether a group may take its time from this clock: a majority is wrong, or a replica that starts knows only two clocks.
+    /// Whether a group may adopt the wrong clock of `jump`: either a majority is wrong, or a restarting replica sees
+    /// only two clocks.
     fn may_adopt_clock(&self, jump: &FaultSpan) -> bool {
         let since = jump.from.saturating_sub(RECOVERY_TIME);
         let wrong: BTreeSet<&Member> =
@@ -190,8 +194,8 @@ impl Incidents {
         2 * wrong.len() > self.mode.replicas() as usize || (!started.is_empty() && is_clock_missing)
     }
 
-    /// Whether this crash of one machine is known to have hit the master or leader of the first broker name. In a group it is if a
-    /// failover began with it and ended before it, and no other fault was near.
+    /// Whether a single-machine crash is known to have hit the master or leader of the first broker name. In a Raft
+    /// group, a failover must start with the crash and end before it heals, with no other fault nearby.
     pub(super) fn has_hit_leader(&self, crash: &FaultSpan) -> bool {
         if self.mode.replicas() == 1 {
             return true;
@@ -208,7 +212,7 @@ impl Incidents {
         })
     }
 
-    /// A shutdown and a transfer save everything, unless a fault disturbs them.
+    /// Whether an outage may lose state. A shutdown or a transfer persists everything, unless a fault disturbs it.
     fn is_failure(&self, outage: &Outage) -> bool {
         let has_fault = |effects, quiet_period_start| {
             self.has_fault(effects, outage.from.saturating_sub(quiet_period_start), outage.to)
@@ -220,7 +224,7 @@ impl Incidents {
         }
     }
 
-    /// The beginning of the last stretch of this length before `at` that had none of these faults.
+    /// The start of the last period of `length` before `at` that had no fault with these effects.
     fn quiet_period_start(&self, effects: &[FaultEffect], at: u64, length: u64) -> u64 {
         let from = at.saturating_sub(length);
         let started =
@@ -264,7 +268,7 @@ mod tests {
         Incidents::none(mode).with_outage(kind, 50 * SECOND, 52 * SECOND)
     }
 
-    /// The first and the last second whose requests may be forgotten.
+    /// The first and the last second whose requests may be lost.
     fn lost_range(incidents: &Incidents) -> Option<(u64, u64)> {
         let is_lost = |at: &u64| {
             incidents.lossy_outages(0, at * SECOND..=at * SECOND, u64::MAX, CLASSIC_SAVE_INTERVAL).count() > 0

@@ -1,4 +1,4 @@
-//! The deliveries to one group, and their rules.
+//! Checks the deliveries to one lite consumer group.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -13,26 +13,26 @@ use crate::check::spans::FaultEffect;
 use crate::check::{Excuse, Finding, Incidents};
 use crate::history::{Call, LightCall, OpOutcome, Operation, Response};
 
-/// A broker counts whole milliseconds, so that it may end an invisible time so much earlier.
+/// Brokers count whole milliseconds, so an invisible time may end this much early.
 const ROUNDING_ERROR: u64 = 1_000;
-/// In a calm period, a pop sees a message or an ended invisible time after this time.
+/// Without faults, a pop sees a new or newly visible message within this time.
 const VISIBILITY_DELAY: u64 = SECOND;
 
 /// The messages of one lite topic that one pop returned.
 struct Delivery<'a> {
     pop: &'a Operation,
     messages: Vec<DeliveredMessage<'a>>,
-    /// The heartbeats that confirmed it, in their order.
+    /// The heartbeats that confirmed the delivery, in order.
     renewals: Vec<&'a Operation>,
-    /// When its consumer began to end its leases.
+    /// When the consumer started to release its leases.
     released: u64,
 }
 
-/// One of them, with the consumer's requests about it.
+/// A message of a delivery, with the consumer's requests about it.
 struct DeliveredMessage<'a> {
     position: u64,
     hide: Option<&'a Operation>,
-    /// Also the request that gives it up.
+    /// The ack, or the request that dead-letters the message.
     acknowledgement: Option<&'a Operation>,
 }
 
@@ -49,7 +49,7 @@ impl Delivery<'_> {
         self.messages.iter().any(|delivered| delivered.position == position)
     }
 
-    /// Whether its consumer had not yet released it at this time, and one of its messages may be unacknowledged.
+    /// Whether, at `at`, the delivery is not released and may have an unacknowledged message.
     fn is_open(&self, at: u64) -> bool {
         let is_acked = |ack: &Operation| ack.outcome == OpOutcome::Ok && return_time(ack) < at;
         at <= self.released
@@ -60,11 +60,11 @@ impl Delivery<'_> {
         self.messages.iter().filter_map(|delivered| delivered.hide)
     }
 
-    /// The lite topic has no other delivery before this time.
+    /// The time before which the lite topic must have no other delivery.
     fn blocks_until(&self) -> u64 {
         let mut leased = self.pop.invoked + 1_000 * INVISIBLE_MS - ROUNDING_ERROR;
         for renewal in self.renewals.iter().filter(|renewal| renewal.outcome == OpOutcome::Ok) {
-            // A later one may have found the lite topic with another consumer.
+            // A renewal after the lease expired may have found the lite topic leased to another consumer.
             if return_time(renewal) < leased {
                 leased = renewal.invoked + 1_000 * LEASE_MS - ROUNDING_ERROR;
             }
@@ -94,7 +94,7 @@ pub(super) struct GroupHistory<'a> {
     deliveries: BTreeMap<u32, Vec<Delivery<'a>>>,
     /// When a client first began to acknowledge each message.
     acked: HashMap<u64, u64>,
-    /// The same for giving it up.
+    /// When a client first asked to dead-letter each message.
     forwarded: HashMap<u64, u64>,
     /// The values in the dead letter queue.
     dead_letters: HashSet<u64>,
@@ -116,7 +116,7 @@ impl<'a> GroupHistory<'a> {
         let (mut forwarded, mut dead_letters) = (HashMap::new(), HashSet::new());
         let mut heartbeats: HashMap<u32, Vec<&Operation>> = HashMap::new();
         let mut deliveries: BTreeMap<u32, Vec<Delivery<'a>>> = BTreeMap::new();
-        // The lite topic, delivery and place of each message that a client has got.
+        // By client and position: a received message's lite topic, delivery index, and index in the delivery.
         let mut locations: HashMap<(u32, u64), (u32, usize, usize)> = HashMap::new();
         for operation in operations {
             match operation.call {
@@ -222,7 +222,8 @@ impl<'a> GroupHistory<'a> {
         self.acked.get(&position).is_some_and(|at| *at <= by)
     }
 
-    /// Whether the message is a dead letter by that time. Retention deletes that copy after the original.
+    /// Whether the message may be a dead letter by the time `by`. Retention deletes the dead letter only after the
+    /// original.
     fn may_be_dead(&self, queue: u32, position: u64, stored: &KnownMessage, by: u64) -> bool {
         (self.dead_letters.contains(&stored.value) || self.messages.may_be_deleted(position, u64::MAX))
             && (self.group.is_push || self.has_hit_full_disk(queue, position, stored, by))
@@ -241,7 +242,7 @@ impl<'a> GroupHistory<'a> {
             .is_some_and(|first| first <= by && self.incidents.has_fault(&[FaultEffect::FullDisk], first, by))
     }
 
-    /// In a calm period, a message becomes a dead letter only if a consumer gave it up, or its attempts are used up.
+    /// Without faults, a message is dead-lettered only on a consumer's request or when its attempts are exhausted.
     fn check_dead_letters(&self, queue: u32, finding: &mut Finding) {
         let dead_letters = self
             .messages
@@ -271,7 +272,8 @@ impl<'a> GroupHistory<'a> {
         }
     }
 
-    /// A delivery passes only messages that are acknowledged, dead letters, expired or deleted, and the last one reaches the end.
+    /// Checks that deliveries skip only acknowledged, dead-lettered, expired or deleted messages, and reach the end of
+    /// the queue.
     fn check_order(&self, queue: u32, finding: &mut Finding) {
         let (name, stored) = (self.group.name, self.messages.in_queue(queue));
         let (mut checked_end, mut reached) = (0, 0);
@@ -299,13 +301,14 @@ impl<'a> GroupHistory<'a> {
         }
     }
 
-    /// A client gets no lite topic that it has given up, or from which it was evicted. A wildcard client needs no set.
+    /// Checks that a client gets no lite topic that it unsubscribed or was evicted from. Wildcard clients need no
+    /// subscription.
     fn check_subscriber(&self, queue: u32, delivery: &Delivery<'_>, finding: &mut Finding) {
         if self.group.model == SubscriptionModel::Wildcard {
             return;
         }
         let Delivery { pop, .. } = delivery;
-        // A pop that waits takes a message only after it was sent.
+        // A long poll takes a message only after it was sent.
         let sent = self.messages.in_queue(queue).get(&delivery.last()).map_or(0, |stored| stored.sent);
         if self.subscriptions.is_unsubscribed(pop.process, queue, pop.invoked.max(sent), return_time(pop)) {
             finding.add_anomaly("delivered to a client without the subscription", || {
@@ -314,7 +317,7 @@ impl<'a> GroupHistory<'a> {
         }
     }
 
-    /// A message does not come again once it and those before it in its delivery are acknowledged.
+    /// Checks that a message is not redelivered once it and those before it in its delivery are acknowledged.
     fn check_redelivery(
         &self,
         queue: u32,
@@ -340,7 +343,7 @@ impl<'a> GroupHistory<'a> {
         }
     }
 
-    /// One of two deliveries has ended before the other was made.
+    /// Checks that two deliveries of a lite topic do not overlap.
     fn check_exclusive(&self, queue: u32, one: &Delivery<'_>, next: &Delivery<'_>, finding: &mut Finding) {
         let (arrived, next_arrived, until) =
             (return_time(one.pop), return_time(next.pop), one.blocks_until());
@@ -368,7 +371,8 @@ impl<'a> GroupHistory<'a> {
         });
     }
 
-    /// In a calm period, a subscriber's pop is not empty while a message waits that no client can hold.
+    /// Checks that, without faults, a subscriber's pop is not empty while a message is pending that no client may be
+    /// holding.
     fn check_empty_pops(&self, finding: &mut Finding) {
         let inherited = if self.group.is_push { 1_000 * INHERITED_LEASE_MS } else { 0 };
         let blocks = 1_000 * INVISIBLE_MAX_MS.max(INVISIBLE_MS) + VISIBILITY_DELAY;
@@ -385,12 +389,13 @@ impl<'a> GroupHistory<'a> {
             };
             let is_leased = |one: &Delivery<'_>| {
                 let heartbeats = self.heartbeats.get(&one.pop.process).filter(|_| !one.renewals.is_empty());
-                // A message stays hidden for less than that when its consumer fails to give it up.
+                // After a failed dead-letter request, a message stays invisible for less than a lease.
                 let failed = one.messages.iter().filter_map(|delivered| delivered.acknowledgement);
                 let failed = failed.filter(|ack| self.group.is_push && ack.outcome != OpOutcome::Ok);
                 heartbeats.into_iter().flatten().copied().chain(failed).any(may_renew)
             };
-            // A new leader does not know which open deliveries were renewed. The preferred one returns without a fault.
+            // A new leader does not know which unacked deliveries were renewed. Leadership may return to the preferred
+            // replica without a fault.
             let is_inherited = |one: &Delivery<'_>| {
                 let since = one.pop.invoked.max(from.saturating_sub(inherited + VISIBILITY_DELAY));
                 self.group.is_push && one.is_open(from) && self.incidents.has_outage(0, since, to)

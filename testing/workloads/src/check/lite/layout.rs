@@ -11,11 +11,11 @@ pub const PLAIN: u32 = 200;
 
 /// The invisible time of a pop.
 pub const INVISIBLE_MS: u64 = 6_000;
-/// The longest time for which a consumer has a message hidden.
+/// The longest invisible time that a consumer requests.
 pub const INVISIBLE_MAX_MS: u64 = 9_000;
-/// How long a heartbeat keeps a push consumer's delivery hidden.
+/// How long a heartbeat extends a push consumer's lease.
 pub const LEASE_MS: u64 = 50_000;
-/// How long a new leader leaves it to that consumer.
+/// The lease that a new leader grants to a push consumer's earlier delivery.
 pub const INHERITED_LEASE_MS: u64 = 60_000;
 /// `retryMaxTimes` of the group of push consumers.
 pub const RETRIES_MAX: usize = 1;
@@ -40,15 +40,15 @@ pub enum SubscriptionModel {
 /// A lite group.
 #[derive(Debug)]
 pub struct LiteGroup {
-    /// Its name.
+    /// The group's name.
     pub name: &'static str,
-    /// Its model.
+    /// How the clients share lite topics.
     pub model: SubscriptionModel,
-    /// The lite topics of its parent.
+    /// The lite topics of the group's parent topic.
     pub queues: Range<u32>,
     /// How many clients it has at a time.
     pub clients: u32,
-    /// Whether they are push consumers. Only their group has leases, gives messages up and runs out of attempts.
+    /// Whether the clients are push consumers. Only those have leases, dead-letter messages, and exhaust attempts.
     pub is_push: bool,
 }
 
@@ -98,7 +98,7 @@ pub static GROUPS: [LiteGroup; 6] = [
     },
 ];
 
-/// The keys that the brokers need.
+/// The broker settings that the workload needs.
 pub fn broker_keys() -> Vec<(&'static str, String)> {
     vec![
         ("enableLmq", "true".to_owned()),

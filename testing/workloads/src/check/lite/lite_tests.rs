@@ -65,7 +65,7 @@ impl HistoryBuilder {
         self.with(at, client, Call::Light(call), Response::Done)
     }
 
-    /// `got` has the position and the offset of each message.
+    /// `messages` has the position and the offset of each message.
     fn read(self, at: u64, client: u32, call: LightCall, messages: &[(u64, u64)]) -> Self {
         let queue = self.queue;
         let messages = messages.iter().map(|&(position, offset)| LightMessage {

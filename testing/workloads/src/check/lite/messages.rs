@@ -1,4 +1,4 @@
-//! The messages that are known to be stored, and when expiry or retention may have taken them.
+//! The messages that are known to be stored, and when expiry or retention may have removed them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,13 +25,13 @@ pub(super) type QueueMessages = BTreeMap<u64, KnownMessage>;
 /// The messages of all light queues.
 pub(super) struct KnownMessages<'a> {
     queues: BTreeMap<u32, QueueMessages>,
-    /// Positions at which the log of a replica began, each with a time at which it still began earlier.
+    /// Each observed log start of a replica, with the last time at which that log still started earlier.
     log_starts: Vec<(u64, u64)>,
     incidents: &'a Incidents,
 }
 
 impl<'a> KnownMessages<'a> {
-    /// Collects them, and reports those that consumers should not have got.
+    /// Collects the messages, and reports those that consumers should not have received.
     pub(super) fn new(operations: &[Operation], incidents: &'a Incidents, finding: &mut Finding) -> Self {
         let mut messages = Self { queues: BTreeMap::new(), log_starts: log_starts(operations), incidents };
         let mut sends: HashMap<(u32, u64), &Operation> = HashMap::new();
@@ -102,7 +102,7 @@ impl<'a> KnownMessages<'a> {
                     finding.increment("expiries");
                     continue;
                 }
-                // Without its files and without a message in the log, nothing says where a queue ended.
+                // A queue's max offset is lost if its files are gone and the log has none of its messages.
                 let mut losses = self.incidents.queue_end_losses(stored[&earlier].sent, stored[&later].known);
                 if losses.any(|at| self.may_be_deleted(earlier, at)) {
                     finding.record_excuse(Excuse::QueueEndLost);

@@ -1,7 +1,8 @@
-//! Lite topics and a plain light queue: each group gets every message, in order, and one delivery of a lite topic at a time.
+//! Checks lite topics and a plain light queue: each group gets every message, in order, with one delivery per lite
+//! topic at a time.
 //!
-//! A client knows only between which two times a request took effect. Always true: a rule is broken only if it is broken for every
-//! choice of these moments.
+//! A client knows only the interval in which a request took effect. Invariant: a violation is reported only if it holds
+//! for every choice of moments within those intervals.
 
 mod deliveries;
 pub mod layout;
@@ -21,7 +22,7 @@ use super::incidents::SECOND;
 use super::{Finding, Incidents};
 use crate::history::{Call, LightCall, LightMessage, Operation, Response};
 
-/// Judges a run. No fault makes a Raft group forget a delivery, an acknowledgement or a subscription.
+/// Checks a run. No fault excuses a Raft group for losing a delivery, an ack or a subscription.
 pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     let mut finding = Finding::new("lite");
     let messages = KnownMessages::new(operations, incidents, &mut finding);
@@ -33,7 +34,7 @@ pub fn check(operations: &[Operation], incidents: &Incidents) -> Finding {
     finding
 }
 
-/// A reader of the plain light queue passes no message that the log still has.
+/// Checks that a reader of the plain light queue skips no message that is still in the log.
 fn check_pulls(operations: &[Operation], messages: &KnownMessages<'_>, finding: &mut Finding) {
     let stored = messages.in_queue(PLAIN);
     let mut unread_from: HashMap<u32, u64> = HashMap::new();

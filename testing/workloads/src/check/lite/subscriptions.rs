@@ -1,16 +1,16 @@
-//! Which clients of a group certainly have a lite topic in their set, and which certainly do not.
+//! Determines which clients of a group are certainly subscribed to a lite topic, and which certainly are not.
 
 use super::layout::{GROUPS, SUBSCRIPTION_TIMEOUT_MS, SubscriptionModel};
 use super::{SECOND, return_time};
 use crate::check::Incidents;
 use crate::history::{Call, LightCall, OpOutcome, Operation, SubscriptionAction};
 
-/// A request without an answer takes effect within this time, or never.
+/// A request without a response takes effect within this time, or never.
 const LATE_EFFECT_MAX: u64 = 60 * SECOND;
-/// A subscription lasts so long without another request, also by a clock that jumps.
+/// The shortest life of a subscription that is not refreshed, allowing for clock jumps.
 const SUBSCRIPTION_TTL_MIN: u64 = 1_000 * SUBSCRIPTION_TIMEOUT_MS - 30 * SECOND;
 
-/// A request that may have changed a set.
+/// A request that may have changed a client's subscriptions.
 struct SubscriptionChange<'a> {
     client: u32,
     action: SubscriptionAction,
@@ -18,7 +18,7 @@ struct SubscriptionChange<'a> {
     /// It took effect between these two times, if at all.
     from: u64,
     to: u64,
-    /// Whether it took effect, and the broker has not forgotten it.
+    /// Whether the change took effect and cannot have been lost.
     is_certain: bool,
 }
 
@@ -29,7 +29,7 @@ impl SubscriptionChange<'_> {
     }
 }
 
-/// The changes of the sets of one group.
+/// The subscription changes of one group.
 pub(super) struct Subscriptions<'a> {
     is_exclusive: bool,
     changes: Vec<SubscriptionChange<'a>>,
@@ -55,12 +55,12 @@ impl<'a> Subscriptions<'a> {
         Self { is_exclusive, changes: operations.iter().filter_map(change).collect() }
     }
 
-    /// Whether the client has the lite topic during all this time.
+    /// Whether the client is certainly subscribed throughout `from..=to`.
     pub(super) fn is_subscribed(&self, client: u32, queue: u32, from: u64, to: u64) -> bool {
         self.subscribers(queue, from, to).any(|subscriber| subscriber == client)
     }
 
-    /// Whether the client lacks the lite topic during all this time.
+    /// Whether the client is certainly unsubscribed throughout `from..=to`.
     pub(super) fn is_unsubscribed(&self, client: u32, queue: u32, from: u64, to: u64) -> bool {
         let is_undone = |add: &SubscriptionChange<'_>| {
             let later = self.changes.iter().filter(|change| add.to < change.from && change.to < from);
@@ -73,7 +73,7 @@ impl<'a> Subscriptions<'a> {
 
     fn subscribers(&self, queue: u32, from: u64, to: u64) -> impl Iterator<Item = u32> {
         let is_active = move |add: &&SubscriptionChange<'_>| {
-            // A repeated set takes no lite topic from another client.
+            // `Replace` evicts no other client, so it may have no effect in an exclusive group.
             let is_effective = add.action == SubscriptionAction::Add || !self.is_exclusive;
             let may_undo = |change: &SubscriptionChange<'_>| {
                 add.from <= change.to && change.from <= to && self.removes(change, add.client, queue)
@@ -88,7 +88,7 @@ impl<'a> Subscriptions<'a> {
         self.changes.iter().filter(is_active).map(|add| add.client)
     }
 
-    /// Whether a change takes the lite topic from the client.
+    /// Whether `change` unsubscribes the client from the lite topic.
     fn removes(&self, change: &SubscriptionChange<'_>, client: u32, queue: u32) -> bool {
         let (is_own, is_named) = (change.client == client, change.queues.contains(&queue));
         match change.action {

@@ -15,7 +15,7 @@ pub struct SendOp {
     pub invoked: u64,
     /// When it was acknowledged or refused; `None` if the outcome is unknown.
     pub returned: Option<u64>,
-    /// Its place, if acknowledged.
+    /// Where the message was stored, if acknowledged.
     pub placement: Option<Placement>,
     /// It was definitely refused.
     pub refused: bool,
@@ -30,24 +30,24 @@ pub struct ReadOp {
     pub queue: u32,
     /// When it began.
     pub invoked: u64,
-    /// When the answer arrived.
+    /// When the response arrived.
     pub returned: u64,
     /// Offset and value of each message.
     pub items: Vec<(u64, u64)>,
     /// One past the last offset, as the server reported it.
     pub end: u64,
-    /// Whether the end is promised to be the newest (a tail read), not just one that was true at some time.
+    /// Whether `end` must be current (a tail read) rather than possibly stale.
     pub is_tail_read: bool,
 }
 
-/// The messages that one source has of one queue at the end of the run.
+/// The contents of one queue at the end of the run, as read from one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     /// The source: `consumer`, or a replica's files.
     pub source: String,
     /// Dense number of the queue.
     pub queue: u32,
-    /// First offset that is kept.
+    /// The first retained offset.
     pub first: u64,
     /// The values from there on; `None` is an offset without a message.
     pub values: Vec<Option<u64>>,
@@ -64,17 +64,17 @@ pub struct LogHistory {
     pub drains: Vec<Drain>,
 }
 
-/// What the mode promises beyond the rules.
+/// The mode-dependent options of the log checker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogRules {
     /// Old messages may be gone.
     pub retention: bool,
     /// Tail reads are linearizable.
     pub linearizable_tails: bool,
-    /// A queue may leave out offsets. Where an acknowledgement does not wait for the disk, a killed broker cannot always distinguish its
-    /// end from a power cut, and continues above all offsets that consumers may have seen.
+    /// Whether a queue may skip offsets. If acks do not wait for the disk, a killed broker cannot always rule out a
+    /// power cut, so it resumes above every offset that consumers may have seen.
     pub allows_gaps: bool,
-    /// The gaps are those of a Raft group: all replicas have the same, and none is short.
+    /// Whether gaps must be those of a Raft group: the same on all replicas, and of a minimum length.
     pub has_group_gaps: bool,
 }
 

@@ -234,7 +234,7 @@ fn a_dirty_read_is_caught() {
     assert_anomaly(&history(sent, beyond, vec![drain("n0", &[10])]), "end was seen too far");
 }
 
-/// The same operations for the slow model.
+/// An operation of the slow reference model.
 #[derive(Clone, Debug)]
 enum ModelOp {
     Append { value: u64, at: Option<u64> },
@@ -283,7 +283,7 @@ fn valid_history(script: &[(u8, u8, u8)]) -> LogHistory {
     let mut log = Vec::new();
     for (index, &(kind, before, after)) in (0_u64..).zip(script) {
         let moment = 100 + 10 * index;
-        // Ends are odd and beginnings even, so that no two moments of the two kinds are equal.
+        // Invocation times are even and return times odd, so they never tie.
         let invoked = (moment - u64::from(before % 40)) & !1;
         let returned = (moment + u64::from(after % 40)) | 1;
         let end = log.len() as u64;

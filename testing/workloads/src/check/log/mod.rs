@@ -1,16 +1,16 @@
-//! The log checker: seven rules, linear but for sorting, exact because every value is unique and
-//! every position is read at the end.
+//! The log checker. It takes linear time apart from sorting, and is exact because every value is unique and every
+//! offset is read at the end. Its rules:
 //!
-//! 1. one value per (queue, offset), one offset per value;
-//! 2. all replicas and all readers agree at every offset, and there are no holes but where the mode may leave offsets out;
-//! 3. every acknowledged value is at the offset of its acknowledgement, in every final drain;
-//! 4. nothing is read that was never sent, or that was definitely refused;
-//! 5. a send acknowledged before another began has the smaller offset;
-//! 6. a tail read that began after an acknowledgement includes it, messages that a session got stay,
-//!    and no read has a message that is missing in the final log;
-//! 7. a send of unknown outcome that appears is bounded only from below, else it is ignored.
+//! 1. each (queue, offset) has one value, and each value one offset;
+//! 2. all replicas and readers agree at every offset, with no holes unless the mode allows gaps;
+//! 3. every acknowledged value is at its acknowledged offset in every final drain;
+//! 4. nothing is read that was never sent, or was definitely rejected;
+//! 5. a send acknowledged before another was invoked has the smaller offset;
+//! 6. a tail read includes every send acknowledged before it, a session never loses a message that it has read, and
+//!    every message read is in the final log;
+//! 7. a send of unknown outcome is ignored unless it appears, and then only its invocation time constrains it.
 //!
-//! Rules 1 to 4 are in `places`, 5 and 6 in `moments`; both treat unknown outcomes by rule 7.
+//! Rules 1 to 4 are in `positions`, 5 and 6 in `ordering`; both apply rule 7.
 
 mod input;
 mod ordering;
@@ -20,7 +20,7 @@ pub use input::{Drain, LogHistory, LogRules, ReadOp, SendOp};
 
 use crate::check::Finding;
 
-/// Judges a history.
+/// Checks a history.
 pub fn check(history: &LogHistory, rules: LogRules) -> Finding {
     let mut finding = Finding::new("log");
     let acked = history.sends.iter().filter(|sent| sent.placement.is_some()).count();

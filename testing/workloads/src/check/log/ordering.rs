@@ -1,10 +1,9 @@
-//! Rules 5 and 6: the order of operations.
+//! Rules 5 and 6: the real-time order of operations.
 //!
-//! The length of a queue only grows. A send with offset `o` found the length `o` at some moment between its beginning and its end; a tail
-//! read that answered `n` found exactly `n`; a read that saw offset `o` found at least `o + 1`. So each operation has a floor (the length
-//! was at least this when it ended) and a ceiling (it was at most this when it began), and the history is linearizable exactly if no
-//! operation ended with a floor above the ceiling of one that began later. One sweep in time order with a running maximum finds every
-//! breach.
+//! A queue's length only grows. At some moment during the operation, a send at offset `o` saw length `o`, a tail read
+//! that returned `n` saw exactly `n`, and a read of offset `o` saw at least `o + 1`. So each operation gives a lower
+//! bound on the length at its return, and an upper bound at its invocation. The history is linearizable if and only if
+//! no lower bound exceeds the upper bound of an operation invoked later. One sweep in time order finds every violation.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -48,8 +47,8 @@ pub(super) fn check(history: &LogHistory, positions: &Positions, rules: LogRules
     check_sessions(history, finding);
 }
 
-/// Rule 7 is here: a send without an acknowledgement whose message is in the log has a ceiling, because it cannot have taken effect before
-/// it began, and no floor, because it never returned.
+/// Applies rule 7: an unacknowledged send whose message is in the log gives an upper bound, since it cannot take effect
+/// before its invocation, but no lower bound, since it never returned.
 fn add_send_bounds(history: &LogHistory, positions: &Positions, queues: &mut BTreeMap<u32, Bounds>) {
     for send in &history.sends {
         let acked = send.placement.map(|placement| (placement.queue, placement.offset));
@@ -106,8 +105,8 @@ fn sweep(queue: u32, bounds: &mut Bounds, finding: &mut Finding) {
     }
 }
 
-/// A message that a session got is never beyond an end that the session reads later, from any replica. Ends themselves may differ: a
-/// follower answers with what it has, and forwards other requests to the leader.
+/// Checks that no replica reports to a session a queue end below a message that the session has read. The ends
+/// themselves may go back: a follower serves what it has, and forwards other requests to the leader.
 fn check_sessions(history: &LogHistory, finding: &mut Finding) {
     let mut delivered: HashMap<(u64, u32), (u64, u64)> = HashMap::new();
     for read in &history.reads {

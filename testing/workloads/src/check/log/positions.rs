@@ -1,4 +1,4 @@
-//! Rules 1 to 4: the place of each value.
+//! Rules 1 to 4: where each value is stored.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,7 +25,7 @@ impl FinalLog {
     }
 }
 
-/// The place of every value.
+/// The final location of every value.
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     /// The final log of each queue.
@@ -101,7 +101,7 @@ fn merge_drains(history: &LogHistory, rules: LogRules, finding: &mut Finding) ->
     final_logs
 }
 
-/// Holds the offsets that drains lack against the gaps that a group leaves.
+/// Checks that every gap in a drain is one that a Raft group may leave.
 fn check_group_gaps(history: &LogHistory, final_logs: &BTreeMap<u32, FinalLog>, finding: &mut Finding) {
     /// Source: docs/design/consumers.md#when-the-log-loses-its-end.
     const GAP_MIN: usize = 1_024;
@@ -221,8 +221,8 @@ fn check_acks(history: &LogHistory, positions: &Positions, rules: LogRules, find
     }
 }
 
-/// Acknowledged messages that are missing, by the part of the queue in which they are missing. A lost end suggests a missing sync or a
-/// truncation, a lost middle a corruption, and a lost beginning retention.
+/// Reports lost acknowledged messages by their position in the queue. A loss at the end suggests a missing sync or a
+/// truncation, in the middle corruption, and at the start retention.
 fn report_losses(
     queue: u32,
     offsets: &BTreeMap<u64, (u64, bool)>,

@@ -1,7 +1,7 @@
-//! Sends each request once, and classifies its outcome.
+//! A remoting client that sends each request once, and classifies its outcome.
 //!
-//! A connection that was never established, and a refusal before the server did anything, are failures. Everything else that is not a
-//! success is unknown.
+//! A request fails definitely if it was never sent, or if the server rejected it before doing anything. Any other error
+//! is an unknown outcome.
 
 mod pop;
 
@@ -19,7 +19,7 @@ use crate::history::{Completion, Placement, Response};
 use crate::stored::{self, StoredMessage};
 use crate::view::{ClusterView, Member, topic_request};
 
-/// How long a client waits for an answer. Shorter than RocketMQ's 3 s, because a lane that waits measures nothing.
+/// Shorter than RocketMQ's 3 s, because a waiting worker measures nothing.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// Response codes of requests that had no effect: busy, unsupported, illegal message, not available, no permission, no topic, no group,
@@ -41,7 +41,7 @@ const PULL_MESSAGES: u32 = 32;
 pub struct BrokerClient {
     cluster: Arc<ClusterView>,
     remoting: Arc<RemotingClient>,
-    /// Whether its sends say that an equal unique key means a retry.
+    /// Whether sends tell the broker that a repeated unique key is a retry.
     has_id_per_send: bool,
 }
 
@@ -60,19 +60,19 @@ impl BrokerClient {
         Self::with_handler(cluster, Arc::new(NoRequests))
     }
 
-    /// The same, for a client that answers requests of brokers.
+    /// Like [`Self::new`], with a handler for requests from brokers.
     pub fn with_handler(cluster: Arc<ClusterView>, handler: Arc<dyn Handler>) -> Self {
         let remoting = cluster.remoting_client(REQUEST_TIMEOUT, handler);
         Self { cluster, remoting: Arc::new(remoting), has_id_per_send: false }
     }
 
-    /// For a lane that sends a value again only as a retry, and says so as the crate `client` does.
+    /// Makes sends declare that a repeated unique key is a retry, as the crate `client` does.
     #[must_use]
     pub fn with_id_per_send(self) -> Self {
         Self { has_id_per_send: true, ..self }
     }
 
-    /// Sends a request whose answer has no content.
+    /// Sends a request whose response has no content.
     pub async fn execute(&self, member: Member, request: RemotingCommand) -> Completion {
         self.call_for_ack(member, request).await
     }
@@ -95,7 +95,7 @@ impl BrokerClient {
         format!("{value:032X}")
     }
 
-    /// The messages with a key; `None` without a successful answer.
+    /// The messages with a key; `None` if the request failed.
     pub async fn query_by_key(&self, member: Member, key: &str) -> Option<Vec<StoredMessage>> {
         let request = RemotingCommand::request(RequestCode::QueryMessage)
             .with_ext("topic", &self.cluster.topic)
@@ -129,7 +129,7 @@ impl BrokerClient {
         self.send_with_properties(member, queue, value, bytes, &property).await
     }
 
-    /// The same, with more properties.
+    /// Sends one message with extra properties to the run's topic.
     pub async fn send_with_properties(
         &self,
         member: Member,
@@ -141,7 +141,7 @@ impl BrokerClient {
         self.send_to(member, &self.cluster.topic, queue, value, bytes, extra_properties).await
     }
 
-    /// The same, to another topic.
+    /// Sends one message with extra properties to `topic`.
     pub async fn send_to(
         &self,
         member: Member,
@@ -232,12 +232,12 @@ impl BrokerClient {
         self.call_for_ack(member, request).await
     }
 
-    /// Reads the end of a queue.
+    /// Reads a queue's max offset.
     pub async fn max_offset(&self, member: Member, queue: u32) -> Completion {
         self.offset(member, RequestCode::GetMaxOffset, queue).await
     }
 
-    /// Reads the beginning of a queue.
+    /// Reads a queue's min offset.
     pub async fn min_offset(&self, member: Member, queue: u32) -> Completion {
         self.offset(member, RequestCode::GetMinOffset, queue).await
     }
@@ -257,12 +257,12 @@ impl BrokerClient {
         }
     }
 
-    /// Commits a consumer offset, and waits for the answer.
+    /// Commits a consumer offset, and waits for the response.
     pub async fn commit(&self, member: Member, group: &str, queue: u32, offset: u64) -> Completion {
         self.commit_in(member, &self.cluster.topic, group, queue, offset).await
     }
 
-    /// The same, for another topic.
+    /// Like [`Self::commit`], for any topic.
     pub async fn commit_in(
         &self,
         member: Member,
@@ -274,7 +274,7 @@ impl BrokerClient {
         self.call_for_ack(member, commit_request(topic, group, queue, offset)).await
     }
 
-    /// Commits a consumer offset as RocketMQ's consumers do, without waiting for an answer.
+    /// Commits a consumer offset with a one-way request, as RocketMQ's consumers do.
     pub async fn commit_oneway(&self, member: Member, group: &str, queue: u32, offset: u64) -> Completion {
         let address = self.cluster.broker(member).to_string();
         match self.remoting.oneway(&address, commit_request(&self.cluster.topic, group, queue, offset)).await
@@ -289,7 +289,7 @@ impl BrokerClient {
         self.query_offset_in(member, &self.cluster.topic, group, queue).await
     }
 
-    /// The same, for another topic.
+    /// Like [`Self::query_offset`], for any topic.
     pub async fn query_offset_in(&self, member: Member, topic: &str, group: &str, queue: u32) -> Completion {
         let request = RemotingCommand::request(RequestCode::QueryConsumerOffset)
             .with_ext("consumerGroup", group)
@@ -330,12 +330,12 @@ impl BrokerClient {
         }
     }
 
-    /// Makes a consumer group.
+    /// Creates a consumer group.
     pub async fn create_group(&self, member: Member, group: &str) -> Completion {
         self.create_group_with_order(member, group, false).await
     }
 
-    /// Makes a consumer group, and decides whether its consumers get the messages of a queue in order.
+    /// Creates a consumer group, ordered or not.
     pub async fn create_group_with_order(&self, member: Member, group: &str, is_ordered: bool) -> Completion {
         let body = json!({
             "groupName": group, "consumeEnable": true, "consumeFromMinEnable": true, "consumeBroadcastEnable": true,
@@ -346,7 +346,8 @@ impl BrokerClient {
         self.call_for_ack(member, request.with_body(body.to_string().into_bytes())).await
     }
 
-    /// Sends a consumer's heartbeat with its subscription to all brokers, as RocketMQ's consumers do. Returns the answer of `member`.
+    /// Sends a consumer's heartbeat and subscription to all brokers, as RocketMQ's consumers do. Returns the outcome at
+    /// `member`.
     pub async fn heartbeat(&self, member: Member, remoting: &str, group: &str) -> Completion {
         let subscription = json!({
             "topic": self.cluster.topic, "subString": "*", "tagsSet": [], "codeSet": [], "subVersion": 1,
@@ -368,7 +369,7 @@ impl BrokerClient {
         join(send_heartbeat(member), join_all(others)).await.0
     }
 
-    /// The members of a group, in order; `None` without a successful answer.
+    /// The sorted client ids of a group; `None` if the request failed.
     pub async fn group_members(&self, member: Member, group: &str) -> Option<Vec<String>> {
         let request =
             RemotingCommand::request(RequestCode::GetConsumerListByGroup).with_ext("consumerGroup", group);
@@ -437,7 +438,7 @@ fn commit_request(topic: &str, group: &str, queue: u32, offset: u64) -> Remoting
         .with_ext("commitOffset", &offset.to_string())
 }
 
-/// An answer that is not a success.
+/// Classifies an error response as a definite failure or an unknown outcome.
 pub(super) fn classify_error(response: &RemotingCommand) -> Completion {
     let reason = format!("{} {}", response.code, response.remark.as_deref().unwrap_or_default());
     if REFUSAL_CODES.contains(&response.code) {
@@ -451,7 +452,7 @@ pub(super) fn ext_u64(response: &RemotingCommand, key: &str) -> Option<u64> {
     response.ext_fields.get(key)?.parse().ok()
 }
 
-/// Queue, offset and the physical offset in the last 16 digits of the id.
+/// Parses a send response. The physical offset is the last 16 hex digits of the message id.
 fn parse_placement(response: &RemotingCommand) -> Option<Placement> {
     let id = response.ext_fields.get("msgId")?;
     let physical = u64::from_str_radix(id.get(id.len().checked_sub(16)?..)?, 16).ok()?;

@@ -14,18 +14,18 @@ const POLLING_TIMEOUT: i32 = 210;
 /// A popped message.
 #[derive(Clone, Debug)]
 pub struct PoppedMessage {
-    /// Its queue.
+    /// The queue id.
     pub queue: u32,
-    /// Its queue offset.
+    /// The queue offset.
     pub offset: u64,
-    /// Its value.
+    /// The value in the body.
     pub value: u64,
     /// The receipt handle of this delivery.
     pub receipt: String,
 }
 
 impl BrokerClient {
-    /// Pops messages of any queue, without waiting for new ones; `None` without a successful answer.
+    /// Pops messages from any queue, without long polling; `None` if the request failed.
     pub async fn pop(
         &self,
         member: Member,
@@ -62,7 +62,7 @@ impl BrokerClient {
         )
     }
 
-    /// Asks for a message again after this time. Returns it with its new receipt.
+    /// Changes a message's invisible time. Returns the message with its new receipt.
     pub async fn hide(
         &self,
         member: Member,
@@ -89,7 +89,7 @@ impl BrokerClient {
         self.call_for_ack(member, receipt_request(RequestCode::AckMessage, topic, group, message)).await
     }
 
-    /// Gives a message up, so that it becomes a dead letter.
+    /// Forwards a message to the dead letter queue.
     pub async fn dead_letter(
         &self,
         member: Member,

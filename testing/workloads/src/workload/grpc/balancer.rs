@@ -52,12 +52,12 @@ impl Balancer {
         }
         let address = self.cluster.broker(endpoint).to_string();
         let client = Client::connect(&self.cluster.network, &address, &self.client_id).await?;
-        // As Java's client, this one makes a new message id for each send.
+        // Like the Java client, this one uses a new message id for each send.
         let client = self.signed(client).with_header("x-mq-language", "JAVA");
         Ok(self.state().connections.entry(endpoint).or_insert(client).clone())
     }
 
-    /// The address of the next call's endpoint, and a connection that leads only to the other end of a pipe.
+    /// The next endpoint's address, a client connected to an in-memory pipe instead, and the pipe's other end.
     pub(super) async fn connect_to_pipe(&self) -> Result<(String, Client, DuplexStream), GrpcError> {
         let address = self.cluster.broker(self.next()).to_string();
         let (client_end, server_end) = tokio::io::duplex(1 << 16);

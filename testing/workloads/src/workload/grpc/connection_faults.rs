@@ -1,4 +1,4 @@
-//! Connections that break under a receive, while their consumer lives on and sends heartbeats over others.
+//! Simulates connections that break during a receive, while the consumer stays alive and sends heartbeats over others.
 
 use std::time::Duration;
 
@@ -44,9 +44,9 @@ impl ConnectionFaults {
         let (arrival_delay, open_time) = match self.rng.below(3) {
             // A reset, which both ends see.
             0 => (Duration::ZERO, detection_delay),
-            // A NAT forgets the connection.
+            // A NAT drops its mapping.
             1 => (Duration::ZERO, HALF_OPEN_TIME),
-            // The request arrives after its repetition.
+            // The request arrives after its retry.
             _ => (detection_delay + Duration::from_millis(self.rng.between(20, 5_000)), HALF_OPEN_TIME),
         };
         Some(ConnectionFault { detection_delay, arrival_delay, open_time })
@@ -54,8 +54,8 @@ impl ConnectionFaults {
 }
 
 impl ConnectionFault {
-    /// Plays the server's side: sends the bytes of the request, and discards the response. Records each moment at which messages may
-    /// have been lost.
+    /// Produces what the server sees: sends the request's bytes and discards the response. Records each moment at which
+    /// messages may have been lost.
     pub(super) async fn simulate(
         self,
         ctx: WorkloadContext,

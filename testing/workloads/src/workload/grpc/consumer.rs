@@ -1,4 +1,4 @@
-//! What consumers of both kinds share: receives, and the answers for a message.
+//! What simple and push consumers share: receiving messages and settling them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::check::duplicates::DEAD_LETTER_BIT;
 use crate::history::{Call, Completion, QUEUES_PER_NAME};
 use crate::workload::context::WorkloadContext;
 
-/// How often a simple consumer repeats an answer for a message. A push consumer does it without end, as RocketMQ's does: its message
-/// would be renewed otherwise.
+/// How often a simple consumer tries to settle a message. A push consumer retries forever, as RocketMQ's does, because
+/// the lease would otherwise keep being renewed.
 const SETTLE_ATTEMPTS_MAX: usize = 20;
 
 /// The pause after a call that failed.
@@ -29,14 +29,14 @@ pub(super) struct GrpcConsumer {
     pub(super) options: ReceiveOptions,
 }
 
-/// A message that its consumer holds. Dropping it leaves the message unanswered, so that it comes again.
+/// A message that a consumer holds. Dropping it unsettled leads to a redelivery.
 pub(super) struct InFlightMessage {
     consumer: Arc<GrpcConsumer>,
     op: u64,
     /// The number of its queue among those of all broker names.
     queue: u32,
     message: ReceivedMessage,
-    /// What the history gets as the end of this delivery.
+    /// The completion that is recorded in the history on drop.
     completion: Completion,
 }
 
@@ -49,7 +49,7 @@ impl GrpcConsumer {
         Arc::new(Self { ctx: ctx.clone(), client, session, process, options })
     }
 
-    /// Receives messages; `None` without a successful response. `attempt` is unique for this consumer, unless it repeats a receive.
+    /// Receives messages; `None` if the call failed. `attempt` is unique for this consumer, except in a retry.
     pub(super) async fn receive(
         self: &Arc<Self>,
         queue: &MessageQueue,
@@ -83,13 +83,13 @@ impl GrpcConsumer {
 }
 
 impl InFlightMessage {
-    /// Acknowledges the message. Returns whether that counts.
+    /// Acknowledges the message. Returns whether the ack succeeded.
     pub(super) async fn acknowledge(mut self) -> bool {
         self.finish(Settlement::Ack).await;
         matches!(self.completion, Completion::Ok(_))
     }
 
-    /// Forwards the message to the dead letters.
+    /// Forwards the message to the dead letter queue.
     pub(super) async fn forward(mut self) {
         let (consumer, value) = (Arc::clone(&self.consumer), self.message.value);
         let GrpcConsumer { ctx, process, .. } = &*consumer;
@@ -100,14 +100,14 @@ impl InFlightMessage {
                 ctx.record_acked_send(value | DEAD_LETTER_BIT);
                 self.completion.clone()
             }
-            // A message that another consumer has acknowledged is done, and becomes no dead letter.
+            // If another consumer has acknowledged the message, no dead letter is stored.
             Completion::Ok(_) => Completion::Unknown("another consumer answered for it too".to_owned()),
             other => other.clone(),
         };
         ctx.recorder.complete(*process, op, &stored);
     }
 
-    /// Hides the message for this long from now on. Returns whether the consumer still has it.
+    /// Changes the invisible time. Returns whether the consumer still holds the message.
     pub(super) async fn hide(&self, time: Duration) -> bool {
         let ReceivedMessage { offset, value, .. } = self.message;
         let hidden_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -123,7 +123,7 @@ impl InFlightMessage {
             self.settle(settlement, &Call::Acknowledge { queue: self.queue, offset, value }).await;
     }
 
-    /// Repeats an answer until the broker accepts it, or refuses the receipt handle.
+    /// Retries a settlement until the broker accepts it or rejects the receipt handle.
     async fn settle(&self, settlement: Settlement, call: &Call) -> Completion {
         let GrpcConsumer { ctx, client, process, options, .. } = &*self.consumer;
         let mut outcome = Completion::Fail("it was not sent".to_owned());
@@ -137,7 +137,7 @@ impl InFlightMessage {
             };
             match ctx.record(*process, call.clone(), settled).await {
                 done @ Completion::Ok(_) => return done,
-                // An attempt before this one may have counted, and made the handle an old one.
+                // An earlier attempt may have taken effect and invalidated the handle.
                 Completion::Fail(_) if matches!(outcome, Completion::Unknown(_)) => {}
                 other => outcome = other,
             }

@@ -1,5 +1,5 @@
-//! *fifo*: message groups, each with one producer, and an ordered consumer group. A consumer answers for the messages of a delivery in their
-//! order, and stops at the first one that it cannot finish.
+//! The *fifo* workload: message groups with one producer each, and an ordered consumer group. A consumer acknowledges a
+//! delivery's messages in order, and stops at the first that it cannot finish.
 
 use std::time::Duration;
 
@@ -16,10 +16,11 @@ const GROUP: &str = "JepsenFifo";
 /// Consumers of the group.
 const CONSUMERS: u32 = 3;
 
-/// For how long a consumer hides a message that takes long.
+/// The invisible time that a consumer requests for a slow message.
 const EXTENDED_INVISIBLE_TIME: Duration = Duration::from_secs(15);
 
-/// After the last fault, everything must be consumed within this. A delivery that its consumer left blocks its queue for [`EXTENDED_INVISIBLE_TIME`].
+/// The time limit for consuming everything after the last fault. An abandoned delivery blocks its queue for
+/// [`EXTENDED_INVISIBLE_TIME`].
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl Workload for FifoWorkload {
     }
 }
 
-/// Judges a run with an ordered group whose consumers have each message to themselves for at least `held_alone`.
+/// Checks a run with an ordered group whose deliveries are exclusive for at least `exclusive_time`.
 pub(super) fn check(run: &CompletedRun<'_>, exclusive_time: Duration) -> Vec<Finding> {
     let rules = pop::PopRules::new(exclusive_time);
     let rules = pop::PopRules {
@@ -78,7 +79,7 @@ async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
                 break;
             }
             if roll < 6 {
-                // The message takes longer than it is hidden.
+                // Processing outlasts the original invisible time.
                 tokio::time::sleep(Duration::from_secs(rng.between(1, 6))).await;
                 if !message.hide(EXTENDED_INVISIBLE_TIME).await {
                     break;

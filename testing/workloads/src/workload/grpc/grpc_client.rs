@@ -27,10 +27,10 @@ use crate::history::{Completion, Response};
 use crate::view::{ClusterView, Member};
 use crate::workload::body;
 
-/// How long a client waits for an answer. Source: RocketMQ's 5.x clients, `ClientConfiguration.requestTimeout`.
+/// Source: RocketMQ's 5.x clients, `ClientConfiguration.requestTimeout`.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Codes from this one on say that a call had no effect, up to [`SERVER_ERROR_MIN`].
+/// Codes from this one up to [`SERVER_ERROR_MIN`] mean that a call had no effect.
 const CLIENT_ERROR_MIN: i32 = 40_000;
 /// Codes from this one on say that the server could not finish a call.
 const SERVER_ERROR_MIN: i32 = 50_000;
@@ -45,7 +45,7 @@ pub(super) struct ReceiveOptions {
     pub(super) topic: String,
     pub(super) group: &'static str,
     pub(super) count_max: i32,
-    /// How long no other consumer gets them; `None` lets the broker renew them.
+    /// The invisible time; `None` for a push consumer, whose leases the broker renews.
     pub(super) invisible: Option<Duration>,
     /// How long the server may wait for a message.
     pub(super) poll_timeout: Duration,
@@ -78,18 +78,16 @@ pub(super) struct ReceivedMessage {
     pub(super) queue: u32,
     pub(super) offset: u64,
     pub(super) value: u64,
-    /// What the consumer answers with.
+    /// The receipt handle.
     pub(super) handle: String,
 }
 
-/// A consumer's answer for a message.
+/// How a consumer settles a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Settlement {
-    /// It is done with it.
     Ack,
-    /// No other consumer shall get it for this long from now on.
+    /// Keeps the message invisible for this long from now.
     ChangeInvisible(Duration),
-    /// It gives it up.
     ToDeadLetters,
 }
 
@@ -104,7 +102,7 @@ impl GrpcClient {
         Self(Arc::new(Balancer::new(cluster, endpoints, id, rng)))
     }
 
-    /// Makes a call and returns all pieces of its answer, or why there is none.
+    /// Makes a call, and returns all messages of the response stream.
     async fn call<A: prost::Message + Default>(
         &self,
         method: &str,
@@ -126,7 +124,7 @@ impl GrpcClient {
         Err(reason)
     }
 
-    /// Makes a call, and returns the status of its answer, or why there is none.
+    /// Makes a call, and returns the status of its response.
     async fn call_for_status<A: prost::Message + Default>(
         &self,
         method: &str,
@@ -137,7 +135,7 @@ impl GrpcClient {
         response.and_then(status).ok_or_else(|| "the answer has no status".to_owned())
     }
 
-    /// The queues of a topic on all broker names; `None` without a successful answer.
+    /// The queues of a topic on all broker names; `None` if the call failed.
     pub(super) async fn route(&self, topic: &str) -> Option<Vec<MessageQueue>> {
         let request = QueryRouteRequest { topic: Some(Resource::named(topic)), endpoints: None };
         let response: QueryRouteResponse =
@@ -145,7 +143,7 @@ impl GrpcClient {
         (response.status?.code == Code::Ok as i32).then_some(response.message_queues)
     }
 
-    /// The queues that a push consumer shall receive from; `None` without an answer.
+    /// The queues assigned to a push consumer; `None` if the call failed.
     pub(super) async fn assignments(&self, options: &ReceiveOptions) -> Option<Vec<MessageQueue>> {
         let (topic, group) = (Some(Resource::named(&options.topic)), Some(Resource::named(options.group)));
         let request = QueryAssignmentRequest { topic, group, endpoints: None };
@@ -163,7 +161,7 @@ impl GrpcClient {
     /// Opens a telemetry stream with these settings, and reads it until it ends.
     pub(super) async fn telemetry(&self, settings: Settings) {
         let endpoint = self.0.next();
-        // The connection keeps the client's half of the stream, which has to end with this future.
+        // The connection owns the request stream, so `closed` ends it when this future is dropped.
         let (_open, closed) = oneshot::channel::<()>();
         let first = TelemetryCommand { status: None, command: Some(Command::Settings(settings)) };
         let requests = stream::iter([first]).chain(stream::pending()).take_until(closed);
@@ -177,7 +175,7 @@ impl GrpcClient {
         }
     }
 
-    /// Says that a consumer of this group ends.
+    /// Announces that a consumer of `group` terminates.
     pub(super) async fn terminate(&self, group: &str) -> Completion {
         let request = NotifyClientTerminationRequest { group: Some(Resource::named(group)) };
         let status = |response: NotifyClientTerminationResponse| response.status;
@@ -191,7 +189,7 @@ impl GrpcClient {
         classify(self.call_for_status("SendMessage", &request, status).await)
     }
 
-    /// Receives messages; `None` without a successful answer.
+    /// Receives messages; `None` if the call failed.
     pub(super) async fn receive(
         &self,
         options: &ReceiveOptions,
@@ -224,12 +222,12 @@ impl GrpcClient {
         let (address, client, mut server_end) = self.0.connect_to_pipe().await.ok()?;
         let (request, mut bytes) = (options.request(queue, attempt), Vec::new());
         let call = client.server_streaming::<ReceiveMessageResponse>("ReceiveMessage", &request);
-        // Neither ends: nothing answers the call, and the client keeps its end of the pipe open.
+        // Neither future finishes: nothing responds, and the client keeps the pipe open.
         let _ = timeout(Duration::from_millis(5), join(call, server_end.read_to_end(&mut bytes))).await;
         Some((address, bytes))
     }
 
-    /// Answers for a message. Also returns whether the broker has refused the receipt handle.
+    /// Settles a message. Also returns whether the broker rejected the receipt handle.
     pub(super) async fn settle(
         &self,
         options: &ReceiveOptions,

@@ -1,6 +1,7 @@
-//! Clients that speak gRPC as RocketMQ's 5.x clients do, behind a load balancer that moves each call to another endpoint.
+//! gRPC workloads whose clients behave like RocketMQ's 5.x clients, behind a load balancer that moves each call to
+//! another endpoint.
 //!
-//! Always true: a call is sent once, and its outcome is known. A client that repeats one does so as RocketMQ's clients do.
+//! Invariant: each call is sent once, and its outcome is classified. Clients retry only as RocketMQ's do.
 
 mod balancer;
 mod connection_faults;
@@ -25,7 +26,7 @@ use super::{BoxFuture, BrokerClient, WorkloadContext};
 use crate::history::Completion;
 use crate::view::{Probe, topic_request};
 
-/// Makes a consumer group, and the run's topic for messages of one type, on every broker name.
+/// Creates a consumer group and the run's topic, with this message type, on every broker name.
 fn prepare(
     ctx: WorkloadContext,
     message_type: &'static str,

@@ -1,4 +1,4 @@
-//! Producers that repeat a send without a successful answer, as RocketMQ's 5.x clients do.
+//! Producers that retry a failed send, as RocketMQ's 5.x clients do.
 
 use grpc::messages::{ClientType, Encoding, Message, MessageType, Resource, SystemProperties, Timestamp};
 
@@ -33,8 +33,8 @@ pub(super) fn ordered_workers(ctx: &WorkloadContext) -> Vec<BoxFuture<()>> {
     box_workers(0..count, producer).collect()
 }
 
-/// Sends unique values until the lanes end. `message_group` chooses the group of each message, if it has one; `call` is what the history
-/// says of it.
+/// Sends unique values until the workers stop. `message_group` chooses each message's group, and `call` its record in
+/// the history.
 async fn produce(
     ctx: WorkloadContext,
     worker: u32,
@@ -66,7 +66,7 @@ async fn send(client: &GrpcClient, message: &Message) -> Completion {
     for _ in 0..ATTEMPTS_MAX {
         match client.send(message.clone()).await {
             done @ Completion::Ok(_) => return done,
-            // An attempt of unknown outcome may have stored the message, whatever became of the others.
+            // An attempt of unknown outcome may have stored the message, even if later ones are rejected.
             unknown @ Completion::Unknown(_) => outcome = unknown,
             refused @ Completion::Fail(_) if !matches!(outcome, Completion::Unknown(_)) => outcome = refused,
             Completion::Fail(_) => {}

@@ -1,5 +1,6 @@
-//! *push* and *pushfifo*: push consumers of an ordinary or an ordered group. They work on some messages for longer than a lease, and end
-//! while they hold messages: killed, with their machine, or closed by their application. A new consumer replaces each at once.
+//! The *push* and *pushfifo* workloads: push consumers of an ordinary or an ordered group. They process some messages
+//! for longer than a lease, and end while holding messages: by a kill, a host failure or a graceful close. Each is
+//! replaced at once.
 
 use std::time::Duration;
 
@@ -60,13 +61,13 @@ impl Workload for PushWorkload {
 }
 
 impl PushWorkload {
-    /// Runs one consumer after the other. That of the drain acknowledges everything at once, and stays.
+    /// Runs consumers one after another. The drain's consumer acknowledges everything at once, and is never replaced.
     async fn consume(self, ctx: WorkloadContext, worker: u32, is_drain: bool) {
         let mut rng = ctx.rng.fork(&format!("push consumer {worker}, {is_drain}"));
         let (mut stop, mut lost_hosts) = (ctx.stop.clone(), JoinSet::new());
         while !ctx.is_stopped() {
             let mut consumer = PushConsumer::start(&ctx, GROUP, Rng::new(rng.next_u64()), !is_drain);
-            // A long life shows leases that heartbeats renew for a message that the consumer does not hold.
+            // A long-lived consumer exposes leases that its heartbeats renew for messages that it does not hold.
             let seconds = if rng.chance(60) { rng.between(5, 60) } else { rng.between(100, 400) };
             let listener = |messages| self.listen(messages, (!is_drain).then_some(&mut rng));
             let is_stopped = tokio::select! {
@@ -83,7 +84,7 @@ impl PushWorkload {
         }
     }
 
-    /// Works on the messages of one response: one after the other in an ordered group, or else side by side.
+    /// Processes the messages of one response: sequentially in an ordered group, otherwise concurrently.
     fn listen(self, messages: Vec<InFlightMessage>, mut rng: Option<&mut Rng>) -> BoxFuture<()> {
         let work = |message: InFlightMessage| {
             let (time, retry_after) = rng.as_deref_mut().map(|rng| self.plan(rng)).unwrap_or_default();
@@ -107,7 +108,7 @@ impl PushWorkload {
         })
     }
 
-    /// How long the listener works on a message, and when the message shall come again if the listener fails.
+    /// A random processing time, and the retry delay if processing is to fail.
     fn plan(self, rng: &mut Rng) -> (Duration, Option<Duration>) {
         let roll = rng.below(1_000);
         let mut seconds = |from, to| Duration::from_secs(rng.between(from, to));

@@ -21,7 +21,7 @@ use crate::workload::context::WorkloadContext;
 /// How long a receive waits for a message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// For so long no other consumer gets a message, even without heartbeats, counted from when its consumer has it.
+/// How long after receipt a message stays exclusive, even without heartbeats.
 pub(super) const EXCLUSIVE_TIME: Duration =
     FIRST_LEASE.saturating_sub(REQUEST_TIMEOUT).saturating_sub(POLL_TIMEOUT);
 
@@ -31,7 +31,8 @@ pub(super) struct PushConsumer {
     consumer: Arc<GrpcConsumer>,
     receives: FuturesUnordered<BoxFuture<(Assignment, Vec<InFlightMessage>)>>,
     faults: Option<ConnectionFaults>,
-    /// Whether a receive that has failed is repeated as the same attempt, as Python's client does and Go's does not.
+    /// Whether a failed receive is retried with the same attempt id, as the Python client does and the Go client does
+    /// not.
     reuses_attempt_id: bool,
 }
 

@@ -1,5 +1,5 @@
-//! *receive*: consumers of any message that acknowledge each, hide what takes long, leave some alone, and give some up. Their receipt handles
-//! are used at any endpoint, up to half a minute after the delivery.
+//! The *receive* workload: simple consumers that acknowledge, extend, abandon or dead-letter messages. They use receipt
+//! handles at any endpoint, up to half a minute after the delivery.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ const DLQ_GROUP: &str = "JepsenUndertakers";
 /// Consumers of the group.
 const CONSUMERS: u32 = 3;
 
-/// For how long a consumer hides a message that takes long.
+/// The invisible time that a consumer requests for a slow message.
 const EXTENDED_INVISIBLE_TIME: Duration = Duration::from_secs(20);
 
-/// After the last fault, everything must be consumed within this: a message that was hidden just before comes again after a third of it.
+/// The time limit for consuming everything after the last fault: three times the extended invisible time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -54,25 +54,25 @@ impl Workload for ReceiveWorkload {
     }
 }
 
-/// Judges a run with an ordinary group whose consumers have each message to themselves for at least `held_alone`.
+/// Checks a run with an ordinary group whose deliveries are exclusive for at least `exclusive_time`.
 pub(super) fn check(run: &CompletedRun<'_>, exclusive_time: Duration) -> Vec<Finding> {
     let rules = pop::PopRules::new(exclusive_time);
     let rules = pop::PopRules { rejects_stale_acks: true, has_broker_names: true, ..rules };
     vec![pop::check(run.operations, &run.incidents, rules), duplicates::check(run.operations, &run.incidents)]
 }
 
-/// What a consumer still does with a message that it has in hand.
+/// What a consumer does next with a message that it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Acknowledge,
     Forward,
-    /// Hides it for longer, and acknowledges it so much later.
+    /// Extends the invisible time, and acknowledges after this delay.
     Hide(Duration),
-    /// Wants it again after a second.
+    /// Requests a redelivery after a second.
     Nack,
 }
 
-/// Receives messages and answers for them. The last lane consumes the dead letters.
+/// Receives and settles messages. The last worker consumes the dead letters.
 async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
     let mut rng = ctx.rng.fork(&format!("receiver {worker}, {is_drain}"));
     let is_dlq_consumer = worker == CONSUMERS;
@@ -108,7 +108,7 @@ async fn consume(ctx: WorkloadContext, worker: u32, is_drain: bool) {
     }
 }
 
-/// What a consumer does with a message, and after which time; `None` leaves it alone.
+/// A random action for a message, and the delay before it; `None` abandons the message.
 fn plan(rng: &mut crate::Rng) -> Option<(Duration, Action)> {
     let seconds = |rng: &mut crate::Rng, from, to| Duration::from_millis(rng.between(from, to) * 1_000);
     Some(match rng.below(100) {

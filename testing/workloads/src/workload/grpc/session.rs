@@ -18,7 +18,7 @@ use super::grpc_client::GrpcClient;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const ROUTE_INTERVAL: Duration = Duration::from_secs(30);
-/// The pause before a telemetry stream is reopened, or a route that the client still lacks is queried again.
+/// The pause before reopening a telemetry stream, or querying again for a missing route.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A client's background calls. Dropping it ends them, and closes the telemetry stream.

@@ -9,14 +9,14 @@ use super::grpc_client::{REQUEST_TIMEOUT, ReceiveOptions};
 use crate::Rng;
 use crate::workload::context::WorkloadContext;
 
-/// The shortest time for which the broker hides a message.
+/// The shortest invisible time that the broker allows.
 const INVISIBLE_TIME: Duration = Duration::from_secs(10);
 
 /// How long a receive waits for a message.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For so long no other consumer gets a message, counted from when its consumer has it: the answer may be on its way for the rest of the
-/// invisible time.
+/// How long after receipt a message stays exclusive. The response may have been in flight for the rest of the invisible
+/// time.
 pub(super) const EXCLUSIVE_TIME: Duration =
     INVISIBLE_TIME.saturating_sub(REQUEST_TIMEOUT).saturating_sub(POLL_TIMEOUT);
 
@@ -40,12 +40,12 @@ impl SimpleConsumer {
         Self { consumer: GrpcConsumer::start(ctx, options, rng), attempts: 0, faults: None }
     }
 
-    /// The same consumer, some of whose connections break.
+    /// Makes some of this consumer's connections break.
     pub(super) fn with_faults(self, faults: Option<ConnectionFaults>) -> Self {
         Self { faults, ..self }
     }
 
-    /// Receives messages. A receive without a response is repeated as the same attempt.
+    /// Receives messages. A failed receive is retried with the same attempt id.
     pub(super) async fn receive(&mut self) -> Vec<InFlightMessage> {
         let (route, faults) =
             (self.consumer.session.route(), self.faults.as_mut().and_then(ConnectionFaults::next));

@@ -1,5 +1,5 @@
-//! Consumers of lite groups: they change and repeat their sets, acknowledge, hide, suspend and abandon messages, and die.
-//! Push consumers also renew leases and give messages up.
+//! Consumers of lite groups. They change and refresh their subscriptions; acknowledge, extend, suspend and abandon
+//! messages; and die. Push consumers also renew leases and dead-letter messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::check::lite::layout::{GROUPS, INVISIBLE_MAX_MS, SubscriptionModel};
 use crate::history::{Call, Completion, LightCall, LightMessage, Response, SubscriptionAction};
 use crate::workload::context::{BrokerSelector, WorkloadContext};
 
-/// How often a client repeats its set, as RocketMQ's do.
+/// How often a client resends its subscriptions, as RocketMQ's do.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest and the longest life of a client, in seconds.
 const LIFETIME_SECONDS: (u64, u64) = (10, 200);
@@ -32,7 +32,7 @@ pub(super) async fn consume(ctx: WorkloadContext, group: usize, worker: u32) {
     }
 }
 
-/// Subscribes to all lite topics, and acknowledges every message until it has got those with these values.
+/// Subscribes to all lite topics, and acknowledges every message until it has received the `missing` values.
 pub(super) async fn consume_up_to(ctx: &WorkloadContext, group: usize, mut missing: BTreeSet<u64>) {
     let mut consumer = LiteConsumer::new(ctx, group, ctx.rng.fork(&format!("last consumer {group}")));
     let action = if GROUPS[group].model == SubscriptionModel::Exclusive {
@@ -60,7 +60,7 @@ struct LiteConsumer<'a> {
     client: LiteClient,
     process: u32,
     group: usize,
-    /// The lite topics that it wants. It ignores evictions, like a client that has not heard of them.
+    /// The desired lite topics. Evictions are ignored, as by a client that has not learned of them.
     subscriptions: BTreeSet<u32>,
     selector: BrokerSelector,
     rng: Rng,
@@ -169,7 +169,7 @@ impl<'a> LiteConsumer<'a> {
         matches!(completion, Completion::Ok(_))
     }
 
-    /// Pops. With an attempt id, a pop without an answer is repeated once.
+    /// Pops. With an attempt id, a pop of unknown outcome is retried once.
     async fn pop(&mut self, count_max: u64, has_attempt_id: bool) -> Vec<LightMessage> {
         let attempt = has_attempt_id.then(|| format!("{:x}", self.rng.next_u64()));
         let Self { ctx, client, selector, process, group, .. } = self;
@@ -205,7 +205,7 @@ impl<'a> LiteConsumer<'a> {
         self.selector.record_outcome(&completion);
     }
 
-    /// Keeps a delivery with heartbeats, as a rule for longer than its invisible time.
+    /// Holds a delivery with heartbeats, usually for longer than its invisible time.
     async fn hold(&mut self, message: &LightMessage) {
         for _ in 0..self.rng.between(1, 8) {
             let call = LightCall::Renew { position: message.position };

@@ -1,5 +1,5 @@
-//! *lite*: lite topics below two parents, of which one lets them expire; shared, exclusive and wildcard groups, and one of
-//! push consumers; and a plain light queue.
+//! The *lite* workload: lite topics under two parents, one with expiry; shared, exclusive, wildcard and push groups;
+//! and a plain light queue.
 //!
 //! The brokers need [`broker_keys`](crate::check::lite::layout::broker_keys).
 
@@ -25,7 +25,7 @@ use crate::history::Completion;
 
 /// The drain ends within this time, so that none of its messages expires.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(55);
-/// Push consumers, whose lite topics do not expire, then get this long: a lease outlasts its consumer.
+/// The extra drain time for push consumers, since a lease outlasts its consumer. Their lite topics do not expire.
 const LEASE_DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// The pause before the drain repeats a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -76,7 +76,7 @@ impl Workload for LiteWorkload {
             for member in ctx.cluster.members() {
                 reader::record_log_start(&ctx, &ctx.new_client(), ctx.new_process_id(), member).await;
             }
-            // The checker names what a group has not got.
+            // The checker reports the messages that a group is missing.
             unfinished.map_or_else(
                 || Ok(Vec::new()),
                 |unfinished| Err(format!("{unfinished} within {DRAIN_TIMEOUT:?}")),
@@ -93,7 +93,8 @@ impl Workload for LiteWorkload {
     }
 }
 
-/// Sends a last message to each queue, and reads up to it in each group and at each replica. `undone` says what is still missing.
+/// Sends a last message to each queue, and reads up to it in each group and at each replica. `unfinished` describes the
+/// step in progress, for the timeout error.
 async fn drain(ctx: &WorkloadContext, last: &mut BTreeMap<u32, u64>, unfinished: &mut Option<&'static str>) {
     *unfinished = Some("the last messages were not acknowledged");
     *last = producer::write_last(ctx, NON_EXPIRING.chain(EXPIRING).chain([PLAIN]).collect()).await;
@@ -110,7 +111,8 @@ async fn drain(ctx: &WorkloadContext, last: &mut BTreeMap<u32, u64>, unfinished:
     join(join_all(groups), pulls).await;
 }
 
-/// The preferred leader may return during the drain. A new leader lets each lease begin again, so only then is there more time.
+/// Drains a push group, with extra time only if the term changes: the preferred leader may return during the drain, and
+/// a new leader restarts every lease.
 async fn drain_leased(ctx: &WorkloadContext, group: usize, last: &BTreeMap<u32, u64>) {
     let mut drained = pin!(drain_group(ctx, group, last));
     let (term, in_time) = join(latest_term(ctx), timeout(LEASE_DRAIN_TIMEOUT, &mut drained)).await;

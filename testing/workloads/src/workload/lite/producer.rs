@@ -17,14 +17,15 @@ use crate::workload::broker_client::BrokerClient;
 use crate::workload::context::{BrokerSelector, WorkloadContext};
 use crate::workload::pacer::Pacer;
 
-/// The lanes that send bursts.
+/// The number of workers that send bursts.
 pub(super) const WORKERS: u32 = 2;
-/// The most messages of a burst. They are sent at once, so that the leader assigns offsets behind some that it has not applied.
+/// The most messages in a burst. They are sent concurrently, so that the leader assigns offsets after entries that it
+/// has not yet applied.
 const BURST_MAX: u64 = 4;
-/// A burst causes about so many operations, of which the run's rate allows only some.
+/// The approximate number of operations that a burst causes, by which the run's rate is divided.
 const OPERATIONS_PER_BURST: u32 = 6;
 
-/// Sends bursts to the lite topics that last and to the plain light queue.
+/// Sends bursts to the non-expiring lite topics and to the plain light queue.
 pub(super) async fn write(ctx: WorkloadContext, worker: u32) {
     let mut rng = ctx.rng.fork(&format!("lite writer {worker}"));
     let mut pacer = Pacer::new(ctx.rate / OPERATIONS_PER_BURST, WORKERS, worker, rng.fork("pace"));
@@ -92,7 +93,7 @@ impl<'a> LiteProducer<'a> {
         Self { ctx, client, process: ctx.new_process_id(), selector, sequence: 0 }
     }
 
-    /// Sends so many messages at once. Returns the value of the last one, if it was acknowledged.
+    /// Sends `count` messages concurrently. Returns the last value, if it was acknowledged.
     async fn send(&mut self, queue: u32, count: u64) -> Option<u64> {
         let first = u64::from(self.process) << 32 | self.sequence;
         self.sequence += count;

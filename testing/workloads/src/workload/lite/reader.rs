@@ -22,7 +22,8 @@ const PULL_OK_CODES: [i32; 4] = [0, 19, 20, 21];
 const NOT_FOUND: i32 = 19;
 const TOPIC_UNKNOWN: i32 = 17;
 
-/// Follows the queue at any replica. Now and then it begins again, and so reads what a broker has only in files.
+/// Follows the plain light queue at random replicas. It sometimes restarts from offset 0, to read what a broker has
+/// only in files.
 pub(super) async fn follow(ctx: WorkloadContext) {
     let mut rng = ctx.rng.fork("light reader");
     let mut selector = BrokerSelector::new(&ctx.cluster, true, rng.fork("target"));

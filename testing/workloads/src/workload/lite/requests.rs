@@ -16,7 +16,7 @@ use crate::workload::broker_client::{BrokerClient, SUCCESS, classify_error};
 pub(super) const PLAIN_QUEUE: &str = "%LMQ%plain";
 pub(super) const UNREAD_QUEUE: &str = "%LMQ%unread";
 
-/// How long a pop waits for a message. The answer must arrive before the client gives up.
+/// How long a pop waits for a message. The response must arrive before the client times out.
 const POLL_MS: u64 = 1_500;
 const POLLING_TIMEOUT: i32 = 210;
 
@@ -97,7 +97,7 @@ impl LiteClient {
         Self { client, id, group, broker_name, pop_time: String::new() }
     }
 
-    /// Changes its set. The set of a wildcard client is empty.
+    /// Changes the client's subscriptions. A wildcard client names no lite topics.
     pub(super) async fn subscribe(
         &self,
         member: Member,
@@ -148,12 +148,12 @@ impl LiteClient {
         self.settle(member, self.request(RequestCode::AckMessage), message).await
     }
 
-    /// Has such a message moved to the dead letter queue.
+    /// Moves a message of the last pop to the dead letter queue.
     pub(super) async fn dead_letter(&self, member: Member, message: &LightMessage) -> Completion {
         self.settle(member, self.request(RequestCode::ForwardToDeadLetters), message).await
     }
 
-    /// Confirms the delivery of such a message, and sends a heartbeat.
+    /// Confirms the delivery of a message of the last pop, and sends a heartbeat.
     pub(super) async fn renew(&self, member: Member, message: &LightMessage) -> Completion {
         let line = format!("{} {}\n", self.pop_time, lite_topic(message.queue));
         match self.client.execute(member, self.lease_request("confirm").with_body(line.into_bytes())).await {
@@ -170,7 +170,7 @@ impl LiteClient {
         self.request(RequestCode::LiteLeases).with_ext("clientId", &self.id).with_ext("leaseAction", action)
     }
 
-    /// Changes the invisible time of such a message, or of its whole delivery.
+    /// Changes the invisible time of a message of the last pop or, with `suspends`, of its whole delivery.
     pub(super) async fn hide(
         &self,
         member: Member,
