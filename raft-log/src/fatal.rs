@@ -29,6 +29,6 @@ impl FatalHandler {
 
 impl fmt::Debug for FatalHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Fatal")
+        f.write_str("FatalHandler")
     }
 }

@@ -264,14 +264,14 @@ impl ClientDrainer {
         let client = self.client?;
         let mut queues = self.sends.dedup_queue.0.lock();
         let queue = queues.by_client.get_mut(&client)?;
-        let Some(pop) = queue.sends.pop_front() else {
+        let Some(next) = queue.sends.pop_front() else {
             queues.by_client.remove(&client);
             self.client = None;
             return None;
         };
-        queue.bytes -= pop.bytes();
-        queues.bytes -= pop.bytes();
-        Some(pop)
+        queue.bytes -= next.bytes();
+        queues.bytes -= next.bytes();
+        Some(next)
     }
 }
 

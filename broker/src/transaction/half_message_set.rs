@@ -167,8 +167,7 @@ impl HalfMessageSet {
     pub(super) fn decode(bytes: &[u8]) -> io::Result<(u64, Self)> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed list of transactions");
         let (head, mut rest) = bytes.split_first_chunk::<24>().ok_or_else(malformed)?;
-        let read_u64 =
-            |at: usize| head[at..].first_chunk().map_or(0, |read_u64| u64::from_be_bytes(*read_u64));
+        let read_u64 = |at: usize| head[at..].first_chunk().map_or(0, |word| u64::from_be_bytes(*word));
         if head[..8] != MAGIC {
             return Err(malformed());
         }

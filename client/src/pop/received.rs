@@ -234,8 +234,8 @@ impl Receipt {
         Self { start_offset, pop_time, invisible_time, revive_qid, topic_kind, queue_id, offset }
     }
 
-    fn parse(encode: &str) -> Option<Self> {
-        let parts: Vec<&str> = encode.split(' ').collect();
+    fn parse(text: &str) -> Option<Self> {
+        let parts: Vec<&str> = text.split(' ').collect();
         let [start_offset, pop_time, invisible_time, revive_qid, topic_kind, .., queue_id, offset] =
             parts[..]
         else {

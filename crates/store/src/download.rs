@@ -24,6 +24,6 @@ impl PendingDownload {
 
 impl Debug for PendingDownload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Download")
+        f.write_str("PendingDownload")
     }
 }

@@ -89,6 +89,6 @@ impl StoreHooks {
 
 impl fmt::Debug for StoreHooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Hooks")
+        f.write_str("StoreHooks")
     }
 }

@@ -165,7 +165,7 @@ impl ExpiryScan {
         let (ScanProgress { position, mut newest_ms }, before) = (self.progress, self.params.before);
         let mut due = Vec::new();
         for part in catalog.objects.parts(position..before) {
-            if let ListPart::ListPage(page) = &part
+            if let ListPart::Page(page) = &part
                 && !self.is_due(page.segment..page.end, newest_ms, newest_ms.max(page.last_ms))
             {
                 newest_ms = newest_ms.max(page.last_ms);

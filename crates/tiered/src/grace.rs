@@ -50,7 +50,7 @@ pub(crate) async fn retained_objects(
     for (_, key) in list_saved(objects).await?.into_iter().rev() {
         let list = TieredManifest::read_as(objects, &key).await?.catalog.objects;
         for part in list.parts(0..before) {
-            if matches!(&part, ListPart::ListPage(page) if !read.insert((page.id, page.end))) {
+            if matches!(&part, ListPart::Page(page) if !read.insert((page.id, page.end))) {
                 continue;
             }
             for object in objects.load_part(&part).await?.iter().filter(|object| object.segment < before) {
@@ -148,7 +148,7 @@ async fn exclude_referenced(
 ) -> Result<(), TieredError> {
     let from = |segment: u64| (segment, 0, 0, false);
     for part in list.parts(0..u64::MAX) {
-        if let ListPart::ListPage(page) = &part {
+        if let ListPart::Page(page) = &part {
             names.remove(&id_of(&page.object()));
             let has_any = names.range(from(page.segment)..from(page.end)).next().is_some();
             if !has_any || !read.insert((page.id, page.end)) {

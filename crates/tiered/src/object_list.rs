@@ -52,7 +52,7 @@ pub struct ListPage {
 /// A page, or the tail.
 #[derive(Debug, Clone)]
 pub(crate) enum ListPart {
-    ListPage(ListPage),
+    Page(ListPage),
     Tail(Arc<Vec<SegmentObject>>),
 }
 
@@ -107,7 +107,7 @@ impl ObjectList {
     pub(crate) fn parts(&self, positions: Range<u64>) -> Vec<ListPart> {
         let pages =
             self.pages.iter().filter(|page| positions.start < page.end && page.segment < positions.end);
-        pages.copied().map(ListPart::ListPage).chain([ListPart::Tail(Arc::clone(&self.tail))]).collect()
+        pages.copied().map(ListPart::Page).chain([ListPart::Tail(Arc::clone(&self.tail))]).collect()
     }
 
     /// Removes the objects from a position on.

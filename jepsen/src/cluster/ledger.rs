@@ -39,8 +39,8 @@ impl Entry {
         }
     }
 
-    fn parse(to_line: &str) -> Option<Self> {
-        let (kind, rest) = to_line.split_once(' ')?;
+    fn parse(line: &str) -> Option<Self> {
+        let (kind, rest) = line.split_once(' ')?;
         match kind {
             "harness" => Some(Self::Harness { pid: rest.parse().ok()? }),
             "process" => {

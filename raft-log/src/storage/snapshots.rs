@@ -30,12 +30,12 @@ pub(crate) struct Snapshot {
     /// A new replica copies the segments' raw bytes from here to `next_position`; equal to it when there are none to copy.
     pub(crate) first_position: u64,
     /// The sink's system state.
-    #[serde(serialize_with = "in_one_piece")]
+    #[serde(serialize_with = "serialize_as_bytes")]
     pub(crate) state: Vec<u8>,
 }
 
 /// Encodes like a sequence, but without serde's call for each byte.
-fn in_one_piece<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 

@@ -169,7 +169,7 @@ fn filter_words(scenario: &Scenario) -> BTreeSet<String> {
         .into_iter()
         .chain(library)
         .chain([if scenario.is_generated { "generated" } else { "open" }])
-        .chain((scenario.shape == ClusterShape::BrokerGroup(5)).then_some("five"))
+        .chain((scenario.shape == ClusterShape::Group(5)).then_some("five"))
         .chain(scenario.has_late_names.then_some("latenames"))
         .chain(scenario.threatens_copies.then_some("copies"))
         .chain(scenario.has_backlog.then_some("backlog"))

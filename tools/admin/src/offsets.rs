@@ -154,7 +154,7 @@ pub struct PullResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullStatus {
     /// There are messages.
-    LocatedMessage,
+    Found,
     /// The end of the queue.
     NoNewMessage,
     /// The filter expression matched no message.
@@ -167,7 +167,7 @@ impl PullStatus {
     /// RocketMQ's name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::LocatedMessage => "FOUND",
+            Self::Found => "FOUND",
             Self::NoNewMessage => "NO_NEW_MSG",
             Self::NoMatchedMessage => "NO_MATCHED_MSG",
             Self::OffsetIllegal => "OFFSET_ILLEGAL",
@@ -230,7 +230,7 @@ pub async fn pull_each(
         .call_unchecked(address, RemotingCommand::request_with(RequestCode::PullMessage, &header))
         .await?;
     let status = match ResponseCode::try_from(response.code) {
-        Ok(ResponseCode::Success) => PullStatus::LocatedMessage,
+        Ok(ResponseCode::Success) => PullStatus::Found,
         Ok(ResponseCode::PullNotFound) => PullStatus::NoNewMessage,
         Ok(ResponseCode::PullRetryImmediately) => PullStatus::NoMatchedMessage,
         Ok(ResponseCode::PullOffsetMoved) => PullStatus::OffsetIllegal,
@@ -243,7 +243,7 @@ pub async fn pull_each(
     let matches_tags = |message: &MessageExt| {
         tags.as_ref().is_none_or(|tags| message.tags().is_some_and(|tag| tags.contains(&tag)))
     };
-    let body = if status == PullStatus::LocatedMessage { response.body } else { Bytes::new() };
+    let body = if status == PullStatus::Found { response.body } else { Bytes::new() };
     for message in decode_each(&body) {
         let mut message = message?;
         message.properties.set(protocol::properties::MIN_OFFSET, header.min_offset.to_string());

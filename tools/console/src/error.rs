@@ -17,10 +17,7 @@ pub(crate) enum ConsoleError {
     Admin(#[from] AdminError),
     /// A broker name did not respond to a request that the page requires.
     #[error("{broker} did not respond: {}", describe(.source))]
-    Unresponsive {
-        broker: String,
-        source: Box<AdminError>,
-    },
+    Unresponsive { broker: String, source: Box<AdminError> },
     /// A message could not be sent.
     #[error("{}", explain(.0))]
     Client(#[from] ClientError),
@@ -32,39 +29,25 @@ pub(crate) enum ConsoleError {
     InvalidName(#[from] NameError),
     /// The port cannot be bound.
     #[error("cannot listen on {address}: {source}")]
-    Bind {
-        address: std::net::SocketAddr,
-        source: std::io::Error,
-    },
+    Bind { address: std::net::SocketAddr, source: std::io::Error },
     /// Threads cannot be started.
     #[error("cannot start threads: {0}")]
     Threads(std::io::Error),
     /// The console would listen on a public address without a users file, so anyone could make changes.
     #[error("{address} can be reached by others: name a usersFile, or set openToAll=true")]
-    Unprotected {
-        address: std::net::SocketAddr,
-    },
+    Unprotected { address: std::net::SocketAddr },
     /// The health check failed.
     #[error("the console is unhealthy: {reason}")]
-    Unhealthy {
-        reason: String,
-    },
+    Unhealthy { reason: String },
     /// The users file cannot be read, created or parsed.
     #[error("{path}: {reason}")]
-    UsersFile {
-        path: String,
-        reason: String,
-    },
+    UsersFile { path: String, reason: String },
     /// No such page or endpoint.
     #[error("{path} not found")]
-    NoSuchPath {
-        path: String,
-    },
+    NoSuchPath { path: String },
     /// A request parameter is missing or invalid.
     #[error("{name} is missing or invalid")]
-    InvalidParameter {
-        name: &'static str,
-    },
+    InvalidParameter { name: &'static str },
     /// The topic, group or message does not exist.
     #[error("{what} {name} does not exist")]
     NotFound {
@@ -90,9 +73,7 @@ pub(crate) enum ConsoleError {
     },
     /// A message that a page sends is invalid.
     #[error("cannot send the message: {reason}")]
-    InvalidMessage {
-        reason: String,
-    },
+    InvalidMessage { reason: String },
     /// The last poll of the brokers is too old to be shown.
     #[error("the state of the brokers is unknown, because the console's poll of them is overdue")]
     PollOverdue,
@@ -108,9 +89,7 @@ pub(crate) enum ConsoleError {
     },
     /// The messages with one key do not fit into one response.
     #[error("the messages with this key have more than {bytes_max} bytes: download them one by one")]
-    DownloadTooLarge {
-        bytes_max: usize,
-    },
+    DownloadTooLarge { bytes_max: usize },
     /// The request body is too long, is not JSON, or is missing a field.
     #[error("malformed request: {0}")]
     MalformedBody(String),
@@ -137,16 +116,12 @@ pub(crate) enum ConsoleError {
     Change(ChangeError),
     /// The change has warnings that the user has not confirmed. Nothing was changed.
     #[error("the change needs a confirmation: {}", Vec::from_iter(.warnings.iter().map(|one| one.text.as_str())).join(". "))]
-    Unconfirmed {
-        warnings: Vec<PlanWarning>,
-    },
+    Unconfirmed { warnings: Vec<PlanWarning> },
     /// The change would lock the console out.
     #[error(
         "the console signs its requests as {name}, and would lose its access: make this change with mqadmin"
     )]
-    OwnUser {
-        name: String,
-    },
+    OwnUser { name: String },
     /// The change affects the user with which the brokers sign their own requests.
     #[error(
         "{broker} signs its requests to other servers as {name} (innerClientAuthenticationCredentials): give the brokers another \
@@ -159,10 +134,7 @@ pub(crate) enum ConsoleError {
     },
     /// The ACL rule that a form shows no longer exists.
     #[error("no broker that responds has a permission of user {user} for {resource}")]
-    NoPermission {
-        user: String,
-        resource: String,
-    },
+    NoPermission { user: String, resource: String },
     /// A change did not reach every broker.
     #[error("{}: {reason}", describe_partial_change(.applied, .failed))]
     Incomplete {
@@ -183,9 +155,7 @@ pub(crate) enum ConsoleError {
     #[error(
         "the sign-on proxy has named the user {name:?}, who has no role here: add a line to the console's usersFile"
     )]
-    UnlistedUser {
-        name: String,
-    },
+    UnlistedUser { name: String },
 }
 
 /// Rewords the error for an invalid character, for which RocketMQ shows a regular expression.

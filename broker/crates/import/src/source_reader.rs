@@ -82,7 +82,7 @@ impl SourceCursor {
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each message")]
 enum ReadStep<'a> {
     /// An entry. A DLedger entry may have no message.
-    SourceEntry(SourceEntry, Option<MessageView<'a>>),
+    Entry(SourceEntry, Option<MessageView<'a>>),
     /// The unused rest of the file.
     Filler,
     /// The item has this size, and is only partly buffered.
@@ -132,7 +132,7 @@ impl<'a> SourceReader<'a> {
         let mut at = 0;
         while at < remaining {
             match self.step(&bytes[at..], remaining - at) {
-                ReadStep::SourceEntry(entry, message) => {
+                ReadStep::Entry(entry, message) => {
                     message.iter().for_each(&mut *on_message);
                     if entry.index.is_some() {
                         bytes[at..at + HEADER_BYTES].copy_from_slice(&store::SPACER);
@@ -218,7 +218,7 @@ impl<'a> SourceReader<'a> {
         // A new leader may append an empty entry.
         let body = Some(&bytes[HEADER_BYTES..]).filter(|body| !body.is_empty());
         match body.map(|body| message_at(body, position + HEADER_BYTES as u64)).transpose() {
-            Ok(message) => ReadStep::SourceEntry(
+            Ok(message) => ReadStep::Entry(
                 SourceEntry { term, index: Some(index), ..self.entry(bytes, message.as_ref()) },
                 message,
             ),
@@ -234,7 +234,7 @@ impl<'a> SourceReader<'a> {
             Ok(message) if is_growing && !(1..self.source.flushed_ms).contains(&message.store_timestamp) => {
                 ReadStep::Unsettled
             }
-            Ok(message) => ReadStep::SourceEntry(self.entry(bytes, Some(&message)), Some(message)),
+            Ok(message) => ReadStep::Entry(self.entry(bytes, Some(&message)), Some(message)),
             Err(reason) => ReadStep::Invalid(reason),
         }
     }

@@ -89,7 +89,7 @@ pub(in crate::clients) enum RequesterFilter<'a> {
     /// do.
     Narrowed(&'a Arc<SubscriptionFilter>),
     /// The filter's text, from a heartbeat on the same connection.
-    RegisterResult(&'a str),
+    Registered(&'a str),
     Unknown,
 }
 
@@ -276,7 +276,7 @@ impl TopicFilters {
             RequesterFilter::Carried(matcher) | RequesterFilter::Narrowed(matcher) => {
                 known.is_in_effect() && known.subscription.filter.as_ref() == Ok(matcher)
             }
-            RequesterFilter::RegisterResult(text) => *known.text == *text,
+            RequesterFilter::Registered(text) => *known.text == *text,
             // A member that reconnects pulls before its next heartbeat.
             RequesterFilter::Unknown => {
                 known.is_in_effect() || (waits && known.idle_since.is_some_and(is_recent))

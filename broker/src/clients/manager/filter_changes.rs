@@ -141,7 +141,7 @@ impl Clients {
                 RequesterFilter::Carried(request_filter)
             }
             FilterSource::Connection(connection_id) => {
-                registered(connection_id).map_or(RequesterFilter::Unknown, RequesterFilter::RegisterResult)
+                registered(connection_id).map_or(RequesterFilter::Unknown, RequesterFilter::Registered)
             }
         };
         registry.filters.get(group, topic)?.mixed_read(own, wait, self.runtime.now())
@@ -161,7 +161,7 @@ impl Clients {
         let (wait, registry) = (self.filter_change_wait()?, self.read());
         let own = registry
             .own_filter(group, topic, connection_id)
-            .map_or(RequesterFilter::Unknown, RequesterFilter::RegisterResult);
+            .map_or(RequesterFilter::Unknown, RequesterFilter::Registered);
         registry
             .filters
             .get(group, topic)?

@@ -24,7 +24,7 @@ pub(super) struct ClaimedSession {
 
 /// The result of one claim attempt on a client's ready queue.
 pub(super) enum ClaimResult {
-    ClaimedSession(Vec<ClaimedSession>),
+    Claimed(Vec<ClaimedSession>),
     /// There are messages, and the receive takes none.
     Available,
     /// There are messages, but the table has no capacity for their session.
@@ -98,7 +98,7 @@ impl SessionClaimer<'_> {
             claimed.push(ClaimedSession { name, session, from, count_max });
         }
         match fallback {
-            _ if !claimed.is_empty() => ClaimResult::ClaimedSession(claimed),
+            _ if !claimed.is_empty() => ClaimResult::Claimed(claimed),
             Some(claim_result) => claim_result,
             None if ready.has_work() => ClaimResult::More,
             None => ClaimResult::Nothing,

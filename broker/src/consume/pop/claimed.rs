@@ -34,7 +34,7 @@ pub(super) struct ClaimedRedelivery {
 #[derive(Debug)]
 pub(super) enum ReadState {
     Pending,
-    FetchResult(Bytes),
+    Found(Bytes),
     /// The log has deleted the message.
     Deleted,
 }
@@ -86,10 +86,7 @@ impl QueueClaim {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.redeliveries
-            .iter()
-            .filter(|redelivery| matches!(redelivery.read, ReadState::FetchResult(_)))
-            .count()
+        self.redeliveries.iter().filter(|redelivery| matches!(redelivery.read, ReadState::Found(_))).count()
             + self.fresh.len()
     }
 
@@ -110,9 +107,10 @@ impl QueueClaim {
 
     /// The bytes of the messages that were read.
     pub(super) fn bytes(&self) -> usize {
-        let sizes = self.redeliveries.iter().map(|redelivery| {
-            if let ReadState::FetchResult(record) = &redelivery.read { record.len() } else { 0 }
-        });
+        let sizes = self
+            .redeliveries
+            .iter()
+            .map(|redelivery| if let ReadState::Found(record) = &redelivery.read { record.len() } else { 0 });
         sizes.chain(self.fresh.iter().map(|fresh| fresh.record.len())).sum()
     }
 
@@ -170,14 +168,12 @@ impl QueueClaim {
         let mut offsets = Vec::with_capacity(self.count());
         for ClaimedRedelivery { offset, last, read } in self.redeliveries.drain(..) {
             match read {
-                ReadState::FetchResult(record)
-                    if deliveries.redeliver(offset, last, popped_ms, visible_ms) =>
-                {
+                ReadState::Found(record) if deliveries.redeliver(offset, last, popped_ms, visible_ms) => {
                     delivered.add(with_reconsume_times(&record, last.attempts()), last.attempts());
                     delivered.has_uncounted |= last.attempts() == 0;
                     offsets.push(offset);
                 }
-                ReadState::FetchResult(_) => {}
+                ReadState::Found(_) => {}
                 ReadState::Pending => deliveries.release_claim(offset, last),
                 ReadState::Deleted => drop(deliveries.acknowledge(offset, last.popped_ms)),
             }
@@ -252,7 +248,7 @@ impl QueueClaim {
                             ReadState::Deleted => {
                                 deliveries.acknowledge(redelivery.offset, redelivery.last.popped_ms);
                             }
-                            ReadState::Pending | ReadState::FetchResult(_) => {
+                            ReadState::Pending | ReadState::Found(_) => {
                                 deliveries.release_claim(redelivery.offset, redelivery.last)
                             }
                         }

@@ -357,10 +357,7 @@ fn down_write_queues(
 ) -> Vec<BrokerWriteQueues> {
     let Some(listed) = listed else {
         let known = previous.into_iter().flat_map(|previous| &previous.down);
-        return known
-            .filter(|to_write_queues| !absent.forgotten.contains(&*to_write_queues.broker))
-            .cloned()
-            .collect();
+        return known.filter(|entry| !absent.forgotten.contains(&*entry.broker)).cloned().collect();
     };
     let to_write_queues = |(name, queues): (&str, u32)| BrokerWriteQueues {
         broker: name.into(),

@@ -44,8 +44,8 @@ impl TimerCheckpoint {
     /// The file's content, or the response to GET_TIMER_CHECK_POINT. RocketMQ continues at `queue_offset`.
     fn encode_words(read_ms: i64, queue_offset: u64) -> Vec<u8> {
         let offset = i64::try_from(queue_offset).unwrap_or(0);
-        let encode_words: [i64; WORDS] = [read_ms, 0, offset, offset, 0, 0, 0];
-        encode_words.into_iter().flat_map(i64::to_be_bytes).collect()
+        let words: [i64; WORDS] = [read_ms, 0, offset, offset, 0, 0, 0];
+        words.into_iter().flat_map(i64::to_be_bytes).collect()
     }
 
     /// A master's response to a slave, after it has delivered everything due before this time.

@@ -186,7 +186,7 @@ impl TimerWorker {
         let mut reader =
             TimerQueueReader::open(disk, directory, Arc::clone(&writer.store), Arc::clone(progress))?;
         // The files of an earlier release may be ahead of a log that lost its tail in a power cut.
-        if self.queue_end_at_start.is_some_and(|stop| reader.next_offset() > stop) {
+        if self.queue_end_at_start.is_some_and(|end| reader.next_offset() > end) {
             reader.rebuild()?;
         }
         self.queue_end_at_start = None;
@@ -207,12 +207,12 @@ impl TimerWorker {
     fn read(&mut self, is_leader: bool) -> Result<bool, BrokerError> {
         let Some(reader) = &mut self.reader else { return Ok(false) };
         if is_leader && self.deliver_from.is_none() {
-            let stop = self.parts.writer.store.max_offset(TIMER, 0);
-            if reader.next_offset() > stop {
+            let end = self.parts.writer.store.max_offset(TIMER, 0);
+            if reader.next_offset() > end {
                 // These files belong to a log that was replaced by this one.
                 reader.rebuild()?;
             }
-            self.deliver_from = Some(stop);
+            self.deliver_from = Some(end);
         }
         let has_retention_pin = self.parts.writer.log.has_peers();
         for _ in 0..READS_MAX {
@@ -331,9 +331,9 @@ impl TimerWorker {
         match timer_move.step(writer, reader, &self.wake) {
             Ok(MoveStep::More) => self.wake.wake(),
             Ok(MoveStep::Appending) => {}
-            Ok(MoveStep::Done { end: stop }) => {
+            Ok(MoveStep::Done { end }) => {
                 // The next move starts once this one's progress record has been read.
-                (self.timer_move, self.deliver_from) = (None, self.deliver_from.map(|from| from.max(stop)));
+                (self.timer_move, self.deliver_from) = (None, self.deliver_from.map(|from| from.max(end)));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to move waiting timers; will retry");

@@ -262,8 +262,8 @@ async fn a_stop_accepts_calls_until_the_client_acks_the_ping() {
         (GOAWAY, vec![0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0], PING)
     );
     client.write(&[call(3, 0), frame(PING, ACK, 0, &ping.payload), call(5, 0)].concat()).await;
-    let addrs = [client.end_of_stream().await.stream, client.end_of_stream().await.stream];
-    assert_eq!(addrs, [3, 1]);
+    let ends = [client.end_of_stream().await.stream, client.end_of_stream().await.stream];
+    assert_eq!(ends, [3, 1]);
     assert_eq!(client.try_next().await, None);
     stopped.await.unwrap();
 }
@@ -340,8 +340,8 @@ proptest! {
             }
             // A server that panics closes without a GOAWAY.
             let mut last = None;
-            let addrs = async { while let Some(frame) = client.try_next().await { last = Some(frame.kind) } };
-            if tokio::time::timeout(Duration::from_secs(10), addrs).await.is_ok() {
+            let ends = async { while let Some(frame) = client.try_next().await { last = Some(frame.kind) } };
+            if tokio::time::timeout(Duration::from_secs(10), ends).await.is_ok() {
                 assert_eq!(last, Some(GOAWAY));
             }
         });

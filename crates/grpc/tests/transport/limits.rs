@@ -251,12 +251,12 @@ async fn a_client_that_reads_no_responses_uses_little_memory_and_loses_none() {
     let delivered = server.echo.delivered.load(Ordering::Relaxed);
     assert!(delivered > 10 && delivered * 100_000 < BUDGET / 2, "{delivered} messages wait");
     client.write(&[setting(4, 1 << 20), window_update(0, 1 << 30)].concat()).await;
-    let (mut bytes, mut addrs) = (0, 0);
-    while addrs < 1_000 {
+    let (mut bytes, mut ends) = (0, 0);
+    while ends < 1_000 {
         let next = client.next().await;
         assert_ne!(next.kind, RST_STREAM);
         bytes += if next.kind == DATA && next.payload.len() > 200 { next.payload.len() } else { 0 };
-        addrs += usize::from(next.kind == HEADERS && next.flags & END_STREAM != 0);
+        ends += usize::from(next.kind == HEADERS && next.flags & END_STREAM != 0);
     }
     // The other calls were refused before they took a message.
     assert_eq!((bytes / 100_000, server.echo.delivered.load(Ordering::Relaxed)), (delivered, delivered));

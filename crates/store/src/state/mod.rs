@@ -46,7 +46,7 @@ pub(crate) struct OnDiskPressure(pub(crate) Box<dyn Fn() + Send + Sync>);
 
 impl std::fmt::Debug for OnDiskPressure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OnCrowded")
+        f.write_str("OnDiskPressure")
     }
 }
 

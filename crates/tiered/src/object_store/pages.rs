@@ -92,7 +92,7 @@ impl ObjectStore {
     pub(crate) async fn load_part(&self, part: &ListPart) -> Result<Arc<Vec<SegmentObject>>, TieredError> {
         match part {
             ListPart::Tail(tail) => Ok(Arc::clone(tail)),
-            ListPart::ListPage(page) => self.load_page(page).await.map(Arc::new),
+            ListPart::Page(page) => self.load_page(page).await.map(Arc::new),
         }
     }
 

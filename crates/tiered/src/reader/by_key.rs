@@ -26,7 +26,7 @@ impl TieredReader {
         let mut parts = self.catalog().objects.parts(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
         parts.retain(|part| match part {
-            ListPart::ListPage(page) => may_have(page.first_ms, page.last_ms),
+            ListPart::Page(page) => may_have(page.first_ms, page.last_ms),
             ListPart::Tail(_) => true,
         });
         let (mut found, mut searched) = (Vec::new(), 0);
@@ -61,7 +61,7 @@ impl TieredReader {
     fn objects_in(&self, part: &ListPart) -> Result<Vec<SegmentObject>, StoreError> {
         match part {
             ListPart::Tail(tail) => Ok(tail.to_vec()),
-            ListPart::ListPage(page) => {
+            ListPart::Page(page) => {
                 let block = self.index()?.0.block(&page.object(), page.block)?;
                 Ok(page.objects(&block, 0).collect())
             }

@@ -127,7 +127,7 @@ impl Scenario {
             30..42 => ClusterShape::Founding(3),
             42..48 => ClusterShape::Groups(2),
             48..51 => ClusterShape::Groups(3),
-            _ => ClusterShape::BrokerGroup(3),
+            _ => ClusterShape::Group(3),
         };
         // With other workloads, consumers need every message.
         let has_library =
@@ -135,9 +135,8 @@ impl Scenario {
         let mut names = rng.fork("broker names");
         let has_several = workload.is_grpc() && names.chance(SEVERAL_NAMES_PERCENT);
         let shape = if has_several { ClusterShape::Groups(2 + u8::from(names.chance(35))) } else { shape };
-        let has_five =
-            shape == ClusterShape::BrokerGroup(3) && rng.fork("five voters").chance(FIVE_VOTERS_PERCENT);
-        let shape = if has_five { ClusterShape::BrokerGroup(5) } else { shape };
+        let has_five = shape == ClusterShape::Group(3) && rng.fork("five voters").chance(FIVE_VOTERS_PERCENT);
+        let shape = if has_five { ClusterShape::Group(5) } else { shape };
         let is_lite =
             !matches!(shape, ClusterShape::Groups(_)) && rng.fork("lite topics").chance(LITE_PERCENT);
         let workload = if is_lite { WorkloadKind::Lite } else { workload };
@@ -206,7 +205,7 @@ impl Scenario {
             episodes.fill(Episode::UploadPowerLoss);
         }
         // A take-over and a copy of a disk need a whole log. These episodes give a role to each of three replicas.
-        if shape == ClusterShape::BrokerGroup(3) && !expires && !threatens_copies && !has_backlog {
+        if shape == ClusterShape::Group(3) && !expires && !threatens_copies && !has_backlog {
             episodes.extend(Episode::draw_for_identity(rng.fork("identity"), is_async));
         }
         if threatens_copies && shape.is_raft() {
@@ -216,7 +215,7 @@ impl Scenario {
         let corrupts_queues = faults.iter().any(|planned| planned.fault == Fault::DamagedQueues);
         let checkpoints_hold_units = rng.fork("checkpoints").chance(50);
         // Retention has other rules with a bucket.
-        let is_one_of_three = matches!(shape, ClusterShape::BrokerGroup(3) | ClusterShape::Founding(3));
+        let is_one_of_three = matches!(shape, ClusterShape::Group(3) | ClusterShape::Founding(3));
         let allows_liveness = is_one_of_three && !is_async && !is_tiered;
         let mut liveness = rng.fork("liveness");
         let mut settings = rng.fork("generated settings");

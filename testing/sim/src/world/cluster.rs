@@ -39,7 +39,7 @@ const CLIENT_MACHINE: u8 = 201;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterShape {
     /// A Raft group of this many replicas.
-    BrokerGroup(u8),
+    Group(u8),
     /// This many Raft groups of three. Each machine's process has a replica of each group.
     Groups(u8),
     /// One SYNC_FLUSH master.
@@ -54,7 +54,7 @@ impl ClusterShape {
     /// The machines that have a broker at some time of the run.
     pub fn brokers(self) -> std::ops::RangeInclusive<u8> {
         match self {
-            Self::BrokerGroup(replicas) | Self::Founding(replicas) => 1..=replicas,
+            Self::Group(replicas) | Self::Founding(replicas) => 1..=replicas,
             Self::Groups(_) => 1..=3,
             Self::Single => 1..=1,
             Self::Pair => 1..=2,
@@ -155,7 +155,7 @@ impl SimCluster {
     pub fn convert_to_raft_group(&mut self) {
         let replicas = *self.shape.brokers().end();
         for number in 1..=replicas {
-            self.set_program(number, self.broker_program(ClusterShape::BrokerGroup(replicas), number));
+            self.set_program(number, self.broker_program(ClusterShape::Group(replicas), number));
         }
     }
 
@@ -185,7 +185,7 @@ impl SimCluster {
         let names = self.name_servers().map(|number| SocketAddr::new(address(number), NAME_SERVER_PORT));
         ClusterView {
             mode: match self.shape {
-                ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_) => Mode::Raft,
+                ClusterShape::Group(_) | ClusterShape::Groups(_) => Mode::Raft,
                 ClusterShape::Single => Mode::SingleSync,
                 ClusterShape::Pair => Mode::SyncMaster,
                 ClusterShape::Founding(_) => Mode::Bootstrapping,
@@ -306,7 +306,7 @@ fn generated_keys(shape: ClusterShape, group: BrokerGroup) -> ConfigKeys {
     let mut keys = generated::broker_keys();
     keys.push(("brokerClusterName", "DefaultCluster".to_owned()));
     keys.push(("metricsPromExporterPort", (5_557 + u16::from(group.0)).to_string()));
-    if matches!(shape, ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_)) {
+    if matches!(shape, ClusterShape::Group(_) | ClusterShape::Groups(_)) {
         keys.push(("preferredLeaderIds", format!("n{}", group.0 + 1)));
         keys.push(("raftGroupAddress", String::new()));
     } else {
@@ -351,7 +351,7 @@ fn keys(
         ("transactionCheckMax", "1000".to_owned()),
     ];
     match shape {
-        ClusterShape::BrokerGroup(_) | ClusterShape::Groups(_) => {
+        ClusterShape::Group(_) | ClusterShape::Groups(_) => {
             let peers: Vec<String> = shape
                 .brokers()
                 .map(|n| format!("n{n}-{}:{}", host(n), group.raft_address(n).port()))
@@ -384,7 +384,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_generated_replica_has_every_key_of_the_template() {
         let mut cluster = SimCluster::new(
-            ClusterShape::BrokerGroup(3),
+            ClusterShape::Group(3),
             1,
             ConfigKeys::new(),
             &Runtime::simulated(1, START_TIME_MS),

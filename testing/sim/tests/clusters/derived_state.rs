@@ -173,8 +173,7 @@ fn lost_queue_files_are_rebuilt_with_their_ends() {
         &["checkpoint", "checkpoint.bak", "queueends", "queueends.bak", "consumequeue"],
         &["raftState", "raftState.bak"],
     ];
-    for (shape, more) in [(ClusterShape::Single, &[][..]), (ClusterShape::BrokerGroup(3), &replica_files[..])]
-    {
+    for (shape, more) in [(ClusterShape::Single, &[][..]), (ClusterShape::Group(3), &replica_files[..])] {
         with_cluster(shape, &[], async |fixture| {
             fixture.fill_and_expire().await;
             for lost in queue_files.iter().chain(more) {
@@ -218,7 +217,7 @@ fn a_classic_broker_starts_with_an_unreadable_block_among_its_open_transactions(
 
 #[test]
 fn a_rebuild_that_is_killed_at_any_step_is_repeated() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[], async |fixture| {
         fixture.fill_and_expire().await;
         for changes in (0..120).step_by(3) {
             fixture.kill(fixture.victim).await;
@@ -237,7 +236,7 @@ fn a_rebuild_that_is_killed_at_any_step_is_repeated() {
 
 #[test]
 fn a_snapshot_from_a_replay_has_the_queue_ends_of_its_index() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[], async |fixture| {
         let offline = fixture.victim % 3 + 1;
         assert!(fixture.create("T").await);
         fixture.send("T", 1, 100).await;
@@ -263,7 +262,7 @@ fn a_snapshot_from_a_replay_has_the_queue_ends_of_its_index() {
 #[test]
 fn a_snapshot_install_that_is_killed_at_any_step_is_completed() {
     for first in [0, 2, 4] {
-        with_cluster(ClusterShape::BrokerGroup(3), &[], async |fixture| {
+        with_cluster(ClusterShape::Group(3), &[], async |fixture| {
             assert!(fixture.create("Gone").await);
             fixture.send("Gone", 2, 100).await;
             sleep(TABLE_SAVE_WAIT).await;
@@ -290,40 +289,36 @@ fn a_snapshot_install_that_is_killed_at_any_step_is_completed() {
 
 #[test]
 fn the_limits_of_the_leader_decide_which_topics_and_groups_exist() {
-    with_cluster(
-        ClusterShape::BrokerGroup(3),
-        &[("topicsMax", "100"), ("groupsMax", "100")],
-        async |fixture| {
-            let create_group = async |fixture: &Fixture, name: &str| {
-                matches!(fixture.client.create_group(member(fixture.leader), name).await, Completion::Ok(_))
-            };
-            for number in 0..100 {
-                fixture.create(&format!("T{number}")).await;
-                create_group(fixture, &format!("G{number}")).await;
-            }
-            assert!(!fixture.create("Orders").await && !create_group(fixture, "Billing").await);
-            fixture.kill(fixture.victim).await;
-            for key in ["topicsMax", "groupsMax"] {
-                fixture.cluster.machine_mut(fixture.victim).configure(key, "1000");
-            }
-            fixture.start(fixture.victim).await;
-            fixture.transfer_to(fixture.victim).await;
-            assert!(fixture.create("Orders").await && create_group(fixture, "Billing").await);
-            sleep(SECOND).await;
-            for machine in 1..=3 {
-                let broker = fixture.cluster.machine(machine).broker().expect("it runs");
-                assert_eq!(
-                    (broker.metadata.topics.read().len(), broker.metadata.groups.read().len()),
-                    (101, 101)
-                );
-            }
-        },
-    );
+    with_cluster(ClusterShape::Group(3), &[("topicsMax", "100"), ("groupsMax", "100")], async |fixture| {
+        let create_group = async |fixture: &Fixture, name: &str| {
+            matches!(fixture.client.create_group(member(fixture.leader), name).await, Completion::Ok(_))
+        };
+        for number in 0..100 {
+            fixture.create(&format!("T{number}")).await;
+            create_group(fixture, &format!("G{number}")).await;
+        }
+        assert!(!fixture.create("Orders").await && !create_group(fixture, "Billing").await);
+        fixture.kill(fixture.victim).await;
+        for key in ["topicsMax", "groupsMax"] {
+            fixture.cluster.machine_mut(fixture.victim).configure(key, "1000");
+        }
+        fixture.start(fixture.victim).await;
+        fixture.transfer_to(fixture.victim).await;
+        assert!(fixture.create("Orders").await && create_group(fixture, "Billing").await);
+        sleep(SECOND).await;
+        for machine in 1..=3 {
+            let broker = fixture.cluster.machine(machine).broker().expect("it runs");
+            assert_eq!(
+                (broker.metadata.topics.read().len(), broker.metadata.groups.read().len()),
+                (101, 101)
+            );
+        }
+    });
 }
 
 #[test]
 fn queue_files_stay_until_the_deletion_of_their_topic_is_durable() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[("flushDiskType", "ASYNC_FLUSH")], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[("flushDiskType", "ASYNC_FLUSH")], async |fixture| {
         assert!(fixture.create("T").await);
         fixture.send("T", 10, 100).await;
         sleep(TABLE_SAVE_WAIT).await;
@@ -339,7 +334,7 @@ fn queue_files_stay_until_the_deletion_of_their_topic_is_durable() {
 
 #[test]
 fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[("flushDiskType", "ASYNC_FLUSH")], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[("flushDiskType", "ASYNC_FLUSH")], async |fixture| {
         let mut survived = 0;
         for round in 0..64 {
             // What survives a power cut is random, so repeat until a topic does.
@@ -390,7 +385,7 @@ fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
 
 #[test]
 fn a_transaction_ends_on_a_replica_that_has_deleted_its_half_message() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[], async |fixture| {
         assert!(fixture.create("T").await);
         let half = fixture.send_half(100).await;
         fixture.fill_and_expire().await;
@@ -407,7 +402,7 @@ fn a_transaction_ends_on_a_replica_that_has_deleted_its_half_message() {
 
 #[test]
 fn a_commit_that_starts_a_segment_ends_its_transaction_without_the_segment_before() {
-    with_cluster(ClusterShape::BrokerGroup(3), &[], async |fixture| {
+    with_cluster(ClusterShape::Group(3), &[], async |fixture| {
         assert!(fixture.create("T").await && fixture.create("Filler").await);
         fixture.commit(fixture.send_half(100).await).await;
         fixture.send("Filler", 4, 1 << 20).await;

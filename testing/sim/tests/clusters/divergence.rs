@@ -32,7 +32,7 @@ fn with_group(test: impl AsyncFnOnce(&mut ThreeReplicas, u8)) {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio.expect("a runtime").block_on(async {
         let runtime = Runtime::simulated(1, 0);
-        let mut cluster = SimCluster::new(ClusterShape::BrokerGroup(3), 1, Vec::new(), &runtime);
+        let mut cluster = SimCluster::new(ClusterShape::Group(3), 1, Vec::new(), &runtime);
         cluster.start_all();
         sleep(5 * SECOND).await;
         let leader = cluster.leader().expect("a leader");

@@ -44,7 +44,7 @@ fn run_episode(episode: Episode, shape: ClusterShape, seeds: u64) {
 
 #[test]
 fn messages_and_timers_that_a_group_acknowledges_after_a_power_cut_are_delivered() {
-    run_episode(Episode::PowerLoss, ClusterShape::BrokerGroup(3), 8);
+    run_episode(Episode::PowerLoss, ClusterShape::Group(3), 8);
 }
 
 #[test]
@@ -54,54 +54,54 @@ fn messages_and_timers_that_a_master_acknowledges_after_a_power_cut_are_delivere
 
 #[test]
 fn a_topic_whose_deletion_lost_its_leader_has_no_old_offset_when_it_is_recreated() {
-    run_episode(Episode::CutDeletion, ClusterShape::BrokerGroup(3), 2);
+    run_episode(Episode::CutDeletion, ClusterShape::Group(3), 2);
 }
 
 #[test]
 fn a_leader_repairs_a_record_before_it_commits_it_or_rebuilds_its_queue() {
-    run_episode(Episode::DamagedHalf, ClusterShape::BrokerGroup(3), 1);
-    run_episode(Episode::DamagedRebuild, ClusterShape::BrokerGroup(3), 1);
+    run_episode(Episode::DamagedHalf, ClusterShape::Group(3), 1);
+    run_episode(Episode::DamagedRebuild, ClusterShape::Group(3), 1);
 }
 
 #[test]
 fn the_reset_of_a_group_that_pops_outlives_its_broker() {
     run_episode(Episode::Reset, ClusterShape::Single, 6);
-    run_episode(Episode::Reset, ClusterShape::BrokerGroup(3), 2);
+    run_episode(Episode::Reset, ClusterShape::Group(3), 2);
 }
 
 #[test]
 fn a_planned_move_to_a_standby_and_back_loses_and_repeats_nothing() {
-    run_episode(Episode::Move, ClusterShape::BrokerGroup(3), 3);
+    run_episode(Episode::Move, ClusterShape::Group(3), 3);
 }
 
 #[test]
 fn the_majority_that_returns_after_a_take_over_acknowledges_nothing_and_retires() {
-    run_episode(Episode::TakeOver, ClusterShape::BrokerGroup(3), 2);
+    run_episode(Episode::TakeOver, ClusterShape::Group(3), 2);
 }
 
 #[test]
 fn old_corruption_of_the_replica_that_takes_over_costs_no_message_while_a_superseded_one_has_it() {
-    run_episode(Episode::DamagedTakeOver, ClusterShape::BrokerGroup(3), 4);
+    run_episode(Episode::DamagedTakeOver, ClusterShape::Group(3), 4);
 }
 
 #[test]
 fn of_two_take_overs_at_once_one_stays() {
-    run_episode(Episode::TwoTakeOvers, ClusterShape::BrokerGroup(3), 1);
+    run_episode(Episode::TwoTakeOvers, ClusterShape::Group(3), 1);
 }
 
 #[test]
 fn replicas_without_their_volumes_bootstrap_no_second_group() {
-    run_episode(Episode::MissingVolumes, ClusterShape::BrokerGroup(3), 1);
+    run_episode(Episode::MissingVolumes, ClusterShape::Group(3), 1);
 }
 
 #[test]
 fn an_old_copy_of_a_disk_loses_nothing_that_a_name_server_saw() {
-    run_episode(Episode::OldDisk, ClusterShape::BrokerGroup(3), 1);
+    run_episode(Episode::OldDisk, ClusterShape::Group(3), 1);
 }
 
 #[test]
 fn a_group_elects_a_leader_when_a_second_power_cut_has_taken_the_latest_reported_entry() {
-    run_episode(Episode::TwoPowerCuts, ClusterShape::BrokerGroup(3), 1);
+    run_episode(Episode::TwoPowerCuts, ClusterShape::Group(3), 1);
 }
 
 /// The workload committed an offset past the end of its queue, and a restart reset it to a value whose commit had been
@@ -120,7 +120,7 @@ fn a_leadership_transfer_repeats_no_popped_message() {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     tokio.expect("a runtime").block_on(async {
         let runtime = Runtime::simulated(1, 0);
-        let mut cluster = SimCluster::new(ClusterShape::BrokerGroup(3), 1, Vec::new(), &runtime);
+        let mut cluster = SimCluster::new(ClusterShape::Group(3), 1, Vec::new(), &runtime);
         cluster.start_all();
         sleep(10 * SECOND).await;
         let leader = cluster.leader().expect("a leader");

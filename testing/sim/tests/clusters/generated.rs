@@ -9,7 +9,7 @@ use crate::episodes::assert_no_findings;
 /// A Raft group with those settings, and without faults.
 fn generated(seed: u64) -> Scenario {
     Scenario {
-        shape: ClusterShape::BrokerGroup(3),
+        shape: ClusterShape::Group(3),
         is_generated: true,
         has_late_names: false,
         workload: WorkloadKind::Log,
@@ -56,7 +56,7 @@ fn a_majority_that_may_not_delete_early_serves_above_its_disk_limit_and_keeps_it
 
 #[test]
 fn a_consumer_group_finds_its_backlog_after_a_long_weekend() {
-    for shape in [ClusterShape::Single, ClusterShape::Pair, ClusterShape::BrokerGroup(3)] {
+    for shape in [ClusterShape::Single, ClusterShape::Pair, ClusterShape::Group(3)] {
         let is_generated = shape.is_raft();
         assert_no_findings(&Scenario { shape, is_generated, has_backlog: true, ..generated(1) });
     }

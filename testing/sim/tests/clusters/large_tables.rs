@@ -77,5 +77,5 @@ async fn a_master_writes_only_the_offsets_that_have_changed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_writes_only_the_changes_of_its_tables() {
-    few_changes_of_a_large_table(ClusterShape::BrokerGroup(3), "/store/raftState".as_ref()).await;
+    few_changes_of_a_large_table(ClusterShape::Group(3), "/store/raftState".as_ref()).await;
 }

@@ -14,7 +14,7 @@ fn a_majority_with_full_disks_and_a_torn_write_serves_without_name_servers() {
         deletes_early: true,
     };
     let predicate =
-        |scenario: &Scenario| scenario.liveness.is_some() && scenario.shape == ClusterShape::BrokerGroup(3);
+        |scenario: &Scenario| scenario.liveness.is_some() && scenario.shape == ClusterShape::Group(3);
     let scenario = Scenario {
         workload: WorkloadKind::Log,
         name_servers: 2,

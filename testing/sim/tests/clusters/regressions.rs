@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a test with a group of three, the topic `T` and the consumer group `G`. It gets the leader's machine.
 fn with_group(test: impl AsyncFnOnce(&mut SimCluster, &BrokerClient, u8)) {
-    with_shape(ClusterShape::BrokerGroup(3), test);
+    with_shape(ClusterShape::Group(3), test);
 }
 
 /// Like [`with_group`], for the first group of any cluster shape.
@@ -302,7 +302,7 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
 fn a_replica_that_misses_the_bootstrap_of_its_group_blames_no_volume() {
     let mut advice_seen = Vec::new();
     for late_ms in (2_000..8_000).step_by(500) {
-        with_stopped_cluster(ClusterShape::BrokerGroup(3), async |cluster, runtime| {
+        with_stopped_cluster(ClusterShape::Group(3), async |cluster, runtime| {
             cluster.network().cut(address(1), address(2));
             for number in Vec::from_iter(cluster.name_servers().chain([1, 3])) {
                 cluster.machine_mut(number).start();

@@ -49,7 +49,7 @@ fn a_cluster_without_faults_serves_every_workload() {
     for (name, workload) in WorkloadKind::ALL.into_iter().filter(|(_, kind)| *kind != WorkloadKind::Tiered) {
         let scenario = Scenario {
             workload,
-            shape: ClusterShape::BrokerGroup(3),
+            shape: ClusterShape::Group(3),
             faults: Vec::new(),
             threatens_copies: false,
             has_backlog: false,
@@ -64,7 +64,7 @@ fn a_cluster_without_faults_serves_every_workload() {
 #[test]
 fn five_voters_keep_their_messages_when_two_are_away_and_the_others_lose_power() {
     let predicate = |scenario: &Scenario| {
-        scenario.shape == ClusterShape::BrokerGroup(5)
+        scenario.shape == ClusterShape::Group(5)
             && scenario.faults.iter().any(|planned| planned.fault == Fault::DamagedEnd)
     };
     let mut scenario = (1..).map(Scenario::from_seed).find(predicate).expect("some seeds have five voters");
@@ -76,7 +76,7 @@ fn five_voters_keep_their_messages_when_two_are_away_and_the_others_lose_power()
 #[test]
 fn a_group_replays_from_its_bucket_after_faults_at_steps_of_uploads() {
     let predicate = |scenario: &Scenario| {
-        (scenario.workload, scenario.shape) == (WorkloadKind::Tiered, ClusterShape::BrokerGroup(3))
+        (scenario.workload, scenario.shape) == (WorkloadKind::Tiered, ClusterShape::Group(3))
     };
     let mut scenario =
         (1..).map(Scenario::from_seed).find(predicate).expect("some seeds have tiered storage");

@@ -73,7 +73,7 @@ fn send_while_leaders_die(attributes: &str, producer: fn(BrokerClient) -> Broker
         tokio.expect("a runtime").block_on(async {
             let runtime = Runtime::simulated(seed, 0);
             let keys = TIMEOUTS.map(|(key, value)| (key, value.to_owned())).to_vec();
-            let mut cluster = SimCluster::new(ClusterShape::BrokerGroup(3), 1, keys, &runtime);
+            let mut cluster = SimCluster::new(ClusterShape::Group(3), 1, keys, &runtime);
             cluster.start_all();
             tokio::time::sleep(Duration::from_secs(2)).await;
             let view = Arc::new(cluster.view(&runtime));

@@ -152,7 +152,7 @@ async fn print_from(
         let pulled = offsets::pull(ctx.session, address, queue, "*", offset, to - offset + 1).await?;
         let (name, status) = (queue_text(queue), pulled.status.name());
         match pulled.status {
-            PullStatus::LocatedMessage => {
+            PullStatus::Found => {
                 ctx.out.heading("Consume ok\n")?;
                 for message in &pulled.messages {
                     ctx.out.show(&print_line(&queue.broker_name, message, true), to_json_object(message))?;

@@ -88,7 +88,7 @@ pub(super) async fn print_range(
         let pulled =
             offsets::pull(ctx.session, address, queue, expression, offset, range.to - offset).await?;
         match pulled.status {
-            PullStatus::LocatedMessage | PullStatus::NoMatchedMessage => {}
+            PullStatus::Found | PullStatus::NoMatchedMessage => {}
             PullStatus::NoNewMessage | PullStatus::OffsetIllegal => return Ok(()),
         }
         for message in &pulled.messages {

@@ -258,7 +258,7 @@ impl LiteService {
             let (claim_result, wakeup, woken) = self.claim_sessions(receive, &group, lite.is_wildcard)?;
             *waits_on = Some(wakeup);
             match claim_result {
-                ClaimResult::ClaimedSession(claimed) => {
+                ClaimResult::Claimed(claimed) => {
                     drop(woken);
                     if let Some(received) = self.deliver(receive, &group, lite.is_wildcard, claimed).await? {
                         return Ok(received);

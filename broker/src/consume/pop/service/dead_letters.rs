@@ -30,7 +30,7 @@ impl PopService {
         self.parts.tasks.spawn(in_current_process(async move {
             let mut done = 0;
             for redelivery in claim.redeliveries.iter().take_while(|redelivery| is_read(redelivery)) {
-                if let ReadState::FetchResult(record) = &redelivery.read
+                if let ReadState::Found(record) = &redelivery.read
                     && let Err(error) = store_dead_letter(
                         &this.parts.dead_letters,
                         &group,

@@ -291,7 +291,7 @@ impl PopService {
                 break;
             }
             bytes += more;
-            redelivery.read = record.map_or(ReadState::Deleted, ReadState::FetchResult);
+            redelivery.read = record.map_or(ReadState::Deleted, ReadState::Found);
         }
         Ok(bytes)
     }
@@ -490,7 +490,7 @@ impl PopService {
 fn leave_redeliveries(mixed: &MixedRead, claim: &mut QueueClaim) -> bool {
     let mut has_left_for_others = false;
     for redelivery in &mut claim.redeliveries {
-        if let ReadState::FetchResult(record) = &redelivery.read
+        if let ReadState::Found(record) = &redelivery.read
             && mixed.stops_at(record)
         {
             has_left_for_others = true;

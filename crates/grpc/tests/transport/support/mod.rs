@@ -39,7 +39,7 @@ impl Endpoint for EchoService {
 macro_rules! default_responses {
     ($($name:ident $request:ident $response:ident,)*) => {
         $(fn $name(self: Arc<Self>, _: CallContext, request: $request) -> ResponseFuture<$response> {
-            tokio::time::sleep(Duration::from_secs(1)).map(move |()| { let _keep_on_panic = request; $response::default() }).boxed()
+            tokio::time::sleep(Duration::from_secs(1)).map(move |()| { let _request = request; $response::default() }).boxed()
         })*
     };
 }

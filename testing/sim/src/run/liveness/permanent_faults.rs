@@ -128,7 +128,7 @@ impl NameServerFault {
 
 /// Runs a group of the same name on a network of its own, and returns the disk of its name server.
 async fn disk_of_another_cluster(runtime: &Runtime) -> MemDisk {
-    let mut other = SimCluster::new(ClusterShape::BrokerGroup(3), 1, ConfigKeys::new(), runtime);
+    let mut other = SimCluster::new(ClusterShape::Group(3), 1, ConfigKeys::new(), runtime);
     other.start_all();
     sleep(BOOTSTRAP_TIMEOUT).await;
     assert!(other.leader().is_some(), "a new group has a leader");

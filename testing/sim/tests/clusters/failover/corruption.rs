@@ -47,7 +47,7 @@ async fn flip_a_bit(cluster: &mut SimCluster, client: &BrokerClient) -> u8 {
 
 #[test]
 fn a_consumer_waits_for_the_repair_of_a_corrupt_message() {
-    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
+    with_client(ClusterShape::Group(3), async |cluster, client| {
         flip_a_bit(cluster, client).await;
         assert_nothing_is_skipped(cluster, client).await;
     });
@@ -55,7 +55,7 @@ fn a_consumer_waits_for_the_repair_of_a_corrupt_message() {
 
 #[test]
 fn a_queue_that_is_rebuilt_from_a_corrupt_log_has_no_hole() {
-    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
+    with_client(ClusterShape::Group(3), async |cluster, client| {
         let machine = flip_a_bit(cluster, client).await;
         let units = Path::new("/store/consumequeue/T/0").join(format!("{:020}", 0));
         let file = cluster.machine(machine).disk().open(&units, disk::OpenMode::Write).unwrap();
@@ -66,7 +66,7 @@ fn a_queue_that_is_rebuilt_from_a_corrupt_log_has_no_hole() {
 
 #[test]
 fn a_broker_starts_with_a_queue_that_its_disk_cannot_read() {
-    for shape in [ClusterShape::Single, ClusterShape::BrokerGroup(3)] {
+    for shape in [ClusterShape::Single, ClusterShape::Group(3)] {
         with_client(shape, async |cluster, client| {
             send(cluster, client, MESSAGES, 100).await;
             shape.brokers().for_each(|number| cluster.machine(number).stop());

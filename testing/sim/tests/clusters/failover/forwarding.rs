@@ -13,7 +13,7 @@ use super::with_client;
 /// Only the producer can decide whether a duplicate is acceptable.
 #[test]
 fn a_follower_does_not_repeat_a_send_whose_response_was_lost() {
-    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
+    with_client(ClusterShape::Group(3), async |cluster, client| {
         let leader = cluster.leader().expect("a leader");
         let follower = leader % 3 + 1;
         let send = |value| client.send(Member::from(follower - 1), 0, value, 100, MessageDelay::default());

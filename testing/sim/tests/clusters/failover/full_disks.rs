@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{send, with_client};
 
-const SHAPES: [ClusterShape; 3] = [ClusterShape::BrokerGroup(3), ClusterShape::Single, ClusterShape::Pair];
+const SHAPES: [ClusterShape; 3] = [ClusterShape::Group(3), ClusterShape::Single, ClusterShape::Pair];
 
 fn fill(cluster: &SimCluster) {
     for disk in cluster.brokers().map(|number| cluster.machine(number).disk()) {

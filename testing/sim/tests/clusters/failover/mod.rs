@@ -33,8 +33,7 @@ fn with_group(test: impl AsyncFn(&mut SimCluster, u8)) {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         tokio.expect("a runtime").block_on(async {
             let keys = TIMEOUTS.map(|(key, value)| (key, value.to_owned())).to_vec();
-            let mut cluster =
-                SimCluster::new(ClusterShape::BrokerGroup(3), 1, keys, &Runtime::simulated(seed, 0));
+            let mut cluster = SimCluster::new(ClusterShape::Group(3), 1, keys, &Runtime::simulated(seed, 0));
             cluster.start_all();
             let (_, leader) = wait_for_new_leader(&cluster, 0).await;
             tokio::time::sleep(Duration::from_secs(5)).await;
@@ -176,7 +175,7 @@ fn a_busy_machine_changes_no_leader_in_twelve_hours() {
 
 #[test]
 fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
-    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
+    with_client(ClusterShape::Group(3), async |cluster, client| {
         let far = 3;
         delay_links(cluster, far, Duration::from_millis(200));
         // The manual asks for timeouts in proportion to the round trip.
@@ -200,7 +199,7 @@ fn a_replica_that_starts_400_ms_away_serves_as_the_leader() {
 
 #[test]
 fn a_transfer_to_a_replica_200_ms_away_reports_its_success() {
-    with_client(ClusterShape::BrokerGroup(3), async |cluster, client| {
+    with_client(ClusterShape::Group(3), async |cluster, client| {
         for number in 1..=3 {
             let machine = cluster.machine_mut(number);
             machine.configure("raftElectionTimeoutMin", "3000");

@@ -348,7 +348,7 @@ impl BrokerClient {
 
     /// Sends a consumer's heartbeat and subscription to all brokers, as RocketMQ's consumers do. Returns the outcome at
     /// `member`.
-    pub async fn heartbeat(&self, member: Member, remoting: &str, group: &str) -> Completion {
+    pub async fn heartbeat(&self, member: Member, client_id: &str, group: &str) -> Completion {
         let subscription = json!({
             "topic": self.cluster.topic, "subString": "*", "tagsSet": [], "codeSet": [], "subVersion": 1,
             "classFilterMode": false, "expressionType": "TAG",
@@ -357,7 +357,7 @@ impl BrokerClient {
             "groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
             "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET", "subscriptionDataSet": [subscription], "unitMode": false,
         });
-        let body = json!({ "clientID": remoting, "consumerDataSet": [consumer], "producerDataSet": [] });
+        let body = json!({ "clientID": client_id, "consumerDataSet": [consumer], "producerDataSet": [] });
         let body = body.to_string().into_bytes();
         let send_heartbeat = |member| {
             self.call_for_ack(
@@ -385,12 +385,12 @@ impl BrokerClient {
     pub async fn lock(
         &self,
         member: Member,
-        remoting: &str,
+        client_id: &str,
         group: &str,
         queues: &[u32],
     ) -> Option<Vec<u32>> {
         let response = self
-            .call(member, self.lock_request(RequestCode::LockBatchMq, remoting, group, queues))
+            .call(member, self.lock_request(RequestCode::LockBatchMq, client_id, group, queues))
             .await
             .ok()?;
         if response.code != SUCCESS {
@@ -402,22 +402,21 @@ impl BrokerClient {
     }
 
     /// Releases locks.
-    pub async fn unlock(&self, member: Member, remoting: &str, group: &str, queues: &[u32]) {
+    pub async fn unlock(&self, member: Member, client_id: &str, group: &str, queues: &[u32]) {
         let _ =
-            self.call(member, self.lock_request(RequestCode::UnlockBatchMq, remoting, group, queues)).await;
+            self.call(member, self.lock_request(RequestCode::UnlockBatchMq, client_id, group, queues)).await;
     }
 
     fn lock_request(
         &self,
         code: RequestCode,
-        remoting: &str,
+        client_id: &str,
         group: &str,
         queues: &[u32],
     ) -> RemotingCommand {
         let queue = |queue: &u32| json!({ "topic": self.cluster.topic, "brokerName": self.cluster.broker_name, "queueId": queue });
         let queues: Vec<Value> = queues.iter().map(queue).collect();
-        let body =
-            json!({ "clientId": remoting, "consumerGroup": group, "mqSet": queues, "onlyThisBroker": false });
+        let body = json!({ "clientId": client_id, "consumerGroup": group, "mqSet": queues, "onlyThisBroker": false });
         RemotingCommand::request(code).with_body(body.to_string().into_bytes())
     }
 

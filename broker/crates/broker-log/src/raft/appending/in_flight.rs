@@ -84,7 +84,7 @@ impl PutQueue {
 
 impl std::fmt::Debug for InFlightPuts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InFlight").field("puts", &self.queue.lock().puts.len()).finish()
+        f.debug_struct("InFlightPuts").field("puts", &self.queue.lock().puts.len()).finish()
     }
 }
 
