@@ -1,4 +1,4 @@
-//! Sends two FIFO message groups and pops each in its order: `cargo run -p client --example fifo -- 127.0.0.1:9876`.
+//! Sends two FIFO message groups and pops each in its order: `cargo run -p trireme-client --example fifo -- 127.0.0.1:9876`.
 #![allow(clippy::print_stdout, reason = "a program that shows what it does")]
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Sends a request and prints a consumer's reply: `cargo run -p client --example request -- 127.0.0.1:9876`.
+//! Sends a request and prints a consumer's reply: `cargo run -p trireme-client --example request -- 127.0.0.1:9876`.
 #![allow(clippy::print_stdout, reason = "a program that shows what it does")]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Sends messages to a running cluster and consumes them: `cargo run -p client --example roundtrip -- 127.0.0.1:9876 1000`.
+//! Sends messages to a running cluster and consumes them: `cargo run -p trireme-client --example roundtrip -- 127.0.0.1:9876 1000`.
 #![allow(clippy::print_stdout, reason = "a program that shows what it does")]
 
 use std::sync::Arc;

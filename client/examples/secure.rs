@@ -1,5 +1,5 @@
 //! Sends a message over TLS, as a user. The servers' certificates must be signed by the authority in `ca.pem`:
-//! `MQ_USER=shop MQ_PASSWORD=… cargo run -p client --example secure -- mq1:9876 ca.pem`.
+//! `MQ_USER=shop MQ_PASSWORD=… cargo run -p trireme-client --example secure -- mq1:9876 ca.pem`.
 #![allow(clippy::print_stdout, reason = "a program that shows what it does")]
 
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! Sends a message only if a local transaction succeeds: `cargo run -p client --example transaction -- 127.0.0.1:9876`.
+//! Sends a message only if a local transaction succeeds: `cargo run -p trireme-client --example transaction -- 127.0.0.1:9876`.
 #![allow(clippy::print_stdout, reason = "a program that shows what it does")]
 
 use std::collections::BTreeSet;

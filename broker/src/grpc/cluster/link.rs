@@ -1,4 +1,4 @@
-//! The connection to a remote broker that carries the requests of all clients. `request/endpoint_link.rs` is the other
+//! The connection to a remote broker that carries the requests of all clients. `request/dispatcher/endpoint_link.rs` is the other
 //! end.
 //!
 //! Invariant: a dropped call is cancelled at the broker, and any messages that it already popped are returned.

@@ -1,6 +1,6 @@
 //! Decides the initial offsets of consumer groups, for every protocol (docs/design/consumers.md#initial-offsets).
 //!
-//! `message/first_pull.rs`, `pop/first_pop.rs` and `client/heartbeat.rs` only say which request starts a group.
+//! `consume/pull`, `consume/pop` and `clients/heartbeat.rs` only say which request starts a group.
 
 mod catch_up;
 mod initial_offsets;
