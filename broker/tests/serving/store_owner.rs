@@ -38,16 +38,16 @@ const TABLE: &str = "
     classic -lock -commitlog            | Half      Half      Half      NoImport     NotEmpty HasStore .
     classic -commitlog +accept-log      | .         .         NoGroup   NoImport     NotEmpty HasStore .
     classic +restoring                  | Restoring Restoring Restoring Restoring    .        .        .
-    replica                             | RaftOwnedLog  .         .         NoImport     NotEmpty HasStore .
+    replica                             | RaftOwned .         .         NoImport     NotEmpty HasStore .
     replica locked                      | Locked    Locked    Locked    Locked       Locked   Locked   Locked
     replica -commitlog                  | Half      Half      Half      NoImport     NotEmpty HasStore .
-    replica -raft                       | RaftOwnedLog  FilesLost FilesLost NoImport     NotEmpty HasStore .
+    replica -raft                       | RaftOwned FilesLost FilesLost NoImport     NotEmpty HasStore .
     replica -lock +raft/backup          | Backup    Backup    .         NoImport     NotEmpty HasStore .
     replica +restoring                  | Restoring Restoring Restoring Restoring    .        .        .
-    replica !raft/manifest              | RaftOwnedLog  .         .         NoImport     NotEmpty HasStore .
+    replica !raft/manifest              | RaftOwned .         .         NoImport     NotEmpty HasStore .
     replica !raft/manifest -raft/manifest.bak | Label Label   Label     NoImport     NotEmpty HasStore .
-    replica dLegerGroup=other           | RaftOwnedLog  OtherLog  OtherLog  NoImport     NotEmpty HasStore .
-    replica mappedFileSizeCommitLog=33554432 | RaftOwnedLog OtherLog OtherLog NoImport   NotEmpty HasStore .
+    replica dLegerGroup=other           | RaftOwned OtherLog  OtherLog  NoImport     NotEmpty HasStore .
+    replica mappedFileSizeCommitLog=33554432 | RaftOwned OtherLog OtherLog NoImport   NotEmpty HasStore .
     import                              | .         .         NoGroup   .            NotEmpty HasStore .
     import locked                       | Locked    Locked    Locked    Locked       Locked   Locked   Locked
     import +origin                      | .         .         NoGroup   ImportServed NotEmpty HasStore .";
