@@ -39,7 +39,6 @@ pub(crate) fn all_commands() -> String {
     format!("{text}\n{FOOTER}")
 }
 
-/// One line for each command.
 pub(crate) fn command_list<'a>(commands: impl IntoIterator<Item = &'a Command>) -> String {
     commands.into_iter().map(|command| format!("   {:<35} {}\n", command.name, command.about)).collect()
 }
@@ -98,7 +97,6 @@ fn option_table(options: &[Opt]) -> String {
         .collect()
 }
 
-/// Wraps a line at spaces to fit [`WIDTH`].
 fn wrap(line: &str) -> String {
     let mut text = String::new();
     let mut rest = line.to_owned();

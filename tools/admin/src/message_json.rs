@@ -156,7 +156,6 @@ impl MessageJson {
         })
     }
 
-    /// Takes the body out of the line.
     pub fn take_body(&mut self) -> anyhow::Result<Vec<u8>> {
         match (self.body.take(), self.body_base64.take()) {
             (Some(text), None) => Ok(text.into_bytes()),

@@ -99,7 +99,6 @@ impl Opt {
         Self { defaults_to_only_cluster: true, ..self }
     }
 
-    /// Accepts any number of values.
     pub const fn list(self) -> Self {
         Self { is_list: true, ..self }
     }
@@ -232,7 +231,6 @@ impl ParsedArgs {
         self.missing(options).contains(&key).then_some(key)
     }
 
-    /// Returns a copy with this option set.
     pub fn with(&self, key: &'static str, value: &str) -> Self {
         let mut args = self.clone();
         args.values.insert(key, value.to_owned());
@@ -253,7 +251,6 @@ impl ParsedArgs {
         replaced.map(|(_, value)| value.as_str()).chain(self.value(key)).collect()
     }
 
-    /// The value of an option that the command requires.
     pub fn required(&self, key: &str) -> &str {
         self.value(key).expect("`parse` has checked that every required option is present")
     }

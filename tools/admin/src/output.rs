@@ -19,7 +19,6 @@ pub(crate) trait Output: Write {
     }
 }
 
-/// Text, as RocketMQ prints it.
 pub(crate) struct TextOutput<'a>(pub &'a mut dyn Write);
 
 impl Write for TextOutput<'_> {

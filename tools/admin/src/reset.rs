@@ -78,7 +78,7 @@ impl QueueReset {
 pub struct ResetPreview {
     /// The queues. Empty for a lite group, which consumes lite topics (light queues) instead.
     pub queues: Vec<QueueReset>,
-    /// The broker's estimate for a lite group.
+    /// For a lite group: the broker's estimate of what is `repeated`, and skipped (`unread`).
     lite: ResourceUsage,
 }
 

@@ -101,7 +101,6 @@ pub(crate) fn parse_time(text: &str, now: i64, zone: &TimeZone) -> anyhow::Resul
     })
 }
 
-/// The first characters of a name that is too long for its column.
 pub(crate) fn truncate(text: &str, chars: usize) -> &str {
     text.char_indices().nth(chars).map_or(text, |(at, _)| &text[..at])
 }

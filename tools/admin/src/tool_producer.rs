@@ -85,7 +85,6 @@ pub(crate) fn status_name(status: SendStatus) -> &'static str {
     }
 }
 
-/// A result as Java shows it.
 pub(crate) fn result_text(sent: &SendResult) -> String {
     format!(
         "SendResult [sendStatus={}, msgId={}, offsetMsgId={}, messageQueue={}, queueOffset={}, recallHandle=null]",
@@ -105,7 +104,6 @@ pub(crate) fn to_json_object(sent: &SendResult) -> JsonObject {
         .value("queueOffset", &i64::try_from(sent.queue_offset).unwrap_or(i64::MAX))
 }
 
-/// Whole milliseconds, saturating.
 pub(crate) fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }

@@ -26,7 +26,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Longer than a failover, so that only real outages are reported.
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// The route of a topic, kept current.
 pub(crate) struct TopicBrokers<'a> {
     pub session: &'a Session,
     pub topic: &'a str,

@@ -7,7 +7,6 @@ use crate::messages::LocatedMessage;
 use crate::output::JsonObject;
 use crate::session::Session;
 
-/// What one group did with a message.
 #[derive(Debug)]
 pub(crate) struct MessageTrack(GroupMessageHistory);
 

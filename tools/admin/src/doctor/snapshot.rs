@@ -23,6 +23,7 @@ pub struct ClusterSnapshot {
     /// The lost broker names: those that have disappeared from all name servers without being drained.
     pub(super) lost: BTreeMap<String, LostBroker>,
     pub(super) at_ms: i64,
+    /// Whether the doctor itself runs in Kubernetes.
     pub(super) is_in_pod: bool,
 }
 
@@ -211,7 +212,6 @@ impl BrokerSnapshot {
         self.leader().or_else(|| self.processes.first()).map_or("", |process| &process.address)
     }
 
-    /// A setting of its leader.
     pub fn setting<T: FromStr>(&self, key: &str) -> Option<T> {
         self.leader()?.setting(key)
     }
@@ -251,7 +251,6 @@ impl BrokerSnapshot {
         if tiered_hours > local_hours { Some(tiered_hours) } else { log_hours }
     }
 
-    /// Whether one of its processes restarted in the last `ms`.
     pub fn restarted_within(&self, ms: i64) -> bool {
         self.processes.iter().any(|process| process.restarted_ago_ms.is_some_and(|ago_ms| ago_ms < ms))
     }
@@ -273,7 +272,6 @@ pub(super) struct ProcessSnapshot {
     pub ha: Option<HARuntimeInfo>,
     /// `None` from RocketMQ's brokers.
     pub diagnostics: Option<Diagnostics>,
-    /// Whether the process does not support GET_DIAGNOSTICS.
     pub diagnostics_unsupported: bool,
     /// The lower and upper bound of how far its clock is ahead of this machine's.
     pub clock_ahead_ms: Option<(i64, i64)>,

@@ -1,4 +1,5 @@
-//! Creates or imports a cluster's certificate authority (CA) and its machines' certificates, for `initCluster`.
+//! Creates or imports a cluster's certificate authority (CA) and its machines' certificates, for `initCluster`. A "set" is
+//! the machines that host the same Raft groups.
 //!
 //! Invariant: the CA's key is only in the directory `secrets`, no key is ever lost, and each certificate has passed a
 //! replica-to-replica TLS handshake.

@@ -15,7 +15,6 @@ use super::plan::RaftGroupPlan;
 pub(super) const PUBLIC_MODE: u32 = 0o644;
 pub(super) const SECRET_MODE: u32 = 0o600;
 pub(super) const SCRIPT_MODE: u32 = 0o755;
-/// A file's bytes and its Unix mode.
 type FileContents = (Vec<u8>, u32);
 
 /// A directory with buffered writes. [`Self::read`] already returns what [`Self::write`] will put on disk.
@@ -73,7 +72,7 @@ impl ClusterDirectory {
         Ok(paths)
     }
 
-    /// The files that a machine installs from this directory, relative to it.
+    /// Relative to `directory`. Omits top-level and hidden files, and merge proposals (`.new`).
     pub fn machine_files(&self, directory: &str) -> anyhow::Result<Vec<String>> {
         let paths =
             self.list_files(directory)?.into_iter().map(|path| path[directory.len() + 1..].to_owned());

@@ -20,6 +20,7 @@ macro_rules! template {
     };
 }
 
+/// `edited` is the existing output directory, whose settings the operator may have changed.
 pub(super) fn generate(
     plan: &ClusterPlan,
     passwords: &Passwords,

@@ -6,7 +6,7 @@ use super::directory::{GeneratedFile, PUBLIC_MODE, SCRIPT_MODE};
 use super::files::render;
 use super::plan::{ClusterPlan, MachineSet, join_with};
 
-/// The HAProxy options that make it re-resolve a server's host name.
+/// Make HAProxy re-resolve a server's host name.
 const DNS_OPTIONS: &str = " resolvers dns resolve-prefer ipv4 resolve-opts allow-dup-ip";
 
 pub(super) fn files(plan: &ClusterPlan, balancer: &str) -> Vec<GeneratedFile> {

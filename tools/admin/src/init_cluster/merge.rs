@@ -28,6 +28,7 @@ pub(super) const FORMERLY_GENERATED: [(&str, &str); 4] = [
 #[derive(Default)]
 pub(super) struct MergeBase {
     text_checksum: String,
+    /// Of the text without its comments.
     pub settings_checksum: String,
     value_checksums: BTreeMap<String, String>,
 }
@@ -52,7 +53,6 @@ impl MergeBase {
         }
     }
 
-    /// Reads what [`Self::record`] has written.
     pub fn from_records(records: &Properties, path: &str) -> Option<Self> {
         let (text, settings) = records.get(&format!("checksum.{path}"))?.split_once(',')?;
         let pairs = records.get(&format!("values.{path}")).unwrap_or_default().split(',');

@@ -200,7 +200,6 @@ impl MachineSet {
         self.machines.iter().map(|machine| machine.host.as_str())
     }
 
-    /// `host:port` of each machine.
     pub fn addresses(&self, port: u16) -> impl Iterator<Item = String> {
         self.hosts().map(move |host| format!("{host}:{port}"))
     }
@@ -223,7 +222,6 @@ impl MachineSet {
         if let Some(ClientAddress::LoadBalancer(host)) = &self.address { Some(host) } else { None }
     }
 
-    /// The value of `raftGroupAddress`.
     pub fn group_address(&self, group: &RaftGroupPlan) -> String {
         self.address.as_ref().map(|host| format!("{host}:{}", group.port())).unwrap_or_default()
     }

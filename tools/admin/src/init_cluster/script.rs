@@ -55,6 +55,7 @@ impl ApplyScript {
         )
     }
 
+    /// `run` numbers the runs of `initCluster`.
     pub fn apply_script(&self, run: u64) -> String {
         let text = include_str!("templates/apply").replace("{{run}}", &run.to_string());
         text.replace("{{notes}}\n", &self.notes).replace("    : '{{steps}}'\n", &self.steps)

@@ -50,7 +50,9 @@ pub(super) struct Installation<'a> {
     pub machine: ClusterDirectory,
     /// The paths in `source`.
     pub files: Vec<String>,
+    /// The versions that `source` descends from.
     history: Properties,
+    /// The text of `INSTALLED_MARKER`.
     marker: Option<String>,
 }
 

@@ -12,6 +12,7 @@ use super::plan::{ClusterPlan, Machine, MachineSet, RaftGroupPlan, group_file_na
 use super::script::ApplyScript;
 use super::tasks::{ApplyTask, ApplyTasks};
 
+/// Its machine set, Raft group and host.
 type Replica<'a> = (&'a MachineSet, &'a RaftGroupPlan, &'a str);
 
 struct ScriptBuilder<'a> {
@@ -290,7 +291,6 @@ impl<'a> ScriptBuilder<'a> {
         self.script.add_with_values("settings", &self.hosts, &[("keys", &keys)]);
     }
 
-    /// Adds the last steps of a task, and its note.
     fn finish(&mut self, task: &ApplyTask) {
         let Self { plan, script, .. } = self;
         let main = [plan.main_host()];

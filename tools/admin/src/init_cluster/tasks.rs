@@ -75,7 +75,6 @@ pub(super) enum ApplyTask {
 /// The checksums of each file's settings, keyed by path, and of each password, keyed by `@user`.
 pub(super) type Checksums = BTreeMap<String, String>;
 
-/// The tasks, as persisted in `.tasks`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ApplyTasks {

@@ -44,6 +44,7 @@ impl<'a> KeySearch<'a> {
         loop {
             cursors.retain(|cursor| cursor.before.is_some() && !self.failed.contains(&cursor.broker));
             let had_enough = is_enough(&found);
+            // Whether a broker still has local index files to search.
             let is_local = cursors.iter().any(|cursor| cursor.before > Some(0));
             if cursors.is_empty() || (had_enough && !is_local) {
                 return found;

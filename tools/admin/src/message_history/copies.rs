@@ -124,7 +124,6 @@ impl<'a> ClusterBrokers<'a> {
         search.failure.map_or(Ok(copies), Err)
     }
 
-    /// Whether the message is in its broker's key index.
     pub(super) async fn is_indexed(&self, found: &LocatedMessage) -> Result<bool, AdminError> {
         let Some(mut cursor) = self.cursor(&found.broker, &found.message.topic, found)? else {
             return Ok(false);
@@ -170,6 +169,7 @@ impl<'a> ClusterBrokers<'a> {
         }
     }
 
+    /// The message's consume queue entry.
     async fn unit(&self, found: &LocatedMessage) -> Result<QueryConsumeQueueResponseBody, AdminError> {
         let header = QueryConsumeQueueRequestHeader {
             topic: Some(found.message.topic.as_str().into()),

@@ -61,7 +61,6 @@ impl Display for ConsumptionState {
     }
 }
 
-/// Formats a due time relative to now, such as `due in 12 s`.
 pub(super) fn format_due(due_ms: Option<i64>, now_ms: i64) -> String {
     match due_ms {
         Some(due_ms) if due_ms > now_ms => format!("due in {}", format_duration(due_ms - now_ms)),

@@ -71,7 +71,6 @@ pub(super) struct UnackedDelivery {
     pub(super) client: Option<String>,
 }
 
-/// What is known about one group's consumption of the message.
 #[derive(Debug, Default)]
 pub(super) struct GroupFacts {
     pub(super) group: String,

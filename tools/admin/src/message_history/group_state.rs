@@ -161,6 +161,7 @@ impl GroupEvaluator<'_> {
             return self.consumed(None, detail);
         }
         match owner {
+            // `open` counts the owner's unacknowledged messages.
             Some(owner) if *ahead < owner.open => {
                 let detail = format!(
                     "client {} has the unacknowledged delivery of lite topic {lite_topic}",

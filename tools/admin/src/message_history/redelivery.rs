@@ -34,7 +34,6 @@ pub enum Redelivery {
     },
 }
 
-/// A planned redelivery.
 pub(crate) enum RedeliveryPlan {
     /// A broker makes the message available to the group's next pop.
     Reopen {

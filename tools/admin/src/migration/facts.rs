@@ -37,6 +37,7 @@ pub(super) struct BrokerProcess {
     pub(super) version: Option<String>,
     /// All settings, including defaults.
     pub(super) settings: Option<Properties>,
+    /// The positions that its commit log covers.
     pub(super) log: Option<Range<i64>>,
     /// Fetched only for the [`MigrationFacts::trireme_slaves`] and their master.
     pub(super) replicated_state: Option<ReplicatedState>,

@@ -38,7 +38,6 @@ impl MigrationFinding {
     }
 }
 
-/// The first few of some names, and how many more there are.
 pub(super) fn format_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(5).collect::<Vec<_>>().join(", ");

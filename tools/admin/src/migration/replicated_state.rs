@@ -25,7 +25,7 @@ pub(super) struct ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// Fetches the metadata of the process at `address`. `setting` looks up that process's settings.
+    /// `setting` looks up the settings of the process at `address`.
     pub(super) async fn fetch<'a>(
         session: &Session,
         address: &str,

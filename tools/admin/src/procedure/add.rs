@@ -55,7 +55,6 @@ const UNFINISHED: i32 = perm::READ | perm::INHERIT;
 struct CopyOptions<'a> {
     /// The only broker name to copy from.
     from: Option<&'a str>,
-    /// Whether to omit ordered topics.
     keeps_order: bool,
 }
 
@@ -69,6 +68,7 @@ struct AddBrokerPlan {
     missing: MissingMetadata,
     /// The steps for each slave, by address. RocketMQ's slaves do not replicate users and ACLs.
     slave_steps: Vec<(String, CopyStep)>,
+    /// The addresses of the other broker names.
     others: Vec<String>,
 }
 

@@ -45,7 +45,6 @@ pub(super) async fn fetch_status(
     Ok(response?.table)
 }
 
-/// Reads one numeric value from the result of [`fetch_status`].
 pub(super) fn status_number(status: &BTreeMap<String, String>, key: &str) -> anyhow::Result<i64> {
     let value = status.get(key).and_then(|value| value.parse().ok());
     value.with_context(|| format!("its status has no {key}: see mqadmin brokerStatus"))

@@ -24,7 +24,6 @@ pub(crate) const COMMAND: Command = Command {
     run: |ctx| Box::pin(run(ctx)),
 };
 
-/// What one name server has recorded about the broker name.
 struct NameServerRecord<'a> {
     name_server: &'a str,
     /// Whether the record reserves the name for a leaderless Raft group, or keeps out a new master. Otherwise it only says
@@ -37,6 +36,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let CommandContext { session, args, out } = ctx;
     let name = args.required("b");
     let (mut records, mut others, mut failures, mut running) = (Vec::new(), Vec::new(), Vec::new(), None);
+    // The name servers without a record of the name.
     let mut unaware = Vec::new();
     let name_servers = session.resolve_name_servers().await?;
     for address in &name_servers {

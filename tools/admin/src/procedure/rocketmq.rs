@@ -35,7 +35,6 @@ pub(super) const CHECKPOINT_TAG: &str = "ck";
 pub(super) const DEAD_LETTERS_HINT: &str =
     ". If a message keeps failing, run addBroker, wait for its dead letter, and drain again";
 
-/// The broker's responses for one count of its undelivered messages.
 struct RocketMqFacts<'a> {
     session: &'a Session,
     state: BrokerState,

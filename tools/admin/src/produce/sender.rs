@@ -52,7 +52,7 @@ impl<'a> BatchSender<'a> {
         self.progress.into_inner()
     }
 
-    /// Sends these messages, and returns when all are acknowledged.
+    /// Returns when all are acknowledged.
     pub async fn send(&self, messages: Vec<OutgoingMessage>) -> anyhow::Result<()> {
         let mut concurrent = Vec::new();
         for message in messages {
@@ -152,6 +152,7 @@ impl<'a> BatchSender<'a> {
         let address = self.brokers.address(&queue.broker_name)?;
         let mut request = request(queue, batch)?;
         if is_retry {
+            // Lets the broker drop a message whose unique key it has stored.
             request = request.with_ext(trireme_fields::ID_PER_SEND, "1");
         }
         let response = self.brokers.session.call_unchecked(&address, request).await?;

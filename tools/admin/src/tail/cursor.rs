@@ -46,7 +46,6 @@ impl<'a> TailCursor<'a> {
         Self { brokers, queue, expression, next_offset: 0, end_offset: 0, records: VecDeque::new() }
     }
 
-    /// The queue as `topic/broker/id`.
     pub fn name(&self) -> String {
         format!("{}/{}/{}", self.queue.topic, self.queue.broker_name, self.queue.queue_id)
     }

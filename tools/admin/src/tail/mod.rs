@@ -88,7 +88,6 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     }
 }
 
-/// The readable queues that the options select.
 fn queues(brokers: &TopicBrokers<'_>, args: &ParsedArgs) -> anyhow::Result<Vec<MessageQueue>> {
     let (topic, broker, id) = (brokers.topic, args.value("b"), args.number::<i32>("i")?);
     let mut queues = offsets::readable_queues(topic, &brokers.route());

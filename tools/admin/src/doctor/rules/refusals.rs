@@ -132,6 +132,7 @@ impl<'a> RefusalSeries<'a> {
 
     /// Whether the refusals continue, and occurred in more distinct seconds than a few failovers or rebalances explain.
     fn is_persistent(&self, ctx: &RuleContext<'_>) -> bool {
+        // `seconds` is how many of the last 60 had a refusal.
         let is_dense = |refusal: &Refusal| i64::from(refusal.seconds) * 1_000 > ctx.patience_ms / 2;
         self.0.iter().any(|(_, refusal)| is_dense(refusal) && refusal.ago_ms < ctx.patience_ms / 2)
     }
@@ -245,6 +246,7 @@ fn report_invalid(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     });
 }
 
+/// Reports requests that a setting or a topic's permission forbids.
 fn report_disallowed(ctx: &mut RuleContext<'_>, series: &RefusalSeries<'_>) {
     if !series.is_explained(ctx, &SETTING_RULES, Warning) {
         let severity = Warning.or_note_unless(series.is_repeated(ctx));

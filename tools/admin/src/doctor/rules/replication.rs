@@ -88,7 +88,6 @@ fn check_raft_group(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     }
 }
 
-/// Checks a follower, using the leader's Raft status.
 fn check_follower(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -183,7 +182,6 @@ fn is_in_planned_stop(ctx: &RuleContext<'_>, broker: &BrokerSnapshot, address: &
     stops.any(|ago_ms| ago_ms < wait_ms + ctx.patience_ms)
 }
 
-/// Checks the Raft status that a replica reports about itself.
 fn check_replica_state(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,
@@ -420,6 +418,7 @@ fn check_settings(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, config: &C
         if values.len() < 2 || (first.raft.is_none() && SLAVE_SPECIFIC_KEYS.contains(&key.as_str())) {
             continue;
         }
+        // A shared key is replicated through the Raft log; a local one is set only in the file.
         let is_shared = config.is_shared(key);
         if !is_shared && !MATCHING_FILE_KEYS.contains(&key.as_str()) {
             continue;

@@ -54,6 +54,7 @@ fn check_overridden(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
         }
     }
     for (key, replicas) in by_key {
+        // The configured value, and the Raft log's.
         let OverriddenSetting { given, shared } = replicas[0].1;
         // Warn only if most replicas configure a non-default value: a single one may have been down during the change.
         let default = Config::default().value(key);

@@ -30,7 +30,6 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// Checks the lag that a standby reports about itself.
 fn check_lag(
     ctx: &mut RuleContext<'_>,
     broker: &BrokerSnapshot,

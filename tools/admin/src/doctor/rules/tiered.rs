@@ -13,6 +13,7 @@ use crate::doctor::finding::Severity::{Error, Note, Warning};
 use crate::doctor::formatting::{format_duration, format_list, host_of, pluralize, size};
 use crate::doctor::snapshot::{BrokerSnapshot, ProcessSnapshot};
 
+/// This many segments awaiting upload are a backlog.
 const BACKLOG_SEGMENTS: u64 = 4;
 
 pub(super) fn check(ctx: &mut RuleContext<'_>) {

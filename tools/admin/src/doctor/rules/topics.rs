@@ -19,6 +19,7 @@ const HOT_MESSAGES_MIN: i64 = 100;
 type TopicOnBroker<'a> = (&'a BrokerSnapshot, &'a BrokerMetadata, &'a TopicConfig);
 
 struct ConsumedTopics<'a> {
+    /// Those with a subscriber or a committed offset.
     topics: BTreeSet<&'a str>,
     /// The topics that connected consumers subscribe to.
     subscribed: BTreeSet<&'a str>,
@@ -51,7 +52,6 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// Checks a topic that the operator named on the command line.
 pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
     let mut served = ctx.snapshot.broker_metadata();
     if !served.any(|(_, metadata)| metadata.topics.contains_key(name)) {
