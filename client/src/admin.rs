@@ -96,7 +96,7 @@ impl Admin {
             config.attributes.iter().map(|(name, value)| format!("+{name}={value}")).collect();
         let header = CreateTopicRequestHeader {
             topic: config.topic_name.as_str().into(),
-            default_topic: topic::AUTO_CREATE.into(),
+            default_topic: topic::AUTO_CREATE_TEMPLATE.into(),
             read_queue_nums: config.read_queue_nums,
             write_queue_nums: config.write_queue_nums,
             perm: config.perm,

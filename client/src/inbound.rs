@@ -17,7 +17,7 @@ use remoting::{Connection, Handler};
 use runtime::Runtime;
 
 use crate::client::GroupRegistry;
-use crate::consumer::concurrent::{call_listener, restore_topics};
+use crate::consumer::concurrent::{call_listener, restore_original_topics};
 use crate::consumer::listener::{ConsumeOutcome, Delivery};
 use crate::consumer::{Consumer, ConsumerKind};
 use crate::error::ClientError;
@@ -202,7 +202,7 @@ async fn consume_one(
 ) -> ConsumeMessageDirectlyResult {
     let started = runtime.now();
     let listener = consumer.listener.as_ref().expect("the caller checked that there is a listener");
-    let delivery = Delivery::new(restore_topics(vec![message]), Arc::new(queue));
+    let delivery = Delivery::new(restore_original_topics(vec![message]), Arc::new(queue));
     let outcome = call_listener(consumer, listener, delivery).await;
     ConsumeMessageDirectlyResult {
         consume_result: Some(match outcome {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use protocol::header::ReplyMessageRequestHeader;
-use protocol::message::{MessageExt, MessageFields, encode_record, patch_record};
+use protocol::message::{MessageExt, MessageFields, encode_record, set_offsets_and_store_time};
 use protocol::{MessageError, properties};
 use tokio::sync::oneshot;
 
@@ -46,7 +46,7 @@ impl PendingReplies {
         // Encode and decode a commit log record, because decoding decompresses the body. A reply has no offsets, so both are 0.
         let mut record = BytesMut::new();
         encode_record(&fields, &mut record)?;
-        patch_record(&mut record, 0, 0, header.store_timestamp);
+        set_offsets_and_store_time(&mut record, 0, 0, header.store_timestamp);
         let reply = MessageExt::decode(&record.freeze())?;
         let waiter = reply.properties.get(properties::CORRELATION_ID).and_then(|id| self.0.lock().remove(id));
         if let Some(waiter) = waiter {

@@ -38,7 +38,7 @@ impl Probe {
     /// A round trip retries through a failover for up to `budget`. The client must be new and unshared: from now on its routes
     /// contain a Raft group's shared address, such as a load balancer's, instead of the leader's.
     pub fn new(client: &Client, budget: Duration) -> Self {
-        client.routes().resolves_leaders.store(false, Ordering::Relaxed);
+        client.routes().uses_leader_addresses.store(false, Ordering::Relaxed);
         let config = ProducerConfig {
             send_timeout: budget,
             default_topic_queue_nums: 1,
@@ -53,8 +53,10 @@ impl Probe {
         self.close_unresponsive_connection(broker, started);
         // With the cluster's topic as the template, RocketMQ's brokers create the topic even without `autoCreateTopicEnable`.
         let outgoing = self.sender.prepare(Message::new(PROBE, body.to_owned()))?.with_default_topic(cluster);
-        let sent =
-            self.sender.deliver(&outgoing, SendTarget::Queue(&MessageQueue::new(PROBE, broker, 0))).await?;
+        let sent = self
+            .sender
+            .send_with_retries(&outgoing, SendTarget::Queue(&MessageQueue::new(PROBE, broker, 0)))
+            .await?;
         let remaining = self.sender.config.send_timeout.saturating_sub(started.elapsed());
         let header = PullMessageRequestHeader {
             consumer_group: PROBE_GROUP.into(),

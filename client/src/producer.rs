@@ -97,13 +97,13 @@ impl Producer {
     /// timeout, a closed connection or a cancellation, the message may still have been stored.
     pub async fn send(&self, message: Message) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        self.sender.deliver(&outgoing, SendTarget::Any).await
+        self.sender.send_with_retries(&outgoing, SendTarget::Any).await
     }
 
     /// Sends a message to this queue.
     pub async fn send_to(&self, message: Message, queue: &MessageQueue) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare(message)?;
-        self.sender.deliver(&outgoing, SendTarget::Queue(queue)).await
+        self.sender.send_with_retries(&outgoing, SendTarget::Queue(queue)).await
     }
 
     /// Sends a message to the queue whose index `select` returns. Messages for one queue are consumed in send order if
@@ -153,7 +153,7 @@ impl Producer {
         let mut sends = self.sends.lock();
         while sends.try_join_next().is_some() {}
         sends.spawn(async move {
-            let outcome = sender.deliver(&outgoing, SendTarget::Any).await;
+            let outcome = sender.send_with_retries(&outgoing, SendTarget::Any).await;
             drop(permit);
             done(outcome);
         });
@@ -178,7 +178,7 @@ impl Producer {
     /// Sends messages of one topic atomically: they get consecutive offsets in one queue, or none is stored.
     pub async fn send_batch(&self, messages: Vec<Message>) -> Result<SendResult, ClientError> {
         let outgoing = self.sender.prepare_batch(messages)?;
-        self.sender.deliver(&outgoing, SendTarget::Any).await
+        self.sender.send_with_retries(&outgoing, SendTarget::Any).await
     }
 
     /// Withdraws a message that waits for its delivery time, so that no consumer gets it. Returns its id.
@@ -257,7 +257,7 @@ impl Producer {
         let outgoing = sender.prepare(message)?.with_kind(SendKind::Request);
         let exchange = async {
             self.fetch_reply_routes(&topic).await;
-            sender.deliver(&outgoing, SendTarget::Any).await?;
+            sender.send_with_retries(&outgoing, SendTarget::Any).await?;
             Ok::<_, Error>(reply.await.ok())
         };
         let reply = tokio::time::timeout(timeout, exchange).await.unwrap_or(Ok(None))?;
@@ -283,7 +283,7 @@ impl Producer {
             reply.properties.set(properties::TTL, ttl);
         }
         let outgoing = self.sender.prepare(reply)?.with_kind(SendKind::Reply);
-        self.sender.deliver(&outgoing, SendTarget::Any).await?;
+        self.sender.send_with_retries(&outgoing, SendTarget::Any).await?;
         Ok(())
     }
 

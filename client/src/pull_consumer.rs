@@ -14,7 +14,7 @@ use protocol::message::MessageExt;
 use crate::client::Client;
 use crate::config::ConsumerConfig;
 use crate::consumer::assigned_queue::AssignedQueue;
-use crate::consumer::concurrent::restore_topics;
+use crate::consumer::concurrent::restore_original_topics;
 use crate::consumer::pull::{PullRequest, PullResult, send_pull};
 use crate::consumer::{Consumer, ConsumerKind, STREAM_POLL_TIMEOUT, rebalance};
 use crate::error::ClientError;
@@ -61,7 +61,7 @@ impl PullConsumer {
     /// earlier polls. Failures are retried in the background and look like an empty topic; [`PullConsumer::try_poll`]
     /// reports them.
     pub async fn poll(&self, timeout: Duration) -> Vec<MessageExt> {
-        self.finish_polled();
+        self.mark_polled_processed();
         tokio::time::timeout(timeout, self.next_batch(self.batch_max())).await.unwrap_or_default()
     }
 
@@ -115,19 +115,19 @@ impl PullConsumer {
     }
 
     async fn try_poll_up_to(&self, count: usize, timeout: Duration) -> Result<Vec<MessageExt>, ClientError> {
-        self.finish_polled();
+        self.mark_polled_processed();
         let failures = &self.consumer.failures;
         tokio::select! {
             biased;
-            error = failures.next_urgent() => Err(error),
+            error = failures.next_permanent_failure() => Err(error),
             messages = self.next_batch(count) => Ok(messages),
-            () = tokio::time::sleep(timeout) => failures.any().map_or(Ok(Vec::new()), Err),
+            () = tokio::time::sleep(timeout) => failures.first_failure().map_or(Ok(Vec::new()), Err),
         }
     }
 
     async fn next_batch(&self, count: usize) -> Vec<MessageExt> {
         let consumer = &self.consumer;
-        while let Some(assigned) = consumer.ready.next().await {
+        while let Some(assigned) = consumer.ready_queues.next().await {
             let (messages, has_more) = {
                 let mut state = assigned.state.lock();
                 let messages = state.process_queue.take(count);
@@ -136,20 +136,20 @@ impl PullConsumer {
                 (messages, state.process_queue.pending_len() > 0)
             };
             if has_more {
-                consumer.ready.push(&assigned, 1);
+                consumer.ready_queues.push(&assigned, 1);
             }
             if assigned.is_dropped() || messages.is_empty() {
                 continue;
             }
             consumer.consumed.fetch_add(messages.len() as u64, Ordering::Relaxed);
             self.polled.lock().push(assigned);
-            return restore_topics(messages);
+            return restore_original_topics(messages);
         }
         Vec::new()
     }
 
     /// Marks the polled messages as processed. Their offsets advance only with `auto_commit`.
-    fn finish_polled(&self) {
+    fn mark_polled_processed(&self) {
         let polled = std::mem::take(&mut *self.polled.lock());
         for assigned in polled {
             let mut state = assigned.state.lock();
@@ -187,7 +187,7 @@ impl PullConsumer {
     }
 
     fn advance_to_polled(&self) {
-        self.finish_polled();
+        self.mark_polled_processed();
         let assignment: Vec<_> = self.consumer.assignment.lock().values().cloned().collect();
         for assigned in assignment {
             // Commit up to the first cached message: the application has not polled it yet.
@@ -275,7 +275,7 @@ impl PullConsumer {
             commit_offset: None,
             hold_timeout: hold,
             subscription: &subscription,
-            is_lite: false,
+            is_lite_pull: false,
         };
         let timeout = hold.unwrap_or_default() + client.call_timeout;
         match send_pull(client, &address, &request, timeout).await {

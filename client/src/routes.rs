@@ -44,10 +44,10 @@ type RouteResult = Result<Arc<Route>, ClientError>;
 struct RouteEntry {
     route: Arc<Route>,
     /// The route is derived from the auto-creation template topic, because the topic does not exist yet.
-    is_inherited: bool,
+    is_from_template: bool,
     last_used: AtomicU64,
     /// For FIFO sends.
-    groups: MessageGroupQueues,
+    message_groups: MessageGroupQueues,
     /// When the absent broker names were last checked.
     absent_checked_at: Option<Instant>,
 }
@@ -70,7 +70,7 @@ pub struct Routes {
     current: AtomicUsize,
     /// Whether routes contain a Raft leader's own address. Otherwise they contain the address that its replicas share, such as
     /// a load balancer's, which is what RocketMQ's clients get.
-    pub(crate) resolves_leaders: AtomicBool,
+    pub(crate) uses_leader_addresses: AtomicBool,
     call_timeout: Duration,
     topics_max: usize,
     table: RwLock<RouteTable>,
@@ -90,7 +90,7 @@ impl Routes {
             remoting,
             name_servers: config.name_servers.clone(),
             current: AtomicUsize::new(0),
-            resolves_leaders: AtomicBool::new(true),
+            uses_leader_addresses: AtomicBool::new(true),
             call_timeout: config.call_timeout,
             topics_max: config.routes_max.max(1),
             table: RwLock::default(),
@@ -112,9 +112,10 @@ impl Routes {
 
     /// The route of an existing topic, never one derived from the auto-creation template topic.
     pub(crate) async fn existing_route(&self, topic: &str) -> RouteResult {
-        let is_inherited = self.table.read().topics.get(topic).is_some_and(|entry| entry.is_inherited);
+        let is_from_template =
+            self.table.read().topics.get(topic).is_some_and(|entry| entry.is_from_template);
         match self.cached(topic) {
-            Some(route) if !is_inherited => Ok(route),
+            Some(route) if !is_from_template => Ok(route),
             _ => self.refresh(topic).await,
         }
     }
@@ -131,10 +132,11 @@ impl Routes {
                 && self.has_broker_name(&name, &address).await
                 && let Some(entry) = self.table.write().topics.get_mut(topic)
             {
-                entry.groups.remove_absent(&name);
+                entry.message_groups.remove_absent(&name);
             }
         }
-        let queue = self.table.read().topics.get(topic).and_then(|entry| entry.groups.queue_of(topic, group));
+        let queue =
+            self.table.read().topics.get(topic).and_then(|entry| entry.message_groups.queue_of(topic, group));
         queue.ok_or_else(|| ClientError::NoQueue { topic: topic.to_owned(), what: "writable" })
     }
 
@@ -152,15 +154,18 @@ impl Routes {
     /// The absent broker names to check, with their addresses: always the one that has `group`, and periodically all.
     fn absent_brokers_to_check(&self, topic: &str, group: &str) -> Vec<(String, String)> {
         let RouteTable { topics, brokers, .. } = &mut *self.table.write();
-        let Some(entry) = topics.get_mut(topic).filter(|entry| entry.groups.absent().next().is_some()) else {
+        let Some(entry) =
+            topics.get_mut(topic).filter(|entry| entry.message_groups.absent().next().is_some())
+        else {
             return Vec::new();
         };
         let is_due = entry.absent_checked_at.is_none_or(|at| at.elapsed() >= ABSENT_CHECK_INTERVAL);
         if is_due {
             entry.absent_checked_at = Some(Instant::now());
         }
-        let own = entry.groups.queue_of(topic, group).map(|queue| queue.broker_name);
-        let to_check = entry.groups.absent().filter(|(name, _)| is_due || own.as_ref() == Some(*name));
+        let own = entry.message_groups.queue_of(topic, group).map(|queue| queue.broker_name);
+        let to_check =
+            entry.message_groups.absent().filter(|(name, _)| is_due || own.as_ref() == Some(*name));
         let addressed = to_check.filter_map(|(name, last)| {
             let address = brokers.get(name).and_then(|addresses| addresses.get(&MASTER_ID)).unwrap_or(last);
             // Skip an address that now belongs to another broker name: its response would say nothing about this one.
@@ -238,7 +243,7 @@ impl Routes {
         let topics: Vec<String> = {
             let table = self.table.read();
             let broker_topics =
-                table.topics.iter().filter(|(_, entry)| !entry.is_inherited && has_broker(&entry.route));
+                table.topics.iter().filter(|(_, entry)| !entry.is_from_template && has_broker(&entry.route));
             broker_topics.map(|(topic, _)| topic.clone()).take(REFRESH_TOPICS_MAX).collect()
         };
         for topic in topics {
@@ -272,7 +277,7 @@ impl Routes {
         }
     }
 
-    pub(crate) fn check_forwarded(&self, response: &RemotingCommand) {
+    pub(crate) fn mark_stale_if_forwarded(&self, response: &RemotingCommand) {
         if response.ext_fields.contains(FORWARDED_TO) {
             self.stale.notify_one();
         }
@@ -362,7 +367,8 @@ impl Routes {
     async fn fetch(&self, topic: &str) -> RouteResult {
         // Trireme's name servers then also list the broker names that are down, or removed by `forgetBroker`.
         let request = route_request(topic).with_ext(DOWN_BROKERS, "true").with_ext(FORGOTTEN_BROKERS, "true");
-        let resolves_leader = if self.resolves_leaders.load(Ordering::Relaxed) { "true" } else { "false" };
+        let resolves_leader =
+            if self.uses_leader_addresses.load(Ordering::Relaxed) { "true" } else { "false" };
         let response = self.call_hedged(request.with_ext(REAL_LEADER, resolves_leader)).await?;
         let peer = || "name server".to_owned();
         match response.response_code() {
@@ -389,19 +395,19 @@ impl Routes {
     fn remove_forgotten(&self, topic: &str, names: &str) {
         let names = Vec::<String>::from_json(names.as_bytes()).unwrap_or_default();
         if let Some(entry) = self.table.write().topics.get_mut(topic) {
-            names.iter().for_each(|name| entry.groups.remove_absent(name));
+            names.iter().for_each(|name| entry.message_groups.remove_absent(name));
         }
     }
 
     async fn inherit(&self, topic: &str, queues_max: i32) -> RouteResult {
-        let template = match self.route(topic::AUTO_CREATE).await {
+        let template = match self.route(topic::AUTO_CREATE_TEMPLATE).await {
             Err(ClientError::NoRoute { .. }) => return Err(ClientError::NoRoute { topic: topic.to_owned() }),
             outcome => outcome?,
         };
         Ok(self.update(topic, Route::inherited(topic, template.data.clone(), queues_max), true))
     }
 
-    fn update(&self, topic: &str, route: Route, is_inherited: bool) -> Arc<Route> {
+    fn update(&self, topic: &str, route: Route, is_from_template: bool) -> Arc<Route> {
         let mut table = self.table.write();
         let mut has_changed = false;
         for broker in &route.data.broker_datas {
@@ -415,19 +421,21 @@ impl Routes {
         }
         let last_used = AtomicU64::new(self.use_counter.fetch_add(1, Ordering::Relaxed));
         let route = match table.topics.get(topic) {
-            Some(entry) if *entry.route == route && entry.is_inherited == is_inherited => entry.route.clone(),
+            Some(entry) if *entry.route == route && entry.is_from_template == is_from_template => {
+                entry.route.clone()
+            }
             before => {
                 has_changed = true;
-                let groups = match before.filter(|before| !before.is_inherited) {
-                    Some(before) => before.groups.updated_with(&route),
+                let message_groups = match before.filter(|before| !before.is_from_template) {
+                    Some(before) => before.message_groups.updated_with(&route),
                     None => MessageGroupQueues::default().updated_with(&route),
                 };
                 let route = Arc::new(route);
                 let entry = RouteEntry {
                     route: route.clone(),
-                    is_inherited,
+                    is_from_template,
                     last_used,
-                    groups,
+                    message_groups,
                     absent_checked_at: None,
                 };
                 table.topics.insert(topic.to_owned(), entry);

@@ -114,7 +114,7 @@ impl MessageSender {
         Self { client, config, keys, round_robin: AtomicUsize::new(0), faulty_brokers: Mutex::default() }
     }
 
-    pub(crate) async fn send_retry(
+    pub(crate) async fn send_to_retry_topic(
         &self,
         message: Message,
         reconsume_times: i32,
@@ -123,7 +123,7 @@ impl MessageSender {
         let outgoing = self.prepare(message)?;
         let outgoing =
             OutgoingMessage { reconsume_times: Some(reconsume_times), max_reconsume_times, ..outgoing };
-        self.deliver(&outgoing, SendTarget::Any).await
+        self.send_with_retries(&outgoing, SendTarget::Any).await
     }
 
     pub(crate) fn prepare(&self, mut message: Message) -> Result<OutgoingMessage, ClientError> {
@@ -134,7 +134,7 @@ impl MessageSender {
         let (body, sys_flag) = self.compress(message.body);
         Ok(OutgoingMessage {
             topic: message.topic.into(),
-            default_topic: Text::from_static(topic::AUTO_CREATE),
+            default_topic: Text::from_static(topic::AUTO_CREATE_TEMPLATE),
             properties: message.properties.to_text().into(),
             body,
             flag: message.flag,
@@ -173,7 +173,7 @@ impl MessageSender {
         self.check(&topic, body.len())?;
         Ok(OutgoingMessage {
             topic: topic.into(),
-            default_topic: Text::from_static(topic::AUTO_CREATE),
+            default_topic: Text::from_static(topic::AUTO_CREATE_TEMPLATE),
             properties: Text::new(),
             body: body.freeze(),
             flag: 0,
@@ -218,7 +218,7 @@ impl MessageSender {
         }
     }
 
-    pub(crate) async fn deliver(
+    pub(crate) async fn send_with_retries(
         &self,
         outgoing: &OutgoingMessage,
         target: SendTarget<'_>,
@@ -318,7 +318,7 @@ impl MessageSender {
             request.ext_fields.insert(trireme_fields::ID_PER_SEND, "1");
         }
         let response = self.client.remoting.call(&address, request, remaining).await?;
-        self.client.routes.check_forwarded(&response);
+        self.client.routes.mark_stale_if_forwarded(&response);
         let status = match response.response_code() {
             Some(ResponseCode::Success) => SendStatus::Ok,
             Some(ResponseCode::FlushDiskTimeout) => SendStatus::FlushDiskTimeout,

@@ -95,7 +95,7 @@ impl TransactionProducer {
             .with_property(properties::PRODUCER_GROUP, &self.sender.config.group);
         let outgoing = self.sender.prepare(message)?.with_kind(SendKind::Half);
         let suspension = self.checker.suspend_checks(outgoing.message_id());
-        let sent = self.sender.deliver(&outgoing, SendTarget::Any).await?;
+        let sent = self.sender.send_with_retries(&outgoing, SendTarget::Any).await?;
         let offset_id = sent.offset_message_ids.first().map_or("", String::as_str);
         let physical_offset = OffsetMessageId::parse(offset_id).map_err(ClientError::from)?.physical_offset;
         Ok(Transaction { sender: self.sender.clone(), sent, physical_offset, _suspension: suspension })

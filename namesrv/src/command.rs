@@ -79,9 +79,9 @@ fn load(arguments: &Arguments) -> Result<(Config, BindReport), NamesrvError> {
     let mut config = Config::default();
     let file = arguments.config_file.as_deref();
     let mut properties = arguments.options.properties(file)?;
-    let ignored = daemon::tls::add_external_settings(&mut properties)?;
+    let ignored = daemon::tls::add_file_and_java_settings(&mut properties)?;
     let mut bound = config.update(&properties)?;
-    bound.replaced.extend(ignored);
+    bound.ignored_with_advice.extend(ignored);
     config.unknown_settings = suggestions_by_name(&bound.unknown, &bound.known);
     if let Some(file) = file {
         config.namesrv.config_store_path = file.display().to_string();

@@ -174,7 +174,7 @@ impl Config {
         let host = &self.namesrv.metrics_prom_exporter_host;
         let is_path = |path: &str| !path.trim().is_empty();
         let list = &self.namesrv.address_server_list;
-        let invalid_user = self.guard.first_invalid();
+        let invalid_user = self.guard.first_invalid_key();
         let (user_key, allowed) = invalid_user.unwrap_or_default();
         let external = self.netty.external_listen_port;
         binding
@@ -209,9 +209,9 @@ impl Config {
     }
 
     /// Whether a change of this key takes effect without a restart.
-    pub fn is_live(&self, key: &str) -> bool {
+    pub fn applies_without_restart(&self, key: &str) -> bool {
         let keys = self.namesrv.keys().into_iter().chain(self.netty.keys()).chain(self.guard.keys());
-        keys.into_iter().any(|known| known.name == key && known.is_live())
+        keys.into_iter().any(|known| known.name == key && known.applies_without_restart())
     }
 
     /// How access to this name server is restricted.
@@ -256,7 +256,7 @@ impl Config {
     }
 
     /// The file that records the write queues of ordered topics.
-    pub(crate) fn order_path(&self) -> Option<PathBuf> {
+    pub(crate) fn ordered_topics_path(&self) -> Option<PathBuf> {
         self.state_file_path("order")
     }
 

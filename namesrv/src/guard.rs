@@ -39,7 +39,7 @@ daemon::settings! {
 
 impl AuthKeys {
     /// The first invalid key, and the format it allows.
-    pub(crate) fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn first_invalid_key(&self) -> Option<(&'static str, &'static str)> {
         if !self.inner_credentials.text().is_empty() && self.broker_user().is_none() {
             return Some((BROKER_USER_KEY, r#"{"accessKey":"…","secretKey":"…"}"#));
         }

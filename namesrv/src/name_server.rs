@@ -63,11 +63,11 @@ impl NameServer {
         let scan_interval = config.namesrv.scan_not_active_broker_interval.duration();
         let (sockets, metrics_address) = (socket_configs(&config), config.metrics_address());
         let address_server = config.address_server();
-        let audience = config.protection().allowed_hosts(network);
+        let served_hosts = config.protection().allowed_hosts(network);
         let state = Arc::new(NamesrvState::open(config, tls.clone(), runtime, disk, notifications)?);
         let bind = |(socket, is_external)| {
             let requests =
-                RequestHandler { state: Arc::clone(&state), audience: audience.clone(), is_external };
+                RequestHandler { state: Arc::clone(&state), served_hosts: served_hosts.clone(), is_external };
             Server::bind(socket, network, Arc::new(requests))
         };
         let servers = Arc::new(sockets.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?);
@@ -127,14 +127,14 @@ impl NameServer {
     pub async fn stop(self) {
         self.tasks.stop(STOP_TIMEOUT).await;
         // Flush before the sockets close: the brokers that this disconnects must not be recorded as down.
-        if let Err(error) = self.state.flush_names().await {
+        if let Err(error) = self.state.flush_name_records().await {
             tracing::error!(%error, "failed to save the records of the broker names");
         }
         // The metrics page holds the servers only during a scrape, and has stopped.
         for server in Arc::into_inner(self.servers).unwrap_or_default().into_iter().rev() {
             server.stop().await;
         }
-        if let Err(error) = self.state.flush_order().await {
+        if let Err(error) = self.state.flush_ordered_topics().await {
             tracing::error!(%error, "failed to save the queues of ordered topics");
         }
         self.state.file_jobs.stop();

@@ -11,7 +11,7 @@ use net::Network;
 
 use crate::config::Config;
 use crate::error::NamesrvError;
-use crate::state::group_file::GroupFile;
+use crate::state::group_file::NameRecordFiles;
 
 /// Checks that the name server would accept the replicas in its groups file.
 pub(crate) async fn check(
@@ -21,7 +21,7 @@ pub(crate) async fn check(
 ) -> Result<(), NamesrvError> {
     let is_local_only = config.protection() == AccessProtection::LocalOnly;
     let Some(path) = config.known_groups_path().filter(|_| is_local_only) else { return Ok(()) };
-    let replicas = GroupFile::open(disk, Some(path.clone())).names.lock().replicas_on_several_hosts();
+    let replicas = NameRecordFiles::open(disk, Some(path.clone())).names.lock().replicas_on_several_hosts();
     match find_remote_address(replicas, network).await {
         Some((broker_name, address)) => Err(NamesrvError::RemoteReplicaKnown { broker_name, address, path }),
         None => Ok(()),

@@ -41,7 +41,7 @@ pub(crate) struct NamesrvRequest<'a> {
 #[derive(Debug)]
 pub(crate) struct RequestHandler {
     pub(crate) state: Arc<NamesrvState>,
-    pub(crate) audience: AllowedHosts,
+    pub(crate) served_hosts: AllowedHosts,
     /// Whether the port is `externalListenPort`.
     pub(crate) is_external: bool,
 }
@@ -68,7 +68,7 @@ impl RequestHandler {
 
 impl Handler for RequestHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        if let Err(refusal) = connection.admission(&self.audience) {
+        if let Err(refusal) = connection.admission(&self.served_hosts) {
             return self.refuse(connection, requests, refusal);
         }
         for command in requests.drain(..) {

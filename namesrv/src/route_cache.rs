@@ -21,7 +21,7 @@ pub struct RouteVariant {
     /// Whether a Raft group is also listed under a second broker name, at which producers retry.
     pub has_second_name: bool,
     /// Whether an ordered topic's `orderTopicConf` keeps the queues of broker names that are down.
-    pub keeps_queues: bool,
+    pub keeps_down_queues: bool,
     /// Whether RocketMQ's proxy must be able to load the order configuration.
     pub may_be_proxy: bool,
     /// Which addresses the route lists.
@@ -71,7 +71,7 @@ mod tests {
     const STANDARD: RouteVariant = RouteVariant {
         dialect: Dialect::Standard,
         has_second_name: false,
-        keeps_queues: false,
+        keeps_down_queues: false,
         may_be_proxy: false,
         audience: INSIDE,
     };

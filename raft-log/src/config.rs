@@ -207,7 +207,7 @@ impl RaftLogConfig {
         check(self.election_max <= self.election_min, "election_max must be longer than election_min");
         check(self.heartbeat.is_zero(), "heartbeat must not be zero");
         check(self.batch_records_max == 0, "batch_records_max must not be zero");
-        check(self.queued_proposals_max == 0, "waiting_max must not be zero");
+        check(self.queued_proposals_max == 0, "queued_proposals_max must not be zero");
         let largest = self.proposal_bytes_max.max(self.batch_bytes_max) + ENTRY_HEADER_BYTES + FILLER_BYTES;
         check(largest as u64 > segment_bytes, "the largest entry does not fit into a segment");
         check(largest as u64 > ENTRY_BYTES_MAX, "the largest entry must not exceed 16 MiB");

@@ -5,7 +5,7 @@
 //! once a majority holds it as durably as the flush mode promises. A torn tail is truncated, but never anything below
 //! the durable watermark.
 //!
-//! The broker drives the log through [`RaftLog`], writes offsets into records through [`Stamper`] and builds its queues through
+//! The broker drives the log through [`RaftLog`], writes offsets into records through [`OffsetStamper`] and builds its queues through
 //! [`ApplySink`].
 //!
 //! A *store* is a replica's data on disk, identified by a random id. A *classic store* was written without Raft; its records may
@@ -71,6 +71,6 @@ pub use storage::flush::FlushMode;
 pub use storage::manifest::LogInfo;
 pub use storage::segment_scanner::RecordValidator;
 pub use storage::snapshots::SystemState;
-pub use storage::stamper::Stamper;
+pub use storage::stamper::OffsetStamper;
 pub use take_over_poll::{TakeOverPollResult, fetch_missing_entries, poll_members};
 pub use wait_diagnostics::WaitDiagnostics;

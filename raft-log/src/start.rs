@@ -31,7 +31,7 @@ use crate::consensus::state_machine::StateMachine;
 use crate::consensus::types::RaftHandle;
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
-use crate::membership::marker_file::{LOG_CHECK_MARKER, MarkerFile, REPAIR_DUTY_MARKER};
+use crate::membership::marker_file::{MarkerFile, REPAIR_DUTY_MARKER, TAKE_OVER_CHECK_MARKER};
 use crate::membership::members_with_data::MembersWithData;
 use crate::membership::repair_duty::RepairDuty;
 use crate::membership::replica::ReplicaState;
@@ -40,7 +40,7 @@ use crate::membership::{admission, log_loss_check, retirement};
 use crate::migrations;
 use crate::net::authenticator::PeerAuthenticator;
 use crate::net::handshake::Dialer;
-use crate::repair::online::{OnlineRepair, advertise_repair};
+use crate::repair::online::{OnlineRepair, tell_readers_if_repairable};
 use crate::repair::scrub;
 use crate::status::{Exclusion, Status};
 use crate::storage::flush::FlushMode;
@@ -49,7 +49,7 @@ use crate::storage::manifest::ManifestFile;
 use crate::storage::recovery::{ScanCursor, first_corrupt};
 use crate::storage::slot_file::SlotFile;
 use crate::storage::snapshots::{Snapshot, SnapshotStore};
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 use crate::storage::vote::{Vote, VoteFile};
 
 /// Status fields that change with every entry are published with each heartbeat, but at least this far apart. A change of
@@ -156,7 +156,7 @@ pub fn belongs_to_group(
 pub(crate) struct StartArgs {
     pub(crate) recovered: RecoveredLog,
     pub(crate) listener: Listener,
-    pub(crate) stamper: Box<dyn Stamper>,
+    pub(crate) stamper: Box<dyn OffsetStamper>,
     pub(crate) sink: Box<dyn ApplySink>,
 }
 
@@ -200,7 +200,7 @@ pub(crate) async fn start(args: StartArgs) -> Result<RunningLog, LogError> {
     let request_bytes_max = REQUEST_BYTES_MAX + config.proposal_bytes_max + config.batch_bytes_max;
     spawn(peer_server::serve(listener, replica.clone(), raft.clone(), request_bytes_max, config.version_max));
     spawn(batcher.clone().run(raft.clone()));
-    advertise_repair(&replica);
+    tell_readers_if_repairable(&replica);
     spawn(repair.clone().run(replica.clone()));
     spawn(scrub::run(
         replica.clone(),
@@ -250,7 +250,7 @@ fn open(
     let eligibility = SlotFile::open(&*disk, &directory.join("vote_eligibility"))?;
     let members_with_data = MembersWithData::open(disk.clone(), directory)?;
     let group = GroupFile::open(disk.clone(), directory);
-    let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK_MARKER);
+    let take_over_check = MarkerFile::open(disk.clone(), directory, TAKE_OVER_CHECK_MARKER);
     let repair_duty = RepairDuty::new(MarkerFile::open(disk.clone(), directory, REPAIR_DUTY_MARKER));
     let snapshots =
         Arc::new(SnapshotStore::open(disk, directory.join("snapshots"), log.is_copy_interrupted)?);
@@ -262,7 +262,7 @@ fn open(
             }
         }
     }
-    if log.has_unadopted_records() && log.vote().is_some_and(|vote| vote.term > 0) {
+    if log.has_only_pre_raft_records() && log.vote().is_some_and(|vote| vote.term > 0) {
         // This node's bootstrap lost its first entry. It had added no other member, so it can retry.
         log.save_vote(Vote { term: 0, node: config.node, is_committed: false })?;
     }
@@ -295,7 +295,7 @@ fn open(
     (replica.members_with_data, replica.record_validator) = (members_with_data, config.record_validator);
     (replica.presumed_log_start, replica.group_file) = (Arc::clone(&config.presumed_log_start), group);
     replica.is_import = config.is_import;
-    replica.log_check = log_check;
+    replica.take_over_check = take_over_check;
     replica.repair_duty = repair_duty;
     replica.authenticator = Arc::new(PeerAuthenticator::new(config.secret.clone(), config.runtime.clone()));
     replica.bulk_budget = Arc::clone(&config.bulk_budget);
@@ -423,7 +423,7 @@ async fn supervise(
             // openraft closes this channel without a reason; its last metrics have it.
             changed = role.changed() => has_ended = changed.is_err(),
             () = replica.status_changed.notified() => {}
-            () = replica.sleep_until_tick(STATUS_INTERVAL) => {}
+            () = replica.sleep_at_least(STATUS_INTERVAL) => {}
         }
     }
 }

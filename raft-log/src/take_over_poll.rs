@@ -16,7 +16,7 @@ use raft_rules::{
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
 use crate::membership::group_file::GroupFile;
-use crate::membership::new_group::is_store_copy;
+use crate::membership::new_group::is_backup_or_moved;
 use crate::net::facts::fetch_group_view;
 use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
 use crate::repair::offline::dialer_for_stopped;
@@ -41,7 +41,7 @@ pub struct TakeOverPollResult {
     pub view: GroupView,
     /// Whether the log may be verified after the take-over, because every running member would supply repairs. Never for a backup
     /// or a moved store.
-    pub may_defer_log_check: bool,
+    pub may_verify_after_take_over: bool,
 }
 
 /// Polls the log's members and the configured peers. The log may be corrupt, and is not changed. `known_generation` is
@@ -64,7 +64,7 @@ pub fn poll_members<'a>(
         }
         let corruption = log.find_corruption()?;
         let (members, mut own) =
-            log.facts(corruption.map_or(log.scanned.end, |corruption| corruption.known_end))?;
+            log.facts(corruption.map_or(log.scanned.end, |corruption| corruption.known_log_end))?;
         let file = GroupFile::open(disk.clone(), &config.directory);
         // While the voters change, the new ones count.
         let voters = members.voters.last().cloned().unwrap_or_default();
@@ -80,17 +80,17 @@ pub fn poll_members<'a>(
                 .filter(|known| file.identity().is_retired_by(*known)),
         };
         let dialer = dialer_for_stopped(config, &log);
-        let is_store_copy = is_store_copy(&members, config, is_backup);
+        let is_backup_or_moved = is_backup_or_moved(&members, config, is_backup);
         let mut others = members.nodes;
         others.retain(|node, member| {
             *node != config.node
                 && member.store != 0
-                && (!is_store_copy || config.peer_addresses.contains_key(node))
+                && (!is_backup_or_moved || config.peer_addresses.contains_key(node))
         });
         let calls = others
             .iter()
             .map(|(node, member)| dialer.connect(*node, member, Channel::Handshake, None, RESPONSE_TIMEOUT));
-        own.peers.retain(|peer| !is_store_copy || config.peer_addresses.contains_key(&peer.node));
+        own.peers.retain(|peer| !is_backup_or_moved || config.peer_addresses.contains_key(&peer.node));
         let (responses, mut view) =
             join(join_all(calls), fetch_group_view(&dialer, own, &others, |_| None)).await;
         let mut unknown = BTreeMap::from_iter(config.peer_addresses.clone());
@@ -146,7 +146,7 @@ pub fn poll_members<'a>(
             Vec::from_iter(others.into_iter().map(|(node, member)| PeerLog::new(node, member, None)));
         // An earlier take-over has not checked this log yet, so the members that it has superseded can repair it too.
         let mut superseded = PeerLog::superseded_from_disk(disk, &config.directory);
-        superseded.retain(|_| !is_store_copy);
+        superseded.retain(|_| !is_backup_or_moved);
         let responses = join_all(superseded.iter().map(|peer| peer.is_running(&dialer))).await;
         for (peer, _) in superseded.into_iter().zip(responses).filter(|(_, is_running)| *is_running) {
             poll.survivors.push(SurvivingMember { node: peer.node, is_voter: false, last: None });
@@ -177,7 +177,7 @@ pub fn poll_members<'a>(
         };
         Ok(TakeOverPollResult {
             poll,
-            may_defer_log_check: !is_store_copy && view.others.iter().all(would_repair),
+            may_verify_after_take_over: !is_backup_or_moved && view.others.iter().all(would_repair),
             view,
         })
     })

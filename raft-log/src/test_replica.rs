@@ -28,7 +28,7 @@ use crate::storage::manifest::ManifestSpec;
 use crate::storage::members::{Member, Members};
 use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 use crate::storage::snapshots::{SnapshotStore, SystemState};
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 use crate::storage::vote::Vote;
 
 pub(crate) const SEGMENT_BYTES: u64 = 4096;
@@ -37,7 +37,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A stamper, ticket and sink that does nothing.
 pub(crate) struct Noop;
 
-impl Stamper for Noop {
+impl OffsetStamper for Noop {
     fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }

@@ -105,7 +105,7 @@ pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<ConfigU
         effect = new_effect;
         parts.store.reconfigure(store_config::read_limits(&next), store_config::retention(&next));
         if changes.get("raftBulkReadBytesPerSecond").is_some() {
-            parts.consume.backlog_reads.set_limit(&next);
+            parts.consume.backlog_read_throttle.set_limit(&next);
         }
         // With DNS names, the registrar sets the servers after resolving them.
         if !next.broker.name_servers_by_dns {
@@ -181,16 +181,16 @@ fn apply_and_persist(
     current: &Config,
     changes: &Properties,
 ) -> Result<(Config, ConfigUpdate), BrokerError> {
-    let (desired, bound) = current.with(changes)?;
-    if let Some(key) = bound.unknown.first() {
+    let (desired, key_report) = current.with(changes)?;
+    if let Some(key) = key_report.unknown.first() {
         return Err(BrokerError::SettingUnknown { key: key.clone(), similar: current.similar_key(key) });
     }
     let (applied, needs_restart): (Vec<_>, Vec<_>) =
-        bound.set.into_iter().partition(|key| current.is_live(key));
+        key_report.set.into_iter().partition(|key| current.applies_without_restart(key));
     if let Some(key) = needs_restart.first().filter(|_| parts.config_file.is_none()) {
         return Err(BrokerError::ConfigKeyNeedsFile { key: key.clone() });
     }
-    let live: Properties = changes.iter().filter(|(key, _)| current.is_live(key)).collect();
+    let live: Properties = changes.iter().filter(|(key, _)| current.applies_without_restart(key)).collect();
     let (next, _) = current.with(&live)?;
     let unsaved_reason = match write_file(parts, changes) {
         Ok(true) => None,
@@ -213,7 +213,7 @@ fn apply_and_persist(
             applied,
             durable: Vec::new(),
             needs_restart,
-            no_effect: bound.inert,
+            no_effect: key_report.inert,
             unsaved_reason,
             needs_registration,
         },

@@ -39,7 +39,7 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
         HandlerSpec::new(Code::QueryTopicConsumeByWho, Read, Runner::task(&usage, groups_of_topic)),
         HandlerSpec::new(Code::QueryTopicsByConsumer, Read, Runner::task(&usage, topics_of_group)),
         HandlerSpec::new(Code::QuerySubscriptionByConsumer, Read, Runner::inline(parts, query_subscription))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 

@@ -26,7 +26,7 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
         HandlerSpec::new(RequestCode::GetAllDelayOffset, Read, Runner::inline(parts, get_all_delay_offsets)),
         HandlerSpec::new(RequestCode::CloneGroupOffset, Change, Runner::task(parts, clone_group)),
         HandlerSpec::new(RequestCode::InitConsumerOffsets, Change, Runner::task(parts, init_offsets))
-            .fenced(),
+            .with_read_barrier(),
         HandlerSpec::new(RequestCode::QueryCorrectionOffset, Read, Runner::worker(parts, query_correction)),
     ]
 }
@@ -118,7 +118,7 @@ async fn clone_positions(
     let copied: Vec<u32> = offsets.keys().copied().filter(|queue| is_copied(*queue)).collect();
     offsets.retain(|queue, _| {
         copied.contains(queue)
-            || table.is_popped(target, topic)
+            || table.has_group_popped(target, topic)
             || table.progress(target, topic, *queue).is_some()
             || parts.metadata.offsets.pending_reset(target, topic, *queue).is_some()
     });

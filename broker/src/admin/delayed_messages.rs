@@ -152,7 +152,7 @@ impl DelayedSearch<'_> {
         let topic = message.property(names::REAL_TOPIC).unwrap_or_default();
         let is_selected = self.topic.as_deref().is_none_or(|name| name == topic)
             && topic.to_lowercase().contains(&self.topic_part);
-        if is_selected && !self.purges.is_purged(record) {
+        if is_selected && !self.purges.is_of_deleted_topic(record) {
             let text =
                 |name| message.property(name).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect();
             let pending = DelayedMessage {

@@ -101,7 +101,8 @@ async fn lite_topic_info(context: PartsWithRoutes, request: Request) -> HandlerR
     find_parent(&parts, &header.parent_topic)?;
     light_queue::validate_lite_topic(&header.lite_topic)?;
     let route = routes.get(&header.parent_topic).await;
-    let is_chosen = route.map(|route| broker_of(&route, &header.lite_topic) == Some(&*parts.identity.broker));
+    let is_routed_here =
+        route.map(|route| broker_of(&route, &header.lite_topic) == Some(&*parts.identity.broker));
     // The first offset may have to be read from the disk.
     let task_parts = Arc::clone(&parts);
     let found = parts
@@ -110,7 +111,7 @@ async fn lite_topic_info(context: PartsWithRoutes, request: Request) -> HandlerR
         .run(request.caller.connection_id(), 0, move || describe_lite_topic(&task_parts, &header))
         .await;
     let mut body = found.map_err(|_| LogError::Busy)?;
-    body.sharding_to_broker = is_chosen.unwrap_or(body.topic_offset.max_offset > 0);
+    body.sharding_to_broker = is_routed_here.unwrap_or(body.topic_offset.max_offset > 0);
     Ok(success().with_body(body.encode()))
 }
 

@@ -23,7 +23,7 @@ const CACHE_TTL_FACTOR: u32 = 9;
 /// While another thread scans, a result that expired within this time is used instead of waiting.
 const STALENESS_MAX: Duration = Duration::from_secs(60);
 /// The most min offsets that one scan reads from disk. Beyond that, messages deleted by retention can count as lag.
-const FIRST_OFFSETS_MAX: usize = 10_000;
+const MIN_OFFSET_READS_MAX: usize = 10_000;
 /// A scan reads the time of the first unconsumed message in this many lite topics of each ranking: `longest` (by lag) and
 /// `stalest` (by the age of the last message).
 const TIMESTAMP_READS_MAX: usize = 10;
@@ -88,7 +88,7 @@ fn compute_lags(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>)
         let empty = || LiteLag { parent: parent.clone(), ..LiteLag::default() };
         tallies.insert(parent, groups.iter().map(|group| (&**group, empty())).collect());
     }
-    let (log_min, mut reads_left) = (parts.store.commit_log_min(), FIRST_OFFSETS_MAX);
+    let (log_min, mut reads_left) = (parts.store.commit_log_min(), MIN_OFFSET_READS_MAX);
     let mut first_offset = |name: &str, queue: &LightQueue| {
         if queue.last_position < log_min {
             queue.end
@@ -102,24 +102,24 @@ fn compute_lags(parts: &BrokerParts, groups: &BTreeMap<String, Vec<Arc<Group>>>)
     let (table, queues) = (&parts.consume.lite.table, parts.store.light().snapshot());
     for (name, queue) in queues.iter() {
         let Some((parent, lite_topic)) = light_queue::lite_topic_of(name) else { continue };
-        let (mut first, mut is_claimed) = (None, false);
+        let (mut first, mut has_reader) = (None, false);
         for (group, lag) in tallies.get_mut(parent).into_iter().flatten() {
             let group_name = group.config.group_name.as_str();
             if table.offset(group_name, lite_topic, queue).is_some_and(|offset| offset >= queue.end) {
                 lag.stored += queue.end;
-                is_claimed = true;
+                has_reader = true;
                 continue;
             }
             let session = table.session(group_name, lite_topic, Some(queue));
             if session.is_in_use() || group.lite().is_some_and(|lite| lite.is_wildcard) {
                 let first = *first.get_or_insert_with(|| first_offset(name, queue));
-                let open = session.owner.map_or(0, |owner| owner.unacked as u64);
+                let unacked_count = session.owner.map_or(0, |owner| owner.unacked as u64);
                 let unconsumed = session.offset.unwrap_or(0).max(first)..queue.end;
-                lag.add(lite_topic, unconsumed, open, queue.last_time_ms);
-                is_claimed = true;
+                lag.add(lite_topic, unconsumed, unacked_count, queue.last_time_ms);
+                has_reader = true;
             }
         }
-        if !is_claimed && queue.last_position >= log_min {
+        if !has_reader && queue.last_position >= log_min {
             tallies.get_mut(parent).into_iter().flatten().for_each(|(_, lag)| lag.unclaimed += queue.end);
         }
     }

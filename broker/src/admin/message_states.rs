@@ -107,7 +107,7 @@ fn consumption_state(
         "subscription": subscription,
         "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
         "reads_retry_topic": last_retry_subscription.map(|(_, subscription)| subscription.is_some()),
-        "is_orderly": parts.consume.locks.has_live_locks(group, parts.env.lock_runtime.unix_ms()),
+        "is_orderly": parts.consume.locks.has_live_locks(group, parts.env.queue_lock_runtime.unix_ms()),
         "redelivered_ms": redelivered.map(|last| last.at_ms),
         "redelivered_log_end": redelivered.map(|last| last.log_end),
         "pop": pop,

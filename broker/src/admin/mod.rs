@@ -28,15 +28,15 @@ use std::sync::Arc;
 use protocol::RequestCode;
 
 pub(crate) use self::diagnostics::{sample_machine, sample_queues};
-pub(crate) use self::raft::{RESTORED, check_ready, has_lost_leader};
+pub(crate) use self::raft::{LAST_RESTORE, check_ready, has_lost_leader};
 pub(crate) use self::shared_config::follow as follow_shared_config;
 use crate::metadata::initial_offset::StartOffsetSeeder;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerSpec, Runner, header_fields};
 
-pub(crate) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
+pub(crate) fn handlers(parts: &Arc<BrokerParts>, offset_seeder: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     let by_subject = [
-        topics::handlers(parts, start_offsets),
+        topics::handlers(parts, offset_seeder),
         consumer_groups::handlers(parts),
         deletion::handlers(parts),
         consumer_offsets::handlers(parts),

@@ -48,7 +48,7 @@ enum QueueReset {
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
     vec![
         HandlerSpec::new(RequestCode::InvokeBrokerToResetOffset, Access::Change, Runner::task(parts, reset))
-            .fenced(),
+            .with_read_barrier(),
     ]
 }
 
@@ -75,7 +75,7 @@ async fn reset(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
         move_group(&parts, &header, offsets).await?;
     }
     if header.queue_id < 0 {
-        parts.clients.connected.clear_skips(&header.group, &header.topic);
+        parts.clients.connected.clear_filter_skips(&header.group, &header.topic);
     }
     Ok(success().with_body(body.encode()))
 }
@@ -182,7 +182,7 @@ fn prefers_client_side_reset(
         parts.clients.connected.read().consumer_group(&header.group).map(|group| group.settings.consume_type);
     !parts.config.get().broker.server_side_reset
         && kind != Some(ConsumeType::ConsumeActively)
-        && !parts.consume.pop.table.is_popped(&header.group, &header.topic)
+        && !parts.consume.pop.table.has_group_popped(&header.group, &header.topic)
         && offsets.keys().all(|queue| subscriber.pop_position(*queue).is_none())
 }
 

@@ -80,7 +80,7 @@ impl PendingScans {
 }
 
 async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<PendingCounts, BrokerError> {
-    let loaded_until = parts.scheduled.timer_progress.scanned_end_offset();
+    let loaded_until = parts.scheduled.timer_progress.loaded_end_offset();
     let timers = parts.scheduled.timer_progress.snapshot().await?.map(|(_, timers)| timers);
     let task_parts = Arc::clone(parts);
     let count = move || {
@@ -161,7 +161,7 @@ impl PendingScan<'_> {
         let Ok(message) = MessageView::parse(record) else { return };
         let Some(topic) = message.property(names::REAL_TOPIC) else { return };
         if message.property(names::TIMER_DEL_UNIQKEY).is_some()
-            || self.parts.produce.writer.purges.is_purged(record)
+            || self.parts.produce.writer.purges.is_of_deleted_topic(record)
         {
             return;
         }

@@ -21,7 +21,7 @@ use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, succes
 
 /// Field of READY that queries whether the store was restored from a backup. In the response it is a Raft group's generation,
 /// which rises with each restore, or the log position up to which a master was restored; otherwise 0.
-pub(crate) const RESTORED: &str = "restored";
+pub(crate) const LAST_RESTORE: &str = "restored";
 
 /// These requests are our own, and unknown to RocketMQ.
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
@@ -55,7 +55,7 @@ fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
 /// RESERVE_BULK_READ: responds when the rate limit for reads of old data lets a backup copy its next chunk.
 async fn reserve_bulk_read(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     replica(&parts)?;
-    parts.consume.backlog_reads.wait_for_backup().await;
+    parts.consume.backlog_read_throttle.wait_for_backup().await;
     Ok(success())
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         return Err(BrokerError::NotReady { what: "is shutting down" });
     }
     if let Some(replica) = parts.log.replica()
-        && let Some(missing) = replica.restart_blocker().await
+        && let Some(missing) = replica.rolling_restart_blocker().await
     {
         return Err(BrokerError::NotReady { what: missing });
     }
@@ -88,7 +88,7 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         let missing = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
         return Err(BrokerError::NotReady { what: missing });
     }
-    parts.clients.connected.wait_for_peer_members().await
+    parts.clients.connected.wait_for_consumers_of_peers().await
 }
 
 /// Whether this follower has not heard from a leader for longer than an election timeout. Its role does not show that:
@@ -106,14 +106,14 @@ async fn ready(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     check_ready(&parts).await?;
     let role = if parts.log.is_leader() { trireme_fields::LEADER } else { trireme_fields::FOLLOWER };
     let response = success().with_ext(trireme_fields::ROLE, role);
-    if !request.command.ext_fields.contains(RESTORED) {
+    if !request.command.ext_fields.contains(LAST_RESTORE) {
         return Ok(response);
     }
     let restored = match parts.log.replica() {
         Some(replica) => replica.group_identity().generation,
         None => parts.metadata.offsets.surviving_log_end(&parts.store).unwrap_or(0),
     };
-    Ok(response.with_ext(RESTORED, &restored.to_string()))
+    Ok(response.with_ext(LAST_RESTORE, &restored.to_string()))
 }
 
 async fn add_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {

@@ -78,7 +78,7 @@ fn put_store(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) -> Re
     put(out, "putMessageAverageSize", average);
     put(out, "putMessageEntireTimeMax", stats.put_time_max.as_millis());
     put(out, "putMessageDistributeTime", put_times(stats));
-    let percentile = |fraction| parts.stats.put_latency.percentile(fraction, &stats.put_times_fine);
+    let percentile = |fraction| parts.stats.put_latency.percentile(fraction, &stats.put_time_histogram);
     put(out, "putLatency99", format!("{:?}", percentile(0.99)));
     put(out, "putLatency999", format!("{:?}", percentile(0.999)));
     put(out, "getMessageEntireTimeMax", stats.get_time_max.as_millis());

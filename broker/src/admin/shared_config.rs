@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Applies the replicated values that changed since the last call, and writes them to the configuration file.
 fn apply_shared_settings(parts: &BrokerParts) {
-    let is_restored = parts.log.replica().is_some_and(RaftReplica::is_being_restored);
+    let is_restored = parts.log.replica().is_some_and(RaftReplica::awaits_restore_corrections);
     parts.metadata.shared_config.apply_pending(|key, value| {
         let Some(value) = value.map(str::to_owned).or_else(|| parts.startup_config.value(key)) else {
             return;
@@ -64,7 +64,7 @@ fn apply_shared_settings(parts: &BrokerParts) {
 pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
     // Apply synchronously: the first registration and retention run must not use the file's stale values.
     apply_shared_settings(parts);
-    if parts.log.has_peers() {
+    if parts.log.is_raft_replica() {
         tasks.spawn_until_stopped("overridden settings", report_overridden(Arc::clone(parts)));
     }
     let parts = Arc::clone(parts);
@@ -80,7 +80,7 @@ pub(crate) fn follow(parts: &Arc<BrokerParts>, tasks: &Tasks) {
 /// Once this replica has caught up, logs which of its startup settings the Raft group's values override.
 async fn report_overridden(parts: Arc<BrokerParts>) {
     let Some(replica) = parts.log.replica() else { return };
-    while replica.restart_blocker().await.is_some() {
+    while replica.rolling_restart_blocker().await.is_some() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     let startup_config = &parts.startup_config;
@@ -99,7 +99,7 @@ async fn report_overridden(parts: Arc<BrokerParts>) {
 }
 
 pub(super) fn is_replicated(parts: &BrokerParts, key: &str) -> bool {
-    parts.log.has_peers() && parts.config.get().is_shared(key)
+    parts.log.is_raft_replica() && parts.config.get().is_shared(key)
 }
 
 /// Replicates the shared keys of a locally applied change. A key prefixed with `UNSET` reverts to each replica's startup
@@ -109,7 +109,7 @@ pub(super) async fn replicate(
     request: &Request,
     changes: &Properties,
 ) -> Result<String, BrokerError> {
-    if !parts.log.has_peers() {
+    if !parts.log.is_raft_replica() {
         return Ok(String::new());
     }
     let config = parts.config.get();

@@ -10,7 +10,7 @@ use protocol::topic::DEAD_LETTERS_GROUP;
 
 use crate::clients::Subscription;
 use crate::consume::pop::PopPosition;
-use crate::metadata::initial_offset::is_fresh_queue;
+use crate::metadata::initial_offset::is_first_message_recent;
 use crate::parts::BrokerParts;
 use crate::request::signed;
 
@@ -65,8 +65,9 @@ impl<'a> Subscriber<'a> {
             fetched: pulled.max(popped.map(|popped| popped.delivered_end)),
             acknowledged: popped.map_or(0, |popped| popped.acknowledged),
         };
-        let starts_at_min =
-            || !self.is_broadcasting && is_fresh_queue(&parts.store, &parts.config.get(), topic, queue);
+        let starts_at_min = || {
+            !self.is_broadcasting && is_first_message_recent(&parts.store, &parts.config.get(), topic, queue)
+        };
         (position, position.lag(starts_at_min))
     }
 }

@@ -24,10 +24,10 @@ use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header
 /// The seeder gives a new topic offsets for the consumer groups that already consume it on other broker names.
 type CreationContext = (Arc<BrokerParts>, Arc<StartOffsetSeeder>);
 
-pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>, offset_seeder: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
-    let creation = (Arc::clone(parts), Arc::clone(start_offsets));
+    let creation = (Arc::clone(parts), Arc::clone(offset_seeder));
     vec![
         HandlerSpec::new(Code::UpdateAndCreateTopic, Change, Runner::task(&creation, update)),
         HandlerSpec::new(Code::UpdateAndCreateTopicList, Change, Runner::task(&creation, update_list))
@@ -43,14 +43,14 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffset
 }
 
 /// UPDATE_AND_CREATE_TOPIC. Responds after registering at the name servers.
-async fn update((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
     let existing = parts.metadata.topics.get(&header.topic);
     let attributes = merged_attributes(&parts, existing.as_deref(), &changes)?;
     let mut config = TopicConfig { attributes, ..config_of(&header)? };
     preserve_static_queues(existing.as_deref(), &mut config);
-    put(&parts, &start_offsets, vec![config]).await?;
+    put(&parts, &offset_seeder, vec![config]).await?;
     Ok(success())
 }
 
@@ -88,7 +88,7 @@ fn preserve_static_queues(existing: Option<&Topic>, config: &mut TopicConfig) {
     }
 }
 
-async fn update_static((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update_static((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let detail = json::parse(request.body())?;
     let mapping = match detail.field("bname").and_then(json::Value::as_str) {
@@ -98,9 +98,9 @@ async fn update_static((parts, start_offsets): CreationContext, request: Request
     };
     let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
     let config = config_of(&header)?;
-    let growing = start_offsets.growing_topics(std::slice::from_ref(&config));
+    let growing = offset_seeder.new_or_enlarged_topics(std::slice::from_ref(&config));
     parts.metadata.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
-    start_offsets.seed(growing).await;
+    offset_seeder.seed(growing).await;
     Ok(success())
 }
 
@@ -119,14 +119,14 @@ fn config_of(header: &CreateTopicRequestHeader) -> Result<TopicConfig, BrokerErr
     })
 }
 
-async fn update_list((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update_list((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let mut configs = CreateTopicListRequestBody::decode(request.body())?.topic_config_list;
     for config in &mut configs {
         let existing = parts.metadata.topics.get(&config.topic_name);
         preserve_static_queues(existing.as_deref(), config);
         config.attributes = merged_attributes(&parts, existing.as_deref(), &config.attributes)?;
     }
-    put(&parts, &start_offsets, configs).await?;
+    put(&parts, &offset_seeder, configs).await?;
     Ok(success())
 }
 
@@ -134,7 +134,7 @@ async fn update_list((parts, start_offsets): CreationContext, request: Request) 
 /// deleting the topic.
 async fn put(
     parts: &BrokerParts,
-    start_offsets: &StartOffsetSeeder,
+    offset_seeder: &StartOffsetSeeder,
     configs: Vec<TopicConfig>,
 ) -> Result<(), BrokerError> {
     for TopicConfig { topic_name: name, .. } in &configs {
@@ -142,15 +142,15 @@ async fn put(
             // A read barrier: the topic's creation may be in the log, but not applied yet.
             fence(&*parts.log).await?;
             if parts.metadata.topics.get(name).is_none()
-                && (parts.log.has_peers() || !parts.store.has_topic(name))
+                && (parts.log.is_raft_replica() || !parts.store.has_topic(name))
             {
                 delete_lite_topics(&parts.produce.writer, name).await?;
             }
         }
     }
-    let growing = start_offsets.growing_topics(&configs);
+    let growing = offset_seeder.new_or_enlarged_topics(&configs);
     parts.metadata.topic_writer.put(configs).await?;
-    start_offsets.seed(growing).await;
+    offset_seeder.seed(growing).await;
     Ok(())
 }
 

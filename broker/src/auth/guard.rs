@@ -105,7 +105,7 @@ impl AuthGuard {
     }
 
     /// TRUSTED_LINK: another broker of the group proves its identity.
-    pub(super) fn handle_link(&self, request: &Request) -> HandlerResult {
+    pub(super) fn authenticate_peer(&self, request: &Request) -> HandlerResult {
         let connection = request.caller.connection_id();
         let header: TrustedLinkHeader = request.header()?;
         if self.peer_passwords.0.is_empty() {
@@ -145,7 +145,7 @@ impl AuthGuard {
     }
 
     /// The name of the brokers' user, if this process still signs with that user's former password.
-    pub(super) fn stale_inner_user(&self) -> Option<&str> {
+    pub(super) fn inner_user_with_former_password(&self) -> Option<&str> {
         let inner_user = self.inner_user.as_ref()?;
         let kind = self.password_kind(inner_user.name(), inner_user.current_key());
         (kind == Some(PasswordKind::Former)).then(|| inner_user.name())
@@ -284,7 +284,7 @@ impl AuthGuard {
             return match policies_with_denials(tables, request.user()) {
                 // These need an explicit permission, or the user could delete its denials, or sign as a user that it creates.
                 Some(acl) if changes_users(code) => acl.check(request.user(), &resources()?, host),
-                Some(acl) => acl.check_denials(request.user(), &resources()?, host),
+                Some(acl) => acl.check_not_denied(request.user(), &resources()?, host),
                 None => Ok(()),
             };
         }
@@ -314,7 +314,8 @@ impl AuthGuard {
                 let tables = leader_tables.as_deref().unwrap_or(&self.own_tables);
                 if !self.keys.authorization_enabled {
                     let denials = policies_with_denials(tables, user);
-                    return denials.map_or(Ok(()), |acl| acl.check_denials(user, from_ref(resource), host));
+                    return denials
+                        .map_or(Ok(()), |acl| acl.check_not_denied(user, from_ref(resource), host));
                 }
                 let user = self.user(tables, user)?;
                 if user.is_super() { Ok(()) } else { check_policies(tables, &user, from_ref(resource), host) }

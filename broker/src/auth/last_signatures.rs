@@ -55,7 +55,7 @@ fn local_signatures(requests: &AuthRequests, user: Option<&str>) -> LastSignatur
             });
         }
         // Signatures at name servers and on replication ports leave no record, so report this process's own old password.
-        let user = guard.stale_inner_user().filter(|user| matches(user));
+        let user = guard.inner_user_with_former_password().filter(|user| matches(user));
         signatures.extend(user.map(|user| LastSignature {
             age_ms: 0,
             broker: requests.identity.advertised.to_string(),

@@ -32,7 +32,7 @@ pub(super) struct AuthTables {
 
 impl AuthTables {
     /// Grows with each change of a user or a policy.
-    fn changes(&self) -> u64 {
+    fn combined_revision(&self) -> u64 {
         self.users.revision() + self.policies.revision()
     }
 
@@ -57,7 +57,7 @@ struct CachedTables {
     tables: Arc<AuthTables>,
     at: Instant,
     /// The revision of the replica's own tables before the fetch. If it has grown, they may be newer than the copy.
-    own_changes: u64,
+    own_revision: u64,
 }
 
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl LeaderAuthCache {
         if self.younger_than(CACHE_TTL / 2, own, runtime.now()).is_some() {
             return;
         }
-        let own_changes = own.changes();
+        let own_revision = own.combined_revision();
         let fetch = |code| async move {
             let response = forwarder.call_leader(RemotingCommand::request(code)).await;
             response.filter(|response| ResponseCode::ServiceNotAvailable != response.code)
@@ -114,7 +114,7 @@ impl LeaderAuthCache {
         match runtime.run_blocking(read).await {
             Ok(tables) => {
                 *self.cached.lock() =
-                    Some(CachedTables { tables: Arc::new(tables), at: runtime.now(), own_changes })
+                    Some(CachedTables { tables: Arc::new(tables), at: runtime.now(), own_revision })
             }
             Err(reason) => {
                 tracing::warn!(
@@ -128,7 +128,8 @@ impl LeaderAuthCache {
     }
 
     fn younger_than(&self, age: Duration, own: &AuthTables, now: Instant) -> Option<Arc<AuthTables>> {
-        let is_fresh = |cached: &&CachedTables| now < cached.at + age && cached.own_changes == own.changes();
+        let is_fresh =
+            |cached: &&CachedTables| now < cached.at + age && cached.own_revision == own.combined_revision();
         self.cached.lock().as_ref().filter(is_fresh).map(|cached| Arc::clone(&cached.tables))
     }
 }

@@ -39,14 +39,14 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
             .audited(header_fields),
         HandlerSpec::new(Code::AuthGetUser, Read, Runner::worker(requests, get_user))
             .served_by_followers_if(is_source_key_query)
-            .fenced(),
+            .with_read_barrier(),
         HandlerSpec::new(Code::AuthListUser, Read, Runner::worker(requests, list_users)),
         HandlerSpec::new(Code::AddPassword, Change, Runner::task(requests, add_password))
             .audited(header_fields),
         HandlerSpec::new(Code::DropFormerPassword, Change, Runner::task(requests, drop_former_password))
             .audited(header_fields),
         HandlerSpec::new(Code::GetLastSignatures, Read, Runner::task(requests, last_signatures::get))
-            .collected_by_leader(),
+            .gathered_from_replicas_by_leader(),
         HandlerSpec::new(Code::DeleteTopicInNamesrv, Change, Runner::task(requests, route_deletion::relay))
             .audited(header_fields),
         HandlerSpec::new(Code::DeleteKvConfig, Change, Runner::task(requests, route_deletion::relay))
@@ -59,14 +59,14 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
             .audited(header_fields),
         HandlerSpec::new(Code::AuthGetAcl, Read, Runner::inline(requests, get_acl)),
         HandlerSpec::new(Code::AuthListAcl, Read, Runner::worker(requests, list_acls)),
-        HandlerSpec::new(Code::TrustedLink, Read, Runner::inline(requests, handle_link))
+        HandlerSpec::new(Code::TrustedLink, Read, Runner::inline(requests, authenticate_peer))
             .served_by_followers(),
     ]
 }
 
-fn handle_link(requests: &SharedRequests, request: &Request) -> HandlerResult {
+fn authenticate_peer(requests: &SharedRequests, request: &Request) -> HandlerResult {
     match &requests.guard {
-        Some(guard) => guard.handle_link(request),
+        Some(guard) => guard.authenticate_peer(request),
         None => Err(BrokerError::CodeUnsupported(request.command.code)),
     }
 }
@@ -91,7 +91,7 @@ impl AuthRequests {
     /// The response to a request that is already applied. RocketMQ's tools send a request to each replica and abort at
     /// the first error, so only a broker without peers refuses it as RocketMQ does.
     pub(super) fn already_applied(&self, refusal: BrokerError) -> HandlerResult {
-        if self.log.has_peers() { Ok(success()) } else { Err(refusal) }
+        if self.log.is_raft_replica() { Ok(success()) } else { Err(refusal) }
     }
 
     async fn change(&self, changes: &[Change]) -> HandlerResult {

@@ -23,17 +23,18 @@ pub(super) fn signer_of_duplicate(
     code: RequestCode,
     request: &Request,
 ) -> Option<Arc<User>> {
-    let policy_signer =
-        |change: PolicyChange| policies.entry_before(&change).and_then(|_| users.get(request.user()));
+    let policy_signer = |change: PolicyChange| {
+        policies.entry_before_same_change(&change).and_then(|_| users.get(request.user()))
+    };
     let own_user = |subject: Option<&str>| {
         user_of_subject(subject?).filter(|user| *user == request.user()).map(str::to_owned)
     };
     let signer = match code {
         RequestCode::AuthUpdateUser => {
-            users.entry_before(&UserChange::Update { user: parse_user(request).ok()? })
+            users.entry_before_same_change(&UserChange::Update { user: parse_user(request).ok()? })
         }
         RequestCode::AuthDeleteUser => {
-            users.entry_before(&UserChange::Delete { username: parse_username(request).ok()? })
+            users.entry_before_same_change(&UserChange::Delete { username: parse_username(request).ok()? })
         }
         RequestCode::AuthCreateAcl | RequestCode::AuthUpdateAcl => {
             let (header, acl) =

@@ -52,12 +52,17 @@ pub(crate) struct AuthTable<E> {
     former: Mutex<VecDeque<(String, Arc<E>)>>,
     changes: AtomicU64,
     /// Whether a slave fetches the table from its master. The master must then have it.
-    is_synced: bool,
+    is_fetched_by_slaves: bool,
 }
 
 impl<E: AuthEntry> AuthTable<E> {
-    pub(crate) fn new(is_synced: bool) -> Self {
-        Self { entries: RwLock::default(), former: Mutex::default(), changes: AtomicU64::new(0), is_synced }
+    pub(crate) fn new(is_fetched_by_slaves: bool) -> Self {
+        Self {
+            entries: RwLock::default(),
+            former: Mutex::default(),
+            changes: AtomicU64::new(0),
+            is_fetched_by_slaves,
+        }
     }
 
     pub(crate) fn get(&self, user: &str) -> Option<Arc<E>> {
@@ -101,7 +106,7 @@ impl<E: AuthEntry> AuthTable<E> {
     }
 
     /// The entry of a user before its last change, if that change was recent and `change` would have had the same result.
-    pub(super) fn entry_before(&self, change: &E::Change) -> Option<Arc<E>> {
+    pub(super) fn entry_before_same_change(&self, change: &E::Change) -> Option<Arc<E>> {
         let user = E::user(change);
         let former = self.former(user)?;
         let mut repeated = Entries::from([(user.to_owned(), Arc::clone(&former))]);
@@ -168,8 +173,8 @@ impl<E: AuthEntry> Table for AuthTable<E> {
         Digest::from_bytes(&compared.to_json())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
-        Some(Arc::new(Self::new(self.is_synced)))
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
+        Some(Arc::new(Self::new(self.is_fetched_by_slaves)))
     }
 
     fn file(&self) -> Option<&dyn TableFile> {
@@ -183,7 +188,7 @@ impl<E: AuthEntry> TableFile for AuthTable<E> {
     }
 
     fn slave_sync_request_code(&self) -> Option<RequestCode> {
-        self.is_synced.then_some(E::SYNC_CODE)
+        self.is_fetched_by_slaves.then_some(E::SYNC_CODE)
     }
 
     fn persistence(&self) -> Persistence {

@@ -51,7 +51,7 @@ impl TrustedLinks {
             Some(LinkState::Trusted(..)) => return true,
             Some(LinkState::Challenged(challenge)) => {
                 let mac = BASE64.decode(proof.as_bytes()).unwrap_or_default();
-                accepted.signer(ProofPayload::Link(challenge), &mac)
+                accepted.signer(ProofPayload::Forwarding(challenge), &mac)
             }
             None => None,
         };
@@ -98,7 +98,8 @@ mod tests {
         };
         let challenge = links.challenge(7, &runtime);
         assert_eq!(links.challenge(7, &runtime), challenge);
-        let sign = |password: &Credentials| BASE64.encode(&ProofPayload::Link(&challenge).sign(password));
+        let sign =
+            |password: &Credentials| BASE64.encode(&ProofPayload::Forwarding(&challenge).sign(password));
         let proof = sign(&accepted[1]);
         assert!(!prove(7, &sign(&Credentials::new("broker", "guess"))) && !links.is_trusted(7));
         assert!(!prove(8, &proof));

@@ -200,7 +200,7 @@ mod tests {
             UserChange::Update { user: user("nobody", "5") },
             UserChange::Delete { username: "a".to_owned() },
         ];
-        let copy = one.new_shadow_copy().expect("sends must not wait while many users are encoded");
+        let copy = one.new_shadow_for_snapshots().expect("sends must not wait while many users are encoded");
         for change in changes.map(Change::from) {
             one.apply(&change.bytes).unwrap();
             copy.apply(&change.bytes).unwrap();

@@ -106,7 +106,7 @@ pub fn run_command(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
-    let (starts, bound) = load_all(arguments)?;
+    let (starts, key_report) = load_all(arguments)?;
     let io_runtime = network_runtime()?;
     if !arguments.begin_new_group {
         // A broker that accepts only local connections must not depend on another machine.
@@ -114,7 +114,7 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
         io_runtime.block_on(try_join_all(checks)).map_err(BrokerError::from)?;
     }
     if let Some(important_only) = arguments.options.print_mode() {
-        command::print_warnings(&bound);
+        command::print_warnings(&key_report);
         for start @ StartParams { config, .. } in &starts {
             check_accounts(start)?;
             config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
@@ -132,7 +132,7 @@ fn serve(arguments: &Arguments) -> Result<(), RecoveryError> {
     let protections = Vec::from_iter(starts.iter().map(|start| start.config.protection()));
     arguments
         .options
-        .prepare_start("broker", log_directory, &protections, &bound)
+        .prepare_start("broker", log_directory, &protections, &key_report)
         .map_err(BrokerError::from)?;
     starts.iter().for_each(|start| log_store(&start.config));
     starts.iter().for_each(|start| log_reachability(&start.config));
@@ -253,7 +253,7 @@ fn print_boot_line(broker: &Broker, logs: &[&str]) {
 }
 
 /// Loads one [`StartParams`] per configuration file, or a default one without files. The report lists the keys to warn about:
-/// unknown ones, `inert` ones (without effect here), `replaced` ones, and `commented` ones, whose value ends in a comment.
+/// unknown ones, `inert` ones (without effect here), `ignored_with_advice` ones, and `keys_with_trailing_comment` ones, whose value ends in a comment.
 fn load_all(arguments: &Arguments) -> Result<(Vec<StartParams>, BindReport), BrokerError> {
     // --beginNewGroup changes a store irreversibly, and an unknown word may be a misspelt `false`.
     let ignores_unknown = !arguments.config_files.is_empty() && !arguments.begin_new_group;
@@ -269,21 +269,21 @@ fn load_all(arguments: &Arguments) -> Result<(Vec<StartParams>, BindReport), Bro
         if has_proxy_file { ProxyFile::read(arguments.proxy_file.as_deref())? } else { ProxyFile::default() };
     proxy.report(&mut all, true);
     for config_file in files {
-        let (mut config, bound) = load(arguments, config_file.as_ref(), &proxy)?;
+        let (mut config, key_report) = load(arguments, config_file.as_ref(), &proxy)?;
         proxy.check_broker(&config)?;
         config.brokers_in_process = brokers;
         config.start_options = start_options(arguments, config_file.as_ref(), &config);
         for (all, more) in [
-            (&mut all.unknown, bound.unknown),
-            (&mut all.inert, bound.inert),
-            (&mut all.commented, bound.commented),
+            (&mut all.unknown, key_report.unknown),
+            (&mut all.inert, key_report.inert),
+            (&mut all.keys_with_trailing_comment, key_report.keys_with_trailing_comment),
         ] {
             all.extend(more);
             all.sort_unstable();
             all.dedup();
         }
-        all.known = bound.known;
-        all.replaced.extend(bound.replaced);
+        all.known = key_report.known;
+        all.ignored_with_advice.extend(key_report.ignored_with_advice);
         starts.push(StartParams { config_file, ..StartParams::new(config) }.with_saved_broker_name()?);
     }
     Ok((starts, all))
@@ -335,7 +335,7 @@ fn load(
     if let (None, Ok(zone)) = (properties.get("rocketmq.zone"), std::env::var(ZONE_VARIABLE)) {
         properties.insert("rocketmq.zone", zone);
     }
-    let ignored = daemon::tls::add_external_settings(&mut properties)?;
+    let ignored = daemon::tls::add_file_and_java_settings(&mut properties)?;
     // If `mqbroker import` has written a store beside RocketMQ's, that one is served.
     if let Some(store) = import::use_imported_store(&disk::RealDisk, &mut properties)? {
         print_line(&format!("# using the imported store {}", store.display()));
@@ -343,11 +343,11 @@ fn load(
             print_line(&format!("# the gRPC port stays closed: {}", crate::config::PROXY_USERS_WARNING));
         }
     }
-    let (mut config, mut bound) = Config::parse(&properties)?;
-    config.unknown_settings = suggestions_by_name(&bound.unknown, &bound.known);
+    let (mut config, mut key_report) = Config::parse(&properties)?;
+    config.unknown_settings = suggestions_by_name(&key_report.unknown, &key_report.known);
     config.unknown_settings.extend(proxy.unknown_settings());
-    bound.replaced.extend(ignored);
-    Ok((config, bound))
+    key_report.ignored_with_advice.extend(ignored);
+    Ok((config, key_report))
 }
 
 #[cfg(test)]

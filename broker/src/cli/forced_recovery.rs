@@ -12,7 +12,7 @@ use daemon::tls::TlsFiles;
 use futures_util::future::{BoxFuture, join_all};
 use protocol::body::{Body, ClusterInfo, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use raft_rules::{DiagnosisCause, KnownGroup, TakeOverRefused};
+use raft_rules::{DiagnosisCause, KnownGroup, TakeOverRefusalReason};
 use remoting::{DiscardingHandler, RemotingClient};
 use store_dir::{LockedStoreDir, WritableStoreDir};
 
@@ -56,14 +56,14 @@ pub struct RecoveryOptions {
 #[expect(missing_docs, reason = "the error texts document the variants")]
 pub enum RecoveryError {
     #[error("{name} is unchanged: {reason}")]
-    Refused { name: String, reason: TakeOverRefused },
+    Refused { name: String, reason: TakeOverRefusalReason },
     #[error(
         "{name} is unchanged: its leader {address} serves, so the group needs no recovery. For a drill, give this store name servers \
          of its own. --force takes the broker name from that leader"
     )]
     LeaderAlive { name: String, address: String },
     #[error("{name} is unchanged: {reason}. Start this replica again{}", next_step.as_ref().map(|next_step| format!(". Then {next_step}")).unwrap_or_default())]
-    NotNeeded { name: String, reason: TakeOverRefused, next_step: Option<String> },
+    NotNeeded { name: String, reason: TakeOverRefusalReason, next_step: Option<String> },
     #[error("no configuration file has brokerName={0}")]
     UnknownName(String),
     #[error("--force with several configuration files needs --brokerName")]
@@ -105,7 +105,10 @@ pub(crate) fn run(
             Ok(recovery) => planned.push(recovery),
             Err(
                 healthy @ (RecoveryError::LeaderAlive { .. }
-                | RecoveryError::NotNeeded { reason: TakeOverRefused::LiveMajority { .. }, .. }),
+                | RecoveryError::NotNeeded {
+                    reason: TakeOverRefusalReason::LiveMajority { .. },
+                    ..
+                }),
             ) => {
                 if starts.len() > 1 {
                     print_line(&healthy.to_string());
@@ -157,11 +160,11 @@ pub(crate) fn check_blocking(start: &StartParams) -> Result<(), RecoveryError> {
 /// intact, and is not read again. Call outside any runtime.
 pub(crate) fn recover_blocking(
     start: &StartParams,
-    owned: &WritableStoreDir,
+    writable_dir: &WritableStoreDir,
     options: RecoveryOptions,
     is_copy_checked: bool,
 ) -> Result<RecoveryReport, RecoveryError> {
-    build_runtime()?.block_on(Box::pin(recover(start, Some(owned), options, is_copy_checked)))
+    build_runtime()?.block_on(Box::pin(recover(start, Some(writable_dir), options, is_copy_checked)))
 }
 
 /// What `mqbroker --beginNewGroup` does for one store, without its output. Returns the new generation.
@@ -174,11 +177,11 @@ pub fn force_recovery(
 
 async fn recover(
     start: &StartParams,
-    owned: Option<&WritableStoreDir>,
+    writable_dir: Option<&WritableStoreDir>,
     options: RecoveryOptions,
     is_copy_checked: bool,
 ) -> Result<RecoveryReport, RecoveryError> {
-    plan(start, owned, options).await?.check_log(options, is_copy_checked)?.bootstrap()
+    plan(start, writable_dir, options).await?.check_log(options, is_copy_checked)?.bootstrap()
 }
 
 struct RecoveryPlan<'a, Store> {
@@ -218,7 +221,7 @@ impl RecoveryPlan<'_, WritableStoreDir> {
 /// Queries the name servers, locks the store, and polls the members.
 async fn plan<'a>(
     start: &'a StartParams,
-    owned: Option<&WritableStoreDir>,
+    writable_dir: Option<&WritableStoreDir>,
     options: RecoveryOptions,
 ) -> Result<RecoveryPlan<'a, LockedStoreDir>, RecoveryError> {
     let StartParams { config, disk, runtime, network, .. } = start;
@@ -245,8 +248,8 @@ async fn plan<'a>(
         known_groups.extend(group.map(|group| (server, group)));
     }
     // Lock only now, so that a healthy group is skipped even though its running replica holds the lock.
-    let directory = match owned {
-        Some(owned) => owned.reload(),
+    let directory = match writable_dir {
+        Some(writable_dir) => writable_dir.reload(),
         None => LockedStoreDir::lock(disk, store_config(config))
             .map_err(OperationError::from)
             .map_err(BrokerError::from)?,
@@ -266,7 +269,10 @@ async fn plan<'a>(
 
 /// Converts a refusal to an error, with the diagnosis if the group can recover without a take-over.
 fn refusal(name: String, TakeOverRefusal { reason, diagnosis }: TakeOverRefusal) -> RecoveryError {
-    if !matches!(reason, TakeOverRefused::LiveMajority { .. } | TakeOverRefused::BetterSurvivor { .. }) {
+    if !matches!(
+        reason,
+        TakeOverRefusalReason::LiveMajority { .. } | TakeOverRefusalReason::BetterSurvivor { .. }
+    ) {
         return RecoveryError::Refused { name, reason };
     }
     let next_step = diagnosis

@@ -64,12 +64,12 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn import(arguments: &Arguments) -> Result<(), BrokerError> {
     let mut properties = daemon::config::read_file(&arguments.config_file)?;
-    daemon::add_open_to_all(&mut properties)?;
-    daemon::tls::add_external_settings(&mut properties)?;
+    daemon::add_open_to_all_from_env(&mut properties)?;
+    daemon::tls::add_file_and_java_settings(&mut properties)?;
     let settings = ImportSettings::parse(properties)?;
     let StartParams { config, disk, runtime, network, .. } = StartParams::new(settings.config.clone());
     config.protection().notice().iter().for_each(|notice| print_line(&format!("# {notice}")));
-    let first_user = config
+    let initial_user = config
         .auth
         .init_user()
         .and_then(|user| Some(Credentials::new(user.username, user.password?.reveal())));
@@ -84,7 +84,7 @@ fn import(arguments: &Arguments) -> Result<(), BrokerError> {
         .credentials
         .clone()
         .or_else(admin_account)
-        .or(first_user)
+        .or(initial_user)
         .or_else(|| config.auth.credentials());
     let client = ClientConfig { credentials, connect_timeout: CONNECT_TIMEOUT, ..ClientConfig::default() };
     let network = TlsFiles::open(&config.tls)?.apply_to(&network);

@@ -87,10 +87,10 @@ fn load(arguments: &Arguments) -> Result<(Config, BindReport), BrokerError> {
         arguments.options.settings.iter().partition(|(key, _)| is_proxy_setting(key));
     known.into_iter().for_each(|(key, value)| properties.insert(key, value));
     add_name_servers(&mut properties, arguments.namesrv_addr.as_deref());
-    daemon::add_open_to_all(&mut properties)?;
-    let ignored = daemon::tls::add_external_settings(&mut properties)?;
+    daemon::add_open_to_all_from_env(&mut properties)?;
+    let ignored = daemon::tls::add_file_and_java_settings(&mut properties)?;
     let (config, mut report) = Config::parse(&properties)?;
-    report.replaced.extend(ignored);
+    report.ignored_with_advice.extend(ignored);
     file.report(&mut report, false);
     report.unknown.extend(unknown.into_iter().map(|(key, _)| key.clone()));
     Ok((config, report))

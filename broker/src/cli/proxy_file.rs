@@ -151,7 +151,9 @@ impl ProxyFile {
             self.settings.iter().map(|(key, _)| key).filter(|key| is_broker && PROXY_KEYS.contains(key));
         report.inert.extend(self.inert.iter().cloned().chain(proxy_keys.map(str::to_owned)));
         report.unknown.extend(self.unknown.iter().cloned());
-        report.replaced.extend(self.remoting_keys.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
+        report
+            .ignored_with_advice
+            .extend(self.remoting_keys.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
     }
 }
 
@@ -194,7 +196,7 @@ mod tests {
         );
         file.report(&mut report, true);
         assert_eq!(report.unknown, ["grpcServerPrt"]);
-        assert_eq!(report.replaced, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
+        assert_eq!(report.ignored_with_advice, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
         assert_eq!(report.inert, ["rocketMQClusterName", "maxMessageSize"]);
 
         let mut own = Properties::from_iter([("grpcServerPort", "0"), ("namesrvAddr", "own:9876")]);

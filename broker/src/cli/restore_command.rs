@@ -14,7 +14,7 @@ use bucket::Bucket;
 use clap::{ArgGroup, Parser};
 use daemon::command::{self, print_line};
 use disk::{DiskError, Segments, replace_file};
-use store::{NoopListener, SPACER, StoreConfig, StoreError, StoreHooks};
+use store::{NoopListener, PADDING_RECORD, StoreConfig, StoreError, StoreHooks};
 use store_dir::{LockedStoreDir, OpenPurpose, RestoreSource, StoreRefusal, WritableStoreDir, decide};
 use tiered::restore::{RestoredLightQueue, RestoredState};
 
@@ -186,7 +186,7 @@ fn load(file: Option<&Path>, arguments: &Arguments) -> Result<StartParams, Broke
     if let (None, Some(addresses)) = (properties.get("namesrvAddr"), &arguments.default_namesrv_addr) {
         properties.insert("namesrvAddr", addresses);
     }
-    daemon::tls::add_external_settings(&mut properties)?;
+    daemon::tls::add_file_and_java_settings(&mut properties)?;
     import::use_imported_store(&disk::RealDisk, &mut properties)?;
     let start = StartParams::new(Config::parse(&properties)?.0);
     StartParams { config_file: file.map(Path::to_owned), ..start }.with_saved_broker_name()
@@ -251,33 +251,33 @@ fn write(
     directory: LockedStoreDir,
     restored: &RestoredState,
 ) -> Result<(), RestoreError> {
-    let owned = directory.own(PURPOSE)?;
-    owned.start_restore()?;
-    write_messages(start, &owned, restored)?;
-    let (disk, tables) = (owned.disk(), owned.facts().root.join("config"));
+    let writable_dir = directory.own(PURPOSE)?;
+    writable_dir.start_restore()?;
+    write_messages(start, &writable_dir, restored)?;
+    let (disk, tables) = (writable_dir.disk(), writable_dir.facts().root.join("config"));
     disk.create_dir_all(&tables).map_err(|error| DiskError::io("create", &tables, error))?;
     for (name, text) in &restored.files {
         replace_file(&**disk, &tables.join(name), text)?;
     }
-    Ok(owned.mark_restored()?)
+    Ok(writable_dir.mark_restored()?)
 }
 
 /// Writes a log that starts where the uploaded one ends, and queues that continue at their last offsets.
 fn write_messages(
     start: &StartParams,
-    owned: &WritableStoreDir,
+    writable_dir: &WritableStoreDir,
     restored: &RestoredState,
 ) -> Result<(), StoreError> {
     let StartParams { config, runtime, .. } = start;
     let RestoredState { log_end, segment_bytes, .. } = *restored;
     // Write a filler record: an empty log would count as new, and start at position 0.
-    let segments = Segments::open(Arc::clone(owned.disk()), config.commit_log_dir(), segment_bytes)?;
-    segments.write_at(log_end, &[IoSlice::new(&SPACER)])?;
-    segments.sync(log_end, log_end + SPACER.len() as u64)?;
+    let segments = Segments::open(Arc::clone(writable_dir.disk()), config.commit_log_dir(), segment_bytes)?;
+    segments.write_at(log_end, &[IoSlice::new(&PADDING_RECORD)])?;
+    segments.sync(log_end, log_end + PADDING_RECORD.len() as u64)?;
     drop(segments);
     // No fatal-error hook is needed: after a disk failure the store refuses the next call.
     let hooks = StoreHooks::new(Arc::new(NoopListener), Arc::new(|_| {}), runtime.clone());
-    let store = owned.open_store(hooks)?;
+    let store = writable_dir.open_store(hooks)?;
     store.set_queue_ends(&restored.queue_ends)?;
     store.set_light_ends(restored.light.iter().map(|(name, queue)| (&**name, queue.queue())).collect())?;
     store.close()

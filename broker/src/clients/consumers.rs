@@ -105,8 +105,8 @@ impl<C: Clone> ConsumerGroup<C> {
     ) {
         for (topic, subscription) in &mut self.subscriptions {
             if let Some(filters) = filters_of(topic)
-                && !filters.is_live(&filter_text_of(&subscription.data))
-                && let Some(data) = filters.successor()
+                && !filters.is_used_by_connected_member(&filter_text_of(&subscription.data))
+                && let Some(data) = filters.newest_connected_subscription()
             {
                 self.bytes -= subscription.bytes;
                 *subscription = Arc::new(Subscription::new(data));

@@ -43,11 +43,11 @@ pub(super) fn handlers(service: &Arc<ForwardedRequests>) -> Vec<HandlerSpec> {
     use RequestCode as Code;
     vec![
         HandlerSpec::new(Code::GetConsumerRunningInfo, Read, Runner::task(service, running_info))
-            .collected_by_leader(),
+            .gathered_from_replicas_by_leader(),
         HandlerSpec::new(Code::ConsumeMessageDirectly, Change, Runner::task(service, consume_directly))
             .audited(header_fields),
         HandlerSpec::new(Code::InvokeBrokerToGetConsumerStatus, Read, Runner::task(service, consumer_status))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 

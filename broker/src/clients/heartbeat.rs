@@ -28,7 +28,7 @@ use crate::stats::RefusalRecorder;
 
 /// A CHECK_CLIENT_CONFIG field. A gRPC endpoint sets it to have only its client's credentials checked. A broker returns it
 /// if it requires authentication.
-pub(crate) const AUTHENTICATE_FIELD: &str = "authenticate";
+pub(crate) const AUTHENTICATE_ONLY_FIELD: &str = "authenticate";
 
 pub(crate) struct HeartbeatRequests {
     pub(crate) clients: Arc<Clients>,
@@ -83,11 +83,11 @@ impl HeartbeatRequests {
     /// Sets initial offsets for topics that only some members subscribe to. In a rolling deployment, old members may be
     /// assigned all queues of such a topic, so no pull would set them.
     fn set_initial_offsets_of_added_topics(&self, group: &str, connection_id: u64) {
-        if let Some((settings, topics)) = self.clients.differing_topics(group, connection_id)
+        if let Some((settings, topics)) = self.clients.member_topics_if_group_differs(group, connection_id)
             && settings.starts_at_committed_offsets()
             && StartFrom::from_consume_from_where(settings.consume_from_where) == StartFrom::End
         {
-            topics.into_iter().for_each(|topic| self.initial_offsets.start_unassigned_group(group, topic));
+            topics.into_iter().for_each(|topic| self.initial_offsets.start_new_group_at_end(group, topic));
         }
     }
 
@@ -133,7 +133,7 @@ impl HeartbeatRequests {
         data.consumer_data_set.retain(|consumer| {
             let group = &consumer.group_name;
             let checked =
-                if self.groups.find(group).is_some() { Ok(()) } else { self.groups.check_new(group) };
+                if self.groups.find(group).is_some() { Ok(()) } else { self.groups.check_auto_creation(group) };
             if let Err(error) = &checked {
                 tracing::warn!(client = data.client_id, %error, "ignoring a consumer group named in a heartbeat");
             }
@@ -156,7 +156,7 @@ impl HeartbeatRequests {
             .groups
             .table
             .get(&consumer.group_name)
-            .ok_or_else(|| self.groups.missing_error(&consumer.group_name))?;
+            .ok_or_else(|| self.groups.missing_group_error(&consumer.group_name))?;
         let queues = group.retry_queues().max(1);
         let topic_sys_flag = if consumer.unit_mode { sys_flag::topic::UNIT_SUBSCRIPTION } else { 0 };
         let name = topic::retry_topic(&consumer.group_name);
@@ -177,7 +177,7 @@ fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerRes
     if let Some(group) = consumers {
         check_client_id(&header.client_id)?;
         check_name("consumerGroup", group)?;
-        service.clients.drop_copy(group, &header.client_id);
+        service.clients.remove_copied_member(group, &header.client_id);
         service.clients.remove_client_filters(group, &header.client_id);
     }
     Ok(success())
@@ -185,10 +185,10 @@ fn unregister(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerRes
 
 /// CHECK_CLIENT_CONFIG: validates a subscription. Clients send it for non-tag expressions.
 fn check_subscription(service: &Arc<HeartbeatRequests>, request: &Request) -> HandlerResult {
-    if request.command.ext_fields.contains(AUTHENTICATE_FIELD)
+    if request.command.ext_fields.contains(AUTHENTICATE_ONLY_FIELD)
         && service.config.get().auth.requires_authentication()
     {
-        return Ok(success().with_ext(AUTHENTICATE_FIELD, "true"));
+        return Ok(success().with_ext(AUTHENTICATE_ONLY_FIELD, "true"));
     }
     if request.body().is_empty() {
         return Ok(success());

@@ -34,9 +34,10 @@ pub(crate) struct ClientLists {
 
 pub(super) fn handlers(lists: &Arc<ClientLists>) -> Vec<HandlerSpec> {
     use RequestCode as Code;
-    let spec = |code, run| HandlerSpec::new(code, Access::Read, run).collected_by_leader();
+    let spec = |code, run| HandlerSpec::new(code, Access::Read, run).gathered_from_replicas_by_leader();
     vec![
-        HandlerSpec::new(Code::GetConsumerListByGroup, Access::Read, Runner::task(lists, members)).unfenced(),
+        HandlerSpec::new(Code::GetConsumerListByGroup, Access::Read, Runner::task(lists, members))
+            .without_read_barrier(),
         spec(Code::GetConsumerConnectionList, Runner::task(lists, consumers)),
         spec(Code::GetProducerConnectionList, Runner::task(lists, producers)),
         spec(Code::GetAllProducerInfo, Runner::task(lists, all_producers)),
@@ -47,7 +48,7 @@ pub(super) fn handlers(lists: &Arc<ClientLists>) -> Vec<HandlerSpec> {
 /// their queues.
 async fn members(lists: Arc<ClientLists>, request: Request) -> HandlerResult {
     let GetConsumerListByGroupRequestHeader { consumer_group: group } = request.header()?;
-    lists.clients.wait_for_peer_members().await?;
+    lists.clients.wait_for_consumers_of_peers().await?;
     lists.clients.record_member_activity(&group, &request.caller);
     lists.peers.refresh(&group).await;
     let consumer_id_list = lists.clients.read().member_ids(&group);

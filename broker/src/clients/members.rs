@@ -32,9 +32,9 @@ impl MemberFilters {
     }
 
     /// The filters that the application set: all but the retry topic's.
-    pub(crate) fn user_filters(&self) -> BTreeMap<String, String> {
-        let user_filters = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
-        user_filters.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
+    pub(crate) fn application_filters(&self) -> BTreeMap<String, String> {
+        let application_filters = self.0.iter().filter(|(topic, _)| !topic::is_retry(topic));
+        application_filters.map(|(topic, filter)| (topic.clone(), filter.clone())).collect()
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -23,12 +23,12 @@ mod relayed_clients;
 
 pub use consumers::{ConsumerGroup, ConsumerSettings};
 pub(crate) use filters::filter_recorder::{FILTER_FILE, FilterRecorder};
-pub(crate) use filters::mixed_read::{MixedRead, split_records};
+pub(crate) use filters::mixed_read::{MixedFilterRead, split_records};
 pub use filters::pulled_offsets::PulledOffsets;
 pub use filters::subscription::Subscription;
 pub use filters::subscription_filter::{FilterError, SubscriptionFilter};
 pub(crate) use forwarded_requests::ForwardedRequests;
-pub(crate) use heartbeat::{AUTHENTICATE_FIELD, HeartbeatRequests};
+pub(crate) use heartbeat::{AUTHENTICATE_ONLY_FIELD, HeartbeatRequests};
 pub(crate) use limits::{
     CLIENT_ID_BYTES_MAX, EXPRESSION_BYTES_MAX, check_attempt_id, check_client_id, check_name,
 };

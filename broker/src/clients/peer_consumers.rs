@@ -67,7 +67,7 @@ impl PeerConsumers {
                 )
                 .await;
                 unsynced.clear();
-                self.clients.drop_copies();
+                self.clients.remove_all_copied_members();
                 std::future::pending::<()>().await;
             };
             tokio::select! {
@@ -109,7 +109,7 @@ impl PeerConsumers {
 
     /// Waits for the log to be applied, because it supplies the group names and peer addresses.
     async fn wait_until_caught_up(&self, replica: &RaftReplica) {
-        while !self.log.is_leader() && replica.restart_blocker().await.is_some() {
+        while !self.log.is_leader() && replica.rolling_restart_blocker().await.is_some() {
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         let mut status = replica.status();
@@ -137,7 +137,7 @@ impl PeerConsumers {
             if !self.log.is_leader() || responded.contains(&false) {
                 all_reachable_since = Instant::now();
             } else if all_reachable_since.elapsed() >= HEARTBEAT_TIMEOUT {
-                self.clients.drop_idle_copies();
+                self.clients.remove_idle_copied_members();
             }
             if unsynced.is_empty() && self.clients.read().copied.names().is_empty() {
                 return;

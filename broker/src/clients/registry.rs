@@ -426,7 +426,7 @@ impl<C: Clone> ClientRegistry<C> {
     pub fn property_filters(&self, group: &str) -> BTreeMap<Box<str>, Arc<SubscriptionFilter>> {
         let subscriptions = self.consumers.get(group).into_iter().flat_map(|group| &group.subscriptions);
         let filters = subscriptions.filter_map(|(topic, subscription)| {
-            let filter = subscription.filter.as_ref().ok().filter(|filter| filter.reads_messages())?;
+            let filter = subscription.filter.as_ref().ok().filter(|filter| filter.needs_whole_message())?;
             Some((topic.clone(), Arc::clone(filter)))
         });
         filters.collect()

@@ -14,7 +14,7 @@ pub(super) fn handlers(service: &Arc<HeartbeatRequests>) -> Vec<HandlerSpec> {
     vec![
         HandlerSpec::new(RequestCode::RelayHeartbeat, Access::Change, Runner::task(service, heartbeat)),
         HandlerSpec::new(RequestCode::RelayCommands, Access::Read, Runner::task(service, commands))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 

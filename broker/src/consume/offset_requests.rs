@@ -7,7 +7,7 @@ use protocol::header::{
     QueryConsumerOffsetRequestHeader, QueryConsumerOffsetResponseHeader, UpdateConsumerOffsetRequestHeader,
 };
 use protocol::{RequestCode, light_queue};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use store::MessageStore;
 use tokio::runtime::Handle;
 
@@ -68,7 +68,7 @@ fn query(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
         return reply.respond(query_response(service, &request, &header));
     }
     let task_service = Arc::clone(service);
-    service.tasks.spawn(in_current_process(async move {
+    service.tasks.spawn(inherit_simulated_process(async move {
         task_service.initial_offsets.decide_start(&header.consumer_group, &header.topic).await;
         reply.respond(query_response(&task_service, &request, &header));
     }));
@@ -87,7 +87,7 @@ fn query_response(
     let queue = queue_id(service.topics.resolve_queue(&request.command, &header.topic, header.queue_id)?)?;
     let consumer =
         QueueConsumer { group: &header.consumer_group, topic: &header.topic, queue, caller: &request.caller };
-    service.offsets.record_trusted_start(&service.store, consumer);
+    service.offsets.trust_commits_after_data_loss(&service.store, consumer);
     let is_light = light_queue::is_light(&header.topic)
         && service.topic(&header.topic).is_some_and(|topic| topic.is_light());
     let offset = match service.offsets.get(&header.consumer_group, &header.topic, queue) {
@@ -188,7 +188,7 @@ impl OffsetRequests {
     fn has_group(&self, group: &str) -> bool {
         self.groups.find(group).is_some()
             || (self.log.slave().is_some()
-                && self.groups.check_new(group).is_ok()
+                && self.groups.check_auto_creation(group).is_ok()
                 && self.clients.read().consumer_group(group).is_some())
     }
 
@@ -243,8 +243,12 @@ impl OffsetRequests {
         self.offsets.check_capacity(group, topic.name(), queue)?;
         let consumer = QueueConsumer { group, topic: topic.name(), queue, caller };
         let message_model = || self.clients.message_model(group, caller);
-        let accepted =
-            self.offsets.offset_to_accept(&self.store, &request.command, consumer, header.commit_offset);
+        let accepted = self.offsets.correct_commit_from_slave(
+            &self.store,
+            &request.command,
+            consumer,
+            header.commit_offset,
+        );
         let Some(offset) = accepted else { return Ok(()) };
         if self.offsets.accepts_commit(&self.store, consumer, message_model, offset)? {
             if self.log.is_leader() {

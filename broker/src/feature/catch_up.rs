@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 /// Background work, which a worker thread runs in steps, that can tell whether anything is due.
 pub(crate) trait DueWork: Work {
     /// Makes the next step discard times cached by earlier steps.
-    fn refresh(&mut self, _now: Instant) {}
+    fn discard_cached_times(&mut self, _now: Instant) {}
 
     /// Whether the step at `now` has left nothing that is due or in progress.
     fn has_caught_up(&self, now: Instant) -> bool;
@@ -48,7 +48,7 @@ impl<W: DueWork> Work for WatchedWork<W> {
         if self.waiters.is_empty() {
             return self.work.step(now);
         }
-        self.work.refresh(now);
+        self.work.discard_cached_times(now);
         let next = self.work.step(now);
         if self.work.has_caught_up(now) {
             self.waiters.clear();

@@ -29,7 +29,7 @@ impl ClockAdvance {
         self.0.clone().map_or_else(|| machine.clone(), |clock| Runtime::with_clock(clock))
     }
 
-    pub(crate) fn is_adjustable(&self) -> bool {
+    pub(crate) fn is_test_clock(&self) -> bool {
         self.0.is_some()
     }
 

@@ -17,7 +17,7 @@ use super::name_checks::check_topic_and_group;
 use super::status::{
     CallResult, common_status, map_unknown_broker, refused, status_from_response, to_status,
 };
-use crate::consume::pop::{SUSPEND_FIELD, UNWRITTEN_FIELD, UNWRITTEN_LEFT_OUT};
+use crate::consume::pop::{SUSPEND_FIELD, UNDELIVERED_FIELD, UNDELIVERED_TOO_LARGE};
 use crate::request::{signed, signed_id};
 
 /// The maximum invisible time. Source: RocketMQ 5.5.0 `ProxyConfig`.
@@ -54,7 +54,7 @@ pub(super) fn check_invisible_time(ms: i64, min: i64) -> CallResult<()> {
 
 /// AckMessage. The response has one entry per message.
 pub(super) async fn acknowledge(
-    confirmations: &LeaseConfirmations,
+    delivery_confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: AckMessageRequest,
 ) -> CallResult<AckMessageResponse> {
@@ -64,14 +64,14 @@ pub(super) async fn acknowledge(
     let acks = request
         .entries
         .into_iter()
-        .map(|entry| acknowledge_one(confirmations, client, &group, &topic, entry));
+        .map(|entry| acknowledge_one(delivery_confirmations, client, &group, &topic, entry));
     let entries = join_all(acks).await;
     let status = common_status(entries.iter().map(|entry| &entry.status));
     Ok(AckMessageResponse { status: Some(status.unwrap_or_else(Status::ok)), entries })
 }
 
 async fn acknowledge_one(
-    confirmations: &LeaseConfirmations,
+    delivery_confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     group: &str,
     topic: &str,
@@ -82,7 +82,7 @@ async fn acknowledge_one(
         let handle = ParsedHandle::parse(&receipt_handle)?;
         send_ack(client, &handle, ack_command(RequestCode::AckMessage, group, topic, &handle)).await?;
         // Only after success: if the ack fails, the message must stay invisible until the client retries.
-        confirmations.remove(client, handle.text);
+        delivery_confirmations.remove(client, handle.text);
         Ok(())
     };
     let status = to_status(result.await);
@@ -91,7 +91,7 @@ async fn acknowledge_one(
 
 /// ChangeInvisibleDuration. The handle stays the same. With `suspend`, the delivery does not count as an attempt.
 pub(super) async fn change_invisible_duration(
-    confirmations: &LeaseConfirmations,
+    delivery_confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: ChangeInvisibleDurationRequest,
 ) -> CallResult<()> {
@@ -106,13 +106,13 @@ pub(super) async fn change_invisible_duration(
     }
     send_ack(client, &handle, command).await?;
     // From here on the client controls the invisible time.
-    confirmations.remove(client, handle.text);
+    delivery_confirmations.remove(client, handle.text);
     Ok(())
 }
 
 /// ForwardMessageToDeadLetterQueue. The copy is stored before the original counts as consumed; a repeated call changes nothing.
 pub(super) async fn forward_to_dead_letters(
-    confirmations: &LeaseConfirmations,
+    delivery_confirmations: &LeaseConfirmations,
     client: &Arc<GrpcClient>,
     request: ForwardMessageToDeadLetterQueueRequest,
 ) -> CallResult<()> {
@@ -121,7 +121,7 @@ pub(super) async fn forward_to_dead_letters(
     let handle = ParsedHandle::parse(&request.receipt_handle)?;
     send_ack(client, &handle, ack_command(RequestCode::ForwardToDeadLetters, &group, &topic, &handle))
         .await?;
-    confirmations.remove(client, handle.text);
+    delivery_confirmations.remove(client, handle.text);
     Ok(())
 }
 
@@ -198,7 +198,7 @@ pub(super) fn spawn_return(
         UndeliveredAction::ChangeInvisible { ms } => change_invisible_command(group, topic, &handle, ms),
         UndeliveredAction::Exclude => change_invisible_command(group, topic, &handle, 0)
             .with_ext(SUSPEND_FIELD, "true")
-            .with_ext(UNWRITTEN_FIELD, UNWRITTEN_LEFT_OUT),
+            .with_ext(UNDELIVERED_FIELD, UNDELIVERED_TOO_LARGE),
     };
     client.spawn_call(handle.receipt.broker, command);
 }

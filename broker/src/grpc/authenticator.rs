@@ -21,7 +21,7 @@ use super::cluster::ClusterView;
 use super::credentials::CallCredentials;
 use super::known_clients::KnownClients;
 use super::status::{CallResult, refused, status_from_response};
-use crate::clients::AUTHENTICATE_FIELD;
+use crate::clients::AUTHENTICATE_ONLY_FIELD;
 use crate::config::Config;
 use crate::request::{ClientChannel, OnResponse};
 
@@ -154,8 +154,8 @@ impl Authenticator {
     ) -> CallResult<()> {
         let guard = CheckGuard { cluster: &self.cluster, connection_id: next_connection_id() };
         let caller = credentials.caller(Arc::new(CheckChannel { connection_id: guard.connection_id, peer }));
-        let request =
-            RemotingCommand::request(RequestCode::CheckClientConfig).with_ext(AUTHENTICATE_FIELD, "true");
+        let request = RemotingCommand::request(RequestCode::CheckClientConfig)
+            .with_ext(AUTHENTICATE_ONLY_FIELD, "true");
         let response = self.cluster.call(broker, request, caller);
         let Ok(response) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await else {
             return refused(
@@ -167,7 +167,7 @@ impl Authenticator {
         if ResponseCode::Success != response.code {
             return Err(status_from_response(&response));
         }
-        if self.requires_user && !response.ext_fields.contains(AUTHENTICATE_FIELD) {
+        if self.requires_user && !response.ext_fields.contains(AUTHENTICATE_ONLY_FIELD) {
             let text =
                 format!("broker {broker} cannot authenticate users; set authenticationEnabled=true there");
             return refused(Code::InternalServerError, text);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use protocol::body::{ConsumeType, ConsumerData, ConsumerRunningInfo, HeartbeatData, ProducerData};
 use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingError;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::client_commands::ClientCommands;
 use super::connection_activity::{ConnectionActivity, transfers_messages};
@@ -220,7 +220,7 @@ impl GrpcClient {
 
     pub(super) fn spawn_call(self: &Arc<Self>, broker: &str, command: RemotingCommand) {
         let (client, broker) = (Arc::clone(self), broker.to_owned());
-        tokio::spawn(in_current_process(async move { client.call(&broker, command).await.map(drop) }));
+        tokio::spawn(inherit_simulated_process(async move { client.call(&broker, command).await.map(drop) }));
     }
 
     /// Runs `operation` for every reachable broker name, and succeeds if any run does. An unresponsive broker delays
@@ -262,7 +262,7 @@ impl GrpcClient {
             return Ok(());
         }
         let (client, topic) = (Arc::clone(self), topic.to_owned());
-        let reporting = tokio::spawn(in_current_process(async move {
+        let reporting = tokio::spawn(inherit_simulated_process(async move {
             let reported = client.report(ClientEvent::Called, None).await;
             reported.inspect_err(|_| client.roles.lock().remove_name(|roles| &mut roles.topics, &topic))
         }));
@@ -308,7 +308,7 @@ impl GrpcClient {
     /// Reports an event of a telemetry stream to all broker names, without waiting.
     pub(super) fn spawn_report(self: &Arc<Self>, event: ClientEvent, stream: StreamLocation) {
         let client = Arc::clone(self);
-        tokio::spawn(in_current_process(async move { client.report(event, Some(stream)).await }));
+        tokio::spawn(inherit_simulated_process(async move { client.report(event, Some(stream)).await }));
     }
 
     /// Reports an event to all broker names.
@@ -370,7 +370,7 @@ impl ClientState {
         let mut topics = roles.topics.clone();
         let mut consumers: Vec<ConsumerData> = Vec::new();
         let consume_type = match roles.kind {
-            Some(kind) if is_pull_style(kind) => ConsumeType::ConsumeActively,
+            Some(kind) if fetches_explicitly(kind) => ConsumeType::ConsumeActively,
             _ => ConsumeType::ConsumePassively,
         };
         match &roles.pub_sub {
@@ -420,7 +420,7 @@ pub(super) fn with_broadcast_timeout(
 }
 
 /// Whether the application fetches messages explicitly. Heartbeats do not extend such a client's invisible times.
-pub(super) fn is_pull_style(kind: ClientType) -> bool {
+pub(super) fn fetches_explicitly(kind: ClientType) -> bool {
     matches!(kind, ClientType::SimpleConsumer | ClientType::PullConsumer | ClientType::LiteSimpleConsumer)
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use protocol::body::{Body, CMResult, ConsumeMessageDirectlyResult, ConsumerRunningInfo};
 use protocol::header::GetConsumerRunningInfoRequestHeader;
 use protocol::{LanguageCode, RemotingCommand, RequestCode, ResponseCode, broker_name, light_queue};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::command_queue::CommandQueue;
 use super::stored_message::StoredMessage;
@@ -150,7 +150,7 @@ impl ClientCommands {
             return self.pending.complete(number, failure_response("the client has no telemetry stream"));
         }
         let pending = Arc::clone(&self.pending);
-        tokio::spawn(in_current_process(async move {
+        tokio::spawn(inherit_simulated_process(async move {
             tokio::time::sleep(timeout).await;
             pending.complete(number, failure_response("the client did not respond in time"));
         }));

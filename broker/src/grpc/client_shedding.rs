@@ -31,18 +31,23 @@ pub(super) async fn end_calls(shared: &EndpointState, clients: impl Fn() -> Vec<
         ended.for_each(|client| client.commands.end_stream());
     };
     end_streams(|language| REOPENING_CLIENTS.contains(language));
-    let mut is_cut_off = shared.is_cut_off.subscribe();
-    while timeout(STREAM_GRACE_PERIOD, is_cut_off.wait_for(|cut_off| !*cut_off)).await.is_ok() {
-        drop(is_cut_off.wait_for(|cut_off| *cut_off).await);
+    let mut is_partitioned_from_leaders = shared.is_partitioned_from_leaders.subscribe();
+    while timeout(STREAM_GRACE_PERIOD, is_partitioned_from_leaders.wait_for(|cut_off| !*cut_off))
+        .await
+        .is_ok()
+    {
+        drop(is_partitioned_from_leaders.wait_for(|cut_off| *cut_off).await);
     }
     end_streams(|language| !SINGLE_STREAM_CLIENTS.contains(language));
 }
 
 /// Tells the connections whether the process is cut off. Never returns.
-pub(super) async fn watch_isolation(shared: Arc<EndpointState>) {
+pub(super) async fn watch_partition_from_leaders(shared: Arc<EndpointState>) {
     loop {
         shared.parts.runtime.grid().sleep(CHECK_INTERVAL).await;
-        let is_cut_off = shared.parts.health.sheds_clients();
-        shared.is_cut_off.send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
+        let is_partitioned_from_leaders = shared.parts.health.should_move_clients_away();
+        shared.is_partitioned_from_leaders.send_if_modified(|was| {
+            std::mem::replace(was, is_partitioned_from_leaders) != is_partitioned_from_leaders
+        });
     }
 }

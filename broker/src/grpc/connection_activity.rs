@@ -45,14 +45,14 @@ impl ConnectionActivity {
 
     /// Returns once the connection's calls have gone unserved for too long while the process is cut off.
     pub(super) async fn wait_until_unserved(&self, shared: &EndpointState) {
-        let mut is_cut_off = shared.is_cut_off.subscribe();
+        let mut is_partitioned_from_leaders = shared.is_partitioned_from_leaders.subscribe();
         loop {
             // Cannot fail: `shared` holds the sender.
-            drop(is_cut_off.wait_for(|cut_off| *cut_off).await);
+            drop(is_partitioned_from_leaders.wait_for(|cut_off| *cut_off).await);
             self.has_called.store(false, Relaxed);
             self.was_served.store(false, Relaxed);
             let mut unserved_since = None;
-            while shared.parts.health.sheds_clients() {
+            while shared.parts.health.should_move_clients_away() {
                 let has_called =
                     self.has_called.swap(false, Relaxed) || Arc::strong_count(&self.receives) > 1;
                 if self.was_served.swap(false, Relaxed) {

@@ -14,7 +14,7 @@ use grpc::messages::receive_message_response::Content;
 use grpc::messages::{Duration, Message, Timestamp};
 use progress::ReceiptHandle;
 use protocol::LanguageCode;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::acknowledge::{UndeliveredAction, spawn_return};
 use super::lease_confirmations::{DeliveryContext, LeaseConfirmations};
@@ -37,7 +37,7 @@ pub(super) struct Delivery {
     context: Arc<DeliveryContext>,
     invisible_ms: i64,
     /// `None` unless the client is a push consumer that may still be waiting for this response.
-    confirmations: Option<Arc<LeaseConfirmations>>,
+    delivery_confirmations: Option<Arc<LeaseConfirmations>>,
     phase: DeliveryPhase,
     /// The handles of the messages that are written.
     written: Vec<String>,
@@ -59,13 +59,13 @@ impl Delivery {
         context: DeliveryContext,
         messages: Vec<PoppedMessage>,
         invisible_ms: i64,
-        confirmations: Option<Arc<LeaseConfirmations>>,
+        delivery_confirmations: Option<Arc<LeaseConfirmations>>,
     ) -> Self {
         let (context, unwritten) = (Arc::new(context), messages.into());
         Self {
             context,
             invisible_ms,
-            confirmations,
+            delivery_confirmations,
             phase: DeliveryPhase::Status,
             written: Vec::new(),
             unwritten,
@@ -130,9 +130,9 @@ impl Delivery {
     fn return_messages(&self, handles: Vec<String>) {
         if !handles.is_empty() {
             let context = Arc::clone(&self.context);
-            tokio::spawn(in_current_process(
-                async move { context.report(LeaseAction::Return, &handles).await },
-            ));
+            tokio::spawn(inherit_simulated_process(async move {
+                context.report(LeaseAction::Return, &handles).await
+            }));
         }
     }
 
@@ -145,8 +145,8 @@ impl Delivery {
     fn complete(&mut self) {
         // A proxy may have buffered a message that its client then refuses.
         let is_refused = self.is_oversized && SIZE_LIMITED_CLIENTS.contains(&self.context.client.language);
-        if let Some(confirmations) = self.confirmations.as_ref().filter(|_| !is_refused) {
-            confirmations.add(&self.context, std::mem::take(&mut self.written));
+        if let Some(delivery_confirmations) = self.delivery_confirmations.as_ref().filter(|_| !is_refused) {
+            delivery_confirmations.add(&self.context, std::mem::take(&mut self.written));
         }
     }
 }

@@ -70,10 +70,10 @@ impl GrpcEndpoint {
         let (stopping, stop_receiver) = watch::channel(false);
         let (shared, tasks) = (Arc::new(EndpointState::new(parts, brokers, stop_receiver)), Tasks::new());
         let services = EndpointServices::new(Arc::clone(&shared));
-        services.confirmations.start(&tasks, &shared.parts.runtime);
+        services.delivery_confirmations.start(&tasks, &shared.parts.runtime);
         tasks.spawn_until_stopped(
             "commands for gRPC clients",
-            Arc::clone(&services.streams).serve_all(Arc::clone(&shared)),
+            Arc::clone(&services.streams).serve_at_all_broker_names(Arc::clone(&shared)),
         );
         if shared.cluster.local_brokers().next().is_none() {
             tasks.spawn_until_stopped("refusal reports", report_refusals(Arc::clone(&shared)));
@@ -81,7 +81,7 @@ impl GrpcEndpoint {
         let connections = ConnectionHandler::new(Arc::new(services), limits);
         tasks.spawn_until_stopped(
             "gRPC client shedding",
-            client_shedding::watch_isolation(Arc::clone(&shared)),
+            client_shedding::watch_partition_from_leaders(Arc::clone(&shared)),
         );
         Self { connections, ports: Vec::new(), shared, tasks, stopping }
     }

@@ -28,7 +28,7 @@ pub(crate) struct GrpcParts {
     pub(crate) network: Network,
     pub(crate) health: Arc<ProcessHealth>,
     /// A shorter limit for the long polls of push consumers, which wait for them when they shut down.
-    pub(crate) push_polling_max: Option<Duration>,
+    pub(crate) push_long_poll_max: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(super) struct EndpointState {
     /// True once new receives are refused. Each notification ends the receives that wait.
     pub(super) refuses_receives: watch::Sender<bool>,
     /// Whether the process is partitioned from its Raft leaders, so its clients should move to another endpoint.
-    pub(super) is_cut_off: watch::Sender<bool>,
+    pub(super) is_partitioned_from_leaders: watch::Sender<bool>,
 }
 
 impl EndpointState {
@@ -65,7 +65,7 @@ impl EndpointState {
             round_robin: RoundRobinCounters::default(),
             stopping,
             refuses_receives: watch::Sender::new(false),
-            is_cut_off: watch::Sender::new(false),
+            is_partitioned_from_leaders: watch::Sender::new(false),
         }
     }
 

@@ -6,7 +6,7 @@ use futures_util::future::join;
 use grpc::messages::{Code, HeartbeatRequest, Resource};
 use protocol::body::ConsumerData;
 
-use super::client::{ClientRoles, GrpcClient, is_pull_style};
+use super::client::{ClientRoles, GrpcClient, fetches_explicitly};
 use super::leases::report_to_all;
 use super::lite::ConsumeSource;
 use super::lite_subscription;
@@ -23,7 +23,7 @@ pub(super) async fn handle_heartbeat(client: &Arc<GrpcClient>, request: Heartbea
         client.roles.lock().kind.get_or_insert(kind);
     }
     let renew = async {
-        if !group.is_empty() && !is_pull_style(kind) {
+        if !group.is_empty() && !fetches_explicitly(kind) {
             report_to_all(client, &group, ConsumeSource::for_client_type(kind), LeaseAction::Renew).await;
         }
     };

@@ -85,13 +85,16 @@ impl LeaseConfirmations {
 
     /// Sends the confirmations, until the tasks stop.
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks, runtime: &Runtime) {
-        let (confirmations, runtime) = (Arc::clone(self), runtime.clone());
+        let (delivery_confirmations, runtime) = (Arc::clone(self), runtime.clone());
         tasks.spawn("confirmations of gRPC deliveries", |shutdown| async move {
             let confirm_all = async {
                 loop {
                     tokio::time::sleep(CONFIRM_DELAY).await;
-                    let due = stream::iter(confirmations.take_due(runtime.now()));
-                    due.for_each_concurrent(IN_FLIGHT_MAX, |due| confirmations.confirm(due, &runtime)).await;
+                    let due = stream::iter(delivery_confirmations.take_due(runtime.now()));
+                    due.for_each_concurrent(IN_FLIGHT_MAX, |due| {
+                        delivery_confirmations.confirm(due, &runtime)
+                    })
+                    .await;
                 }
             };
             tokio::select! {
@@ -99,7 +102,7 @@ impl LeaseConfirmations {
                 () = shutdown.requested() => {}
                 () = confirm_all => {}
             }
-            confirmations.0.lock().clear();
+            delivery_confirmations.0.lock().clear();
         });
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use progress::ReceiptHandle;
 use protocol::header::{HeldMessagesRequestHeader, LiteLeasesRequestHeader};
 use protocol::{LanguageCode, RemotingCommand, RequestCode};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
-use super::client::{GrpcClient, is_pull_style};
+use super::client::{GrpcClient, fetches_explicitly};
 use super::lite::ConsumeSource;
 use super::status::CallResult;
 use crate::consume::pop::{DeliveredMessage, LeaseAction, VIA_FIELD};
@@ -39,7 +39,7 @@ pub(super) fn client_for_receive(client: Arc<GrpcClient>, addresses: usize) -> A
 /// Revokes the latest leases after a telemetry stream ends or is replaced. Behind nginx, this suggests that the
 /// client's connection broke, perhaps losing a response that nginx had read.
 pub(super) fn revoke_latest_leases(client: &Arc<GrpcClient>) {
-    let Some(kind) = client.roles.lock().kind.filter(|kind| !is_pull_style(*kind)) else { return };
+    let Some(kind) = client.roles.lock().kind.filter(|kind| !fetches_explicitly(*kind)) else { return };
     if !client.is_behind_nginx
         || ATTEMPT_REUSING_CLIENTS.contains(&client.language)
         || *client.shared.stopping.borrow()
@@ -47,7 +47,7 @@ pub(super) fn revoke_latest_leases(client: &Arc<GrpcClient>) {
         return;
     }
     let client = Arc::clone(client);
-    tokio::spawn(in_current_process(async move {
+    tokio::spawn(inherit_simulated_process(async move {
         tokio::time::sleep(REVOKE_DELAY).await;
         for consumer in client.heartbeat_data().consumer_data_set {
             report_to_all(

@@ -12,7 +12,7 @@ use grpc::{CallContext, MessageStream, ReadReceipt};
 use protocol::body::EXPRESSION_TAG;
 use protocol::header::PopMessageRequestHeader;
 use protocol::tags::java_hash;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::task::JoinHandle;
 
 use super::acknowledge::check_invisible_time;
@@ -47,7 +47,7 @@ struct ReceiveCall {
     pop: PopRequest,
     filter: ParsedFilter,
     /// `None` unless the client is a push consumer.
-    confirmations: Option<Arc<LeaseConfirmations>>,
+    delivery_confirmations: Option<Arc<LeaseConfirmations>>,
     read_receipt: Option<ReadReceipt>,
     started_at: Instant,
     polling: Duration,
@@ -58,7 +58,7 @@ struct ReceiveCall {
 
 /// ReceiveMessage. Most calls are long polls, so the future is kept small.
 pub(super) fn receive(
-    confirmations: &Arc<LeaseConfirmations>,
+    delivery_confirmations: &Arc<LeaseConfirmations>,
     client: Arc<GrpcClient>,
     call: &CallContext,
     request: ReceiveMessageRequest,
@@ -70,7 +70,7 @@ pub(super) fn receive(
     let topic = queue.and_then(|queue| queue.topic.as_ref());
     let call_info = CallInfo::new("RECEIVE_MESSAGE", topic, request.group.as_ref());
     let call_info = call_info
-        .record_if_refused(&client, parse_request(confirmations, &client, call, request))
+        .record_if_refused(&client, parse_request(delivery_confirmations, &client, call, request))
         .map(Box::new);
     let responding = async move {
         let delivery = match call_info {
@@ -97,7 +97,7 @@ fn response_stream(delivery: CallResult<Delivery>, now_ms: i64) -> MessageStream
 }
 
 fn parse_request(
-    confirmations: &Arc<LeaseConfirmations>,
+    delivery_confirmations: &Arc<LeaseConfirmations>,
     client: &GrpcClient,
     call: &CallContext,
     request: ReceiveMessageRequest,
@@ -148,7 +148,7 @@ fn parse_request(
     Ok(ReceiveCall {
         pop: PopRequest { header, source: ConsumeSource::Queues, proxied },
         filter,
-        confirmations: request.auto_renew.then(|| Arc::clone(confirmations)),
+        delivery_confirmations: request.auto_renew.then(|| Arc::clone(delivery_confirmations)),
         read_receipt: call.read_receipt().filter(|_| request.auto_renew),
         started_at: runtime.now(),
         polling,
@@ -160,8 +160,11 @@ fn parse_request(
 /// Pops until there are messages for the client, or its polling time is over.
 async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallResult<Delivery> {
     let shared = &client.shared;
-    let polling_max =
-        shared.parts.push_polling_max.filter(|_| receive.confirmations.is_some()).unwrap_or(Duration::MAX);
+    let polling_max = shared
+        .parts
+        .push_long_poll_max
+        .filter(|_| receive.delivery_confirmations.is_some())
+        .unwrap_or(Duration::MAX);
     let deadline = shared.parts.runtime.now() + receive.polling.min(polling_max);
     let route = shared.cluster.route(&receive.pop.header.topic).await?;
     choose_source(client, &route, &mut receive).await?;
@@ -171,7 +174,7 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
     }
     loop {
         if *shared.refuses_receives.borrow() {
-            if receive.confirmations.is_some() {
+            if receive.delivery_confirmations.is_some() {
                 // After an error, a push consumer retries in a second, and so notices if its address has moved to another host.
                 return refused(Code::InternalServerError, "the endpoint is shutting down; receive again");
             }
@@ -195,9 +198,10 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
                 popped_at: shared.parts.runtime.now(),
                 read_receipt: receive.read_receipt,
             };
-            let confirmations =
-                receive.confirmations.filter(|_| !response.ext_fields.contains(SUPERSEDED_FIELD));
-            let delivery = Delivery::new(context, messages, receive.pop.header.invisible_time, confirmations);
+            let delivery_confirmations =
+                receive.delivery_confirmations.filter(|_| !response.ext_fields.contains(SUPERSEDED_FIELD));
+            let delivery =
+                Delivery::new(context, messages, receive.pop.header.invisible_time, delivery_confirmations);
             // Dropping a delivery returns its messages without counting an attempt.
             return if is_abandoned {
                 refused(Code::MessageNotFound, "the client has shut down")
@@ -219,7 +223,7 @@ async fn pop(client: &Arc<GrpcClient>, mut receive: Box<ReceiveCall>) -> CallRes
 /// Whether a push consumer has shut down and left this receive open, as Python's does. The receive would pop the
 /// messages that the consumer just released.
 fn is_abandoned(client: &GrpcClient, receive: &ReceiveCall) -> bool {
-    receive.confirmations.is_some()
+    receive.delivery_confirmations.is_some()
         && client
             .roles
             .lock()
@@ -250,7 +254,7 @@ fn report_new_filter(client: &Arc<GrpcClient>, receive: &ReceiveCall) -> Option<
     drop(roles);
     let client = Arc::clone(client);
     let topic = topic.to_owned();
-    Some(tokio::spawn(in_current_process(async move {
+    Some(tokio::spawn(inherit_simulated_process(async move {
         if client.report(ClientEvent::Called, None).await.is_err() {
             // Every heartbeat would name a filter or topic that the brokers refuse. The next receive tries again.
             let _ = client.roles.lock().set_filter(&topic, previous);

@@ -56,7 +56,7 @@ pub(super) async fn send(
         Ok(())
     };
     if request.messages.len() > 1 {
-        Box::pin(join_all(route.entries.iter().map(|entry| entry.broker.await_link()))).await;
+        Box::pin(join_all(route.entries.iter().map(|entry| entry.broker.wait_for_connection()))).await;
     }
     let call = (request.messages.len() > 1).then(remoting::next_connection_id);
     // Messages for the same broker name reach its log in this order.

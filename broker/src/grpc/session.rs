@@ -43,14 +43,14 @@ const CLIENT_OVERHEAD_BYTES: usize = 1024;
 pub(super) struct EndpointServices {
     pub(super) shared: Arc<EndpointState>,
     pub(super) streams: Arc<TelemetryStreams>,
-    pub(super) confirmations: Arc<LeaseConfirmations>,
+    pub(super) delivery_confirmations: Arc<LeaseConfirmations>,
 }
 
 impl EndpointServices {
     pub(super) fn new(shared: Arc<EndpointState>) -> Self {
         Self {
             streams: Arc::new(TelemetryStreams::new(&shared.parts.runtime)),
-            confirmations: Arc::default(),
+            delivery_confirmations: Arc::default(),
             shared,
         }
     }
@@ -334,7 +334,7 @@ impl MessagingService for GrpcSession {
         call: CallContext,
         request: ReceiveMessageRequest,
     ) -> MessageStream<ReceiveMessageResponse> {
-        receive::receive(&self.services.confirmations, self.client(&call), &call, request)
+        receive::receive(&self.services.delivery_confirmations, self.client(&call), &call, request)
     }
 
     fn ack_message(
@@ -347,7 +347,7 @@ impl MessagingService for GrpcSession {
         async move {
             let result = call_info.record_if_refused(
                 &client,
-                acknowledge::acknowledge(&self.services.confirmations, &client, request).await,
+                acknowledge::acknowledge(&self.services.delivery_confirmations, &client, request).await,
             );
             result.unwrap_or_else(|status| AckMessageResponse { status: Some(status), entries: Vec::new() })
         }
@@ -365,8 +365,12 @@ impl MessagingService for GrpcSession {
             CallInfo::new("CHANGE_INVISIBLE_DURATION", request.topic.as_ref(), request.group.as_ref());
         async move {
             let receipt_handle = request.receipt_handle.clone();
-            let result =
-                acknowledge::change_invisible_duration(&self.services.confirmations, &client, request).await;
+            let result = acknowledge::change_invisible_duration(
+                &self.services.delivery_confirmations,
+                &client,
+                request,
+            )
+            .await;
             ChangeInvisibleDurationResponse {
                 status: to_status(call_info.record_if_refused(&client, result)),
                 receipt_handle,
@@ -383,7 +387,8 @@ impl MessagingService for GrpcSession {
         let client = self.client(&call);
         async move {
             let result =
-                acknowledge::forward_to_dead_letters(&self.services.confirmations, &client, request).await;
+                acknowledge::forward_to_dead_letters(&self.services.delivery_confirmations, &client, request)
+                    .await;
             ForwardMessageToDeadLetterQueueResponse { status: to_status(result) }
         }
         .boxed()
@@ -474,7 +479,7 @@ mod tests {
         let (config, runtime, network) =
             (Arc::clone(&parts.config), parts.runtime.clone(), parts.env.network.clone());
         let shared = EndpointState::new(
-            GrpcParts { config, runtime, network, health: Arc::default(), push_polling_max: None },
+            GrpcParts { config, runtime, network, health: Arc::default(), push_long_poll_max: None },
             local,
             watch::channel(false).1,
         );

@@ -194,7 +194,7 @@ impl MessageTypeFlags {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use protocol::message::{MessageFields, compress, encode_record, patch_record};
+    use protocol::message::{MessageFields, compress, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -204,7 +204,7 @@ mod tests {
         let fields =
             MessageFields { sys_flag, properties, ..MessageFields::new("orders", 3, body, host, host) };
         encode_record(&fields, &mut out).unwrap();
-        patch_record(&mut out, 5, 700, 9);
+        set_offsets_and_store_time(&mut out, 5, 700, 9);
         out.freeze()
     }
 

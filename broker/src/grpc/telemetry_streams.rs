@@ -14,7 +14,7 @@ use grpc::messages::{Code, Status, TelemetryCommand};
 use parking_lot::Mutex;
 use protocol::body::{Body, HeartbeatData};
 use protocol::{RemotingCommand, RequestCode, frame};
-use runtime::{Runtime, in_current_process};
+use runtime::{Runtime, inherit_simulated_process};
 use tokio::sync::Notify;
 
 use super::client::GrpcClient;
@@ -66,7 +66,7 @@ impl StreamRegistration {
     /// Reports the stream, and what is known of its client, to all leaders, without waiting.
     pub(super) fn announce(&self) {
         let (client, stream) = (Arc::clone(&self.client), Some(self.location));
-        tokio::spawn(in_current_process(async move {
+        tokio::spawn(inherit_simulated_process(async move {
             let (client, revoked) = (&client, &Once::new());
             let report = |broker: Arc<str>| async move {
                 if client.report_to(&broker, ClientEvent::Called, stream).await? {
@@ -127,7 +127,7 @@ impl TelemetryStreams {
     }
 
     /// Serves the streams of an endpoint at all broker names. Never returns.
-    pub(super) async fn serve_all(self: Arc<Self>, shared: Arc<EndpointState>) {
+    pub(super) async fn serve_at_all_broker_names(self: Arc<Self>, shared: Arc<EndpointState>) {
         let (mut served, mut names) = (FuturesUnordered::new(), BTreeSet::<Arc<str>>::new());
         loop {
             tokio::select! {
@@ -215,7 +215,7 @@ impl TelemetryStreams {
                 respond(push_response(client.commands.check_transaction(&command, client.language)))
             }
             Some(RequestCode::NotifyUnsubscribeLite) => {
-                tokio::spawn(in_current_process(async move {
+                tokio::spawn(inherit_simulated_process(async move {
                     let is_ignored = !should_forward_eviction(&client, &from, &command).await;
                     respond(push_response(is_ignored || client.commands.unsubscribe_lite(&command)));
                 }));

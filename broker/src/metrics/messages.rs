@@ -50,7 +50,7 @@ fn write_incoming(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Resul
     }
     page.counter("rocketmq_messages_in", "messages produced", messages)?;
     page.counter("rocketmq_throughput_in", "bytes of messages produced", bytes)?;
-    let merged = vec![(Labels::new(), parts.produce.repeated_sends.retries.merged())];
+    let merged = vec![(Labels::new(), parts.produce.retry_dedup.retries.merged())];
     page.counter(
         "rocketmq_repeated_sends",
         "deduplicated sends, acknowledged with the offset of the original message",

@@ -70,13 +70,13 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
     gauge(
         "rocketmq_raft_bulk_read_limit_bytes_per_second",
         help,
-        parts.consume.backlog_reads.budget().bytes_per_second().unwrap_or(-1.0),
+        parts.consume.backlog_read_throttle.budget().bytes_per_second().unwrap_or(-1.0),
     )?;
     let help = "time that responses to consumers were delayed by the bulk read limit";
     page.counter(
         "rocketmq_raft_bulk_read_delay_milliseconds",
         help,
-        vec![(node_labels(), parts.consume.backlog_reads.delayed_ms())],
+        vec![(node_labels(), parts.consume.backlog_read_throttle.delayed_ms())],
     )?;
     let help = "leader changes since startup";
     page.counter("rocketmq_raft_failovers", help, vec![(node_labels(), failover.count)])?;
@@ -87,17 +87,21 @@ pub(super) fn write(parts: &BrokerParts, page: &mut MetricsPage<'_>) -> fmt::Res
     let help = "rebuilds of queues and metadata after a divergence";
     page.counter("rocketmq_raft_rebuilds", help, vec![(node_labels(), integrity.rebuilds)])?;
     let help = "times this replica transferred or lost leadership while its host was unhealthy";
-    let transfers = replica.transfers_by_reason();
+    let transfers = replica.health_transfers_by_reason();
     let transfers =
         transfers.map(|(reason, count)| (labels(&[("node", &status.node), ("reason", reason)]), count));
     page.counter("rocketmq_raft_lead_given_away", help, transfers.into())?;
-    let stages = replica.raft_log().stages().map(|(stage, durations)| {
+    let latencies = replica.raft_log().latencies().map(|(stage, durations)| {
         (
             labels(&[("node", &status.node), ("stage", stage)]),
             duration_buckets(Duration::from_secs(1), &durations),
         )
     });
-    page.histogram("rocketmq_raft_stage_seconds", "time in each stage of the replicated log", stages.into())?;
+    page.histogram(
+        "rocketmq_raft_stage_seconds",
+        "time in each stage of the replicated log",
+        latencies.into(),
+    )?;
     let standby_series = |millis: i64| {
         let seconds = if millis < 0 { -1.0 } else { millis as f64 / 1_000.0 };
         Vec::from_iter(status.is_standby().then(|| (node_labels(), seconds)))

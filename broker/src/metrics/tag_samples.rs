@@ -109,7 +109,8 @@ fn read_sample(queue: &ConsumeQueue, offsets: Range<u64>) -> Option<Vec<(i64, u6
     while units.len() < count {
         let read_count = units.len();
         queue.units(offsets.start + read_count as u64, count - read_count, &mut units).ok()?;
-        if units.len() == read_count || units[read_count..].iter().any(store::ConsumeQueueUnit::is_unwritten) {
+        if units.len() == read_count || units[read_count..].iter().any(store::ConsumeQueueUnit::is_unwritten)
+        {
             return None;
         }
     }

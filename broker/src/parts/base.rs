@@ -26,7 +26,7 @@ pub(super) struct BaseParts {
     /// POP, timers, transactions and the like, as hooks for the log and the store.
     pub(super) features: Features,
     pub(super) tiered: Arc<TieredFeature>,
-    pub(super) repeated_sends: Arc<SendRetryFeature>,
+    pub(super) retry_dedup: Arc<SendRetryFeature>,
     pub(super) config: Arc<LiveConfig>,
     pub(super) delay_levels: DelayLevels,
     pub(super) pools: ThreadPools,
@@ -55,8 +55,8 @@ impl BaseParts {
         let directory = lock_store(&disk, &config, &identity)?;
         let disk = Arc::clone(directory.disk());
         let clock = Arc::new(GroupClock::new(Arc::clone(machine_runtime.clock())));
-        let lock_runtime = machine_runtime.with_derived_clock(Arc::clone(&clock) as _);
-        let runtime = clock_advance.wrap_runtime(&lock_runtime);
+        let queue_lock_runtime = machine_runtime.with_derived_clock(Arc::clone(&clock) as _);
+        let runtime = clock_advance.wrap_runtime(&queue_lock_runtime);
 
         let tables =
             TableParts::open(&directory, &config, &identity, &runtime, &clock_advance, memory_bytes)?;
@@ -67,18 +67,18 @@ impl BaseParts {
         let is_slave = config.store.broker_role == BrokerRole::Slave;
         let delay_levels = config.delay_levels();
         let config = Arc::new(LiveConfig::new(config));
-        let repeated_sends = Arc::new(SendRetryFeature {
+        let retry_dedup = Arc::new(SendRetryFeature {
             retries: Arc::default(),
-            is_test_broker: clock_advance.is_adjustable(),
+            is_test_broker: clock_advance.is_test_clock(),
             config: Arc::clone(&config),
             runtime: runtime.clone(),
         });
         let tiered = Arc::new(TieredFeature::open(&config, &identity, bucket, &directory, &runtime)?);
         Ok(Self {
-            features: features(&tables, &repeated_sends, &tiered, &auth, is_slave),
-            env: Environment { machine_runtime, lock_runtime, clock_advance, network, disk },
+            features: features(&tables, &retry_dedup, &tiered, &auth, is_slave),
+            env: Environment { machine_runtime, queue_lock_runtime, clock_advance, network, disk },
             tiered,
-            repeated_sends,
+            retry_dedup,
             config,
             delay_levels,
             pools,
@@ -97,14 +97,14 @@ impl BaseParts {
 /// All features, in the order in which the broker calls them.
 fn features(
     tables: &TableParts,
-    repeated_sends: &Arc<SendRetryFeature>,
+    retry_dedup: &Arc<SendRetryFeature>,
     tiered: &Arc<TieredFeature>,
     auth: &AuthSources,
     is_slave: bool,
 ) -> Features {
     Arc::new([
         Arc::clone(&tables.long_polling) as _,
-        Arc::clone(repeated_sends) as _,
+        Arc::clone(retry_dedup) as _,
         Arc::clone(&tables.pop) as _,
         Arc::clone(&tables.lite) as _,
         Arc::clone(&tables.delay) as _,

@@ -21,19 +21,19 @@ pub(crate) struct ConsumeParts {
     /// The consumers of lite topics: light queues (RocketMQ's LMQ) below a parent topic.
     pub(crate) lite: Arc<LiteFeature>,
     /// Delays consumers that replay a backlog.
-    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    pub(crate) backlog_read_throttle: Arc<BacklogReadThrottle>,
 }
 
 impl ConsumeParts {
     pub(super) fn new(base: &BaseParts, log: &Arc<dyn BrokerLog>, bulk_budget: Arc<BulkBudget>) -> Self {
-        let backlog_reads =
+        let backlog_read_throttle =
             BacklogReadThrottle::new(bulk_budget, Arc::clone(log), &base.config.get(), base.runtime.clone());
         Self {
             locks: Arc::clone(&base.tables.locks),
             long_polling: Arc::clone(&base.tables.long_polling),
             pop: Arc::clone(&base.tables.pop),
             lite: Arc::clone(&base.tables.lite),
-            backlog_reads: Arc::new(backlog_reads),
+            backlog_read_throttle: Arc::new(backlog_read_throttle),
         }
     }
 }

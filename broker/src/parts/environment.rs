@@ -15,8 +15,8 @@ pub(crate) struct Environment {
     pub(crate) machine_runtime: Runtime,
     /// The runtime with the Raft group's shared wall clock, which a test does not advance: for the queue locks of orderly
     /// consumers, whose expiry the next leader evaluates.
-    pub(crate) lock_runtime: Runtime,
-    /// How far the wall clock of `BrokerParts::runtime` is ahead of `lock_runtime`'s.
+    pub(crate) queue_lock_runtime: Runtime,
+    /// How far the wall clock of `BrokerParts::runtime` is ahead of `queue_lock_runtime`'s.
     pub(crate) clock_advance: ClockAdvance,
     pub(crate) network: Network,
     pub(crate) disk: Arc<dyn Disk>,

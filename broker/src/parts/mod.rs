@@ -43,7 +43,7 @@ use self::pools::ThreadPools;
 use self::produce::ProduceParts;
 use self::retention::RetentionParts;
 pub use self::scheduled::ScheduledParts;
-use self::start_params::{StartParams, TestOverrides, mark_served};
+use self::start_params::{StartParams, TestOverrides, save_store_identity};
 pub use self::transaction::TransactionParts;
 use crate::config::{Config, Identity, LiveConfig};
 use crate::error::BrokerError;
@@ -127,7 +127,7 @@ impl BrokerParts {
         let transaction = TransactionParts::new(&base, &writer, &connected, &auth);
         let metadata = MetadataParts::new(&base, &log, &store);
         Self {
-            store_id: mark_served(
+            store_id: save_store_identity(
                 &base.directory,
                 &base.config.get(),
                 &base.identity,
@@ -186,8 +186,8 @@ impl BrokerParts {
     }
 
     /// How often this replica has given up its leadership because it was unhealthy, by reason.
-    pub fn transfers_by_reason(&self) -> Vec<(&'static str, u64)> {
-        self.log.replica().into_iter().flat_map(RaftReplica::transfers_by_reason).collect()
+    pub fn health_transfers_by_reason(&self) -> Vec<(&'static str, u64)> {
+        self.log.replica().into_iter().flat_map(RaftReplica::health_transfers_by_reason).collect()
     }
 
     /// How often this replica has started a leadership transfer to a preferred leader.
@@ -207,7 +207,7 @@ impl BrokerParts {
 
     /// The follower whose full disk makes this leader refuse sends.
     pub fn full_follower(&self) -> Option<u64> {
-        self.log.replica()?.follower_without_space(store::AdmissionClass::Send)
+        self.log.replica()?.follower_without_space(store::DiskAdmissionClass::Send)
     }
 
     /// The replicated log of a member of a Raft group.

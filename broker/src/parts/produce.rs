@@ -14,12 +14,12 @@ pub(crate) struct ProduceParts {
     pub(crate) send_limiter: Arc<SendLimiter>,
     pub(crate) writer: Arc<MessageWriter>,
     /// Deduplicates send retries.
-    pub(crate) repeated_sends: Arc<SendRetryFeature>,
+    pub(crate) retry_dedup: Arc<SendRetryFeature>,
 }
 
 impl ProduceParts {
     pub(super) fn new(base: &BaseParts, writer: Arc<MessageWriter>) -> Self {
-        Self { send_limiter: Arc::default(), writer, repeated_sends: Arc::clone(&base.repeated_sends) }
+        Self { send_limiter: Arc::default(), writer, retry_dedup: Arc::clone(&base.retry_dedup) }
     }
 }
 

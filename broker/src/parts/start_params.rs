@@ -85,7 +85,7 @@ pub(crate) fn lock_store(
 
 /// Saves the broker name in the store, and returns the store's id if it is a master's. The log must be open: a startup that
 /// fails to open it must not rename the store.
-pub(crate) fn mark_served(
+pub(crate) fn save_store_identity(
     directory: &WritableStoreDir,
     config: &Config,
     identity: &Identity,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use protocol::message::MessageView;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::time::{Instant, timeout_at};
 
 use super::dedup_window::KeyClaim;
@@ -83,7 +83,7 @@ pub(super) fn send(
     match sends.dedup_queue.push(client, queued) {
         Ok(true) => {
             let mut drainer = ClientDrainer { sends: Arc::clone(sends), client: Some(client) };
-            sends.tasks.spawn(in_current_process(async move {
+            sends.tasks.spawn(inherit_simulated_process(async move {
                 while let Some(queued) = drainer.pop() {
                     serve(&drainer.sends, queued).await;
                 }
@@ -131,7 +131,7 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
         ((locations, first), message) = sender.writer.runtime.run_blocking(search).await;
     }
     // Take the guard before checking the term, so that a leadership transfer waits for this send.
-    let _request_guard = log.admit_request();
+    let _request_guard = log.delay_leader_transfer();
     if term_before.is_none() || term_before != term() {
         return responder.refuse(LogError::NotLeader { leader: None }.into());
     }
@@ -141,7 +141,7 @@ async fn serve(sends: &Arc<SendRequests>, queued: QueuedSend) {
     {
         first.put.physical_offsets = positions(&locations, &[]).collect();
         let sender = Arc::clone(sender);
-        sends.tasks.spawn(in_current_process(async move {
+        sends.tasks.spawn(inherit_simulated_process(async move {
             match sender.confirm_first_attempt(first).await {
                 Ok(first) => _ = responder.respond(&sender, &first),
                 Err(error) => responder.refuse(error),

@@ -1,6 +1,6 @@
 //! The light queues (RocketMQ's LMQ) of a sent message (docs/design/storage.md#light-queues).
 //!
-//! `light_queue::reserve` names the queues in properties with placeholders for the offsets, which take effect only at the end of
+//! `light_queue::append_placeholders` names the queues in properties with placeholders for the offsets, which take effect only at the end of
 //! a record. So a delayed or half message carries them earlier, and its delivery moves them to the end. Invariant: the queues
 //! are decided once, at the send, and no client-supplied text ends a record.
 
@@ -13,8 +13,8 @@ use crate::config::Config;
 
 /// The most light queues of a broker without `enableLmqQuota`.
 const QUEUES_MAX: usize = 10_000_000;
-/// The properties that `light_queue::reserve` appends.
-pub(super) const RESERVED_PROPERTIES: [&str; 3] =
+/// The properties that `light_queue::append_placeholders` appends.
+pub(super) const LIGHT_QUEUE_PROPERTIES: [&str; 3] =
     [INNER_MULTI_DISPATCH, INNER_MULTI_QUEUE_OFFSET, light_queue::POSITION_PROPERTY];
 
 pub(crate) fn light_queues_max(config: &Config) -> usize {
@@ -32,7 +32,7 @@ impl LightQueueNames {
 
     /// Appends the queues to the broker's added properties, for a message that goes straight to its topic.
     pub(super) fn append_to(&self, added: &mut String) {
-        light_queue::reserve(added, &self.iter().collect::<SmallVec<&str, 4>>());
+        light_queue::append_placeholders(added, &self.iter().collect::<SmallVec<&str, 4>>());
     }
 
     /// Prepends the queues, for a delayed or half message. That reserves their space, so its delivery cannot exceed the size

@@ -11,7 +11,7 @@ use protocol::header::{ReplyMessageRequestHeader, SendMessageRequestHeader};
 use protocol::properties::{self, PUSH_REPLY_TIME, REPLY_TO_CLIENT};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::RemotingError;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::sync::oneshot;
 
 use super::send_requests::{SendRequests, send};
@@ -33,7 +33,7 @@ pub(super) fn push_and_store(sends: &Arc<SendRequests>, request: Request, reply:
         });
         return client.channel.call(push, RESPONSE_TIMEOUT, done);
     }
-    sends.tasks.spawn(in_current_process(async move {
+    sends.tasks.spawn(inherit_simulated_process(async move {
         let is_delivered = task_sends.replicas.call_any(push, RESPONSE_TIMEOUT).await.is_some();
         let offline = BrokerError::ReplyClientOffline { client: client_id };
         store_and_respond(&task_sends, request, reply, if is_delivered { Ok(()) } else { Err(offline) });

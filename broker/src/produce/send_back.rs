@@ -12,9 +12,9 @@ use protocol::message::{MessageFields, MessageView};
 use protocol::properties::{self as names, Properties};
 use protocol::{RequestCode, perm, sys_flag, topic};
 use runtime::BlockingPool;
-use store::{AdmissionClass, PutStatus, StoreError};
+use store::{DiskAdmissionClass, PutStatus, StoreError};
 
-use super::light_queues::RESERVED_PROPERTIES;
+use super::light_queues::LIGHT_QUEUE_PROPERTIES;
 use super::writer::MessageWriter;
 use crate::error::BrokerError;
 use crate::log::{await_append, fence};
@@ -97,7 +97,7 @@ impl SendBackService {
         // Wait for the flush: the consumer holds its own offset, and would commit past the original even if a power cut
         // lost the copy.
         let returned = SentBackMessage { service: self, header, original: &original, is_dead, wait: true };
-        returned.store(&target, AdmissionClass::Delivery).await
+        returned.store(&target, DiskAdmissionClass::Delivery).await
     }
 
     /// Copies a message that exhausted its attempts to the dead letter queue of its group.
@@ -105,7 +105,7 @@ impl SendBackService {
         &self,
         group: &Group,
         record: &[u8],
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
     ) -> Result<(), BrokerError> {
         let original = MessageView::parse(record)?;
         let header = ConsumerSendMsgBackRequestHeader {
@@ -161,7 +161,7 @@ struct SentBackMessage<'a> {
 }
 
 impl SentBackMessage<'_> {
-    async fn store(&self, target: &Topic, admission: AdmissionClass) -> Result<(), BrokerError> {
+    async fn store(&self, target: &Topic, admission: DiskAdmissionClass) -> Result<(), BrokerError> {
         let (writer, original) = (&self.service.writer, self.original);
         let queue = original.queue_offset.checked_rem(u64::from(target.write_queues())).unwrap_or(0) as u32;
         let level = if self.is_dead { None } else { writer.delay_levels.clamp(self.requested_level()) };
@@ -194,7 +194,7 @@ impl SentBackMessage<'_> {
     fn properties(&self, target: &Topic, queue: u32, level: Option<u32>) -> Properties {
         let original = self.original;
         let mut properties = Properties::parse(&original.all_properties());
-        for name in RESERVED_PROPERTIES {
+        for name in LIGHT_QUEUE_PROPERTIES {
             properties.remove(name);
         }
         if !properties.contains(names::RETRY_TOPIC) {

@@ -10,7 +10,7 @@ use protocol::header::SendMessageView;
 use protocol::message::batch_messages;
 use protocol::message_id::{OFFSET_ID_V4_LEN, OffsetMessageId};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, properties, topic, trireme_fields};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use smallvec::SmallVec;
 use store::{PutResult, PutStatus};
 use tokio::runtime::Handle;
@@ -44,7 +44,7 @@ type UniqueKeyText = SmallVec<u8, 32>;
 pub(crate) struct SendRequests {
     pub(crate) sender: Arc<SendService>,
     pub(crate) topics: Arc<TopicWriter>,
-    pub(crate) start_offsets: Arc<StartOffsetSeeder>,
+    pub(crate) offset_seeder: Arc<StartOffsetSeeder>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) replicas: ReplicaClient,
     /// Queued sends to topics with `dedup.window`.
@@ -60,13 +60,14 @@ pub(super) fn handlers(sends: &Arc<SendRequests>) -> Vec<HandlerSpec> {
     let single = |code| {
         let clients = Arc::clone(&sends.clients);
         HandlerSpec::new(code, Change, Runner::deferred(sends, send))
-            .with_lazy_names()
+            .copying_names_only_on_refusal()
             .amended_before_forwarding(move |request| add_sender_id(&clients, request))
     };
     vec![
         single(Code::SendMessage),
         single(Code::SendMessageV2),
-        HandlerSpec::new(Code::SendBatchMessage, Change, Runner::deferred(sends, send)).with_lazy_names(),
+        HandlerSpec::new(Code::SendBatchMessage, Change, Runner::deferred(sends, send))
+            .copying_names_only_on_refusal(),
         HandlerSpec::new(
             Code::SendReplyMessage,
             Change,
@@ -90,7 +91,7 @@ impl SendRequests {
     ) -> Result<PreparedSend, BrokerError> {
         let topic = config.topic_name.clone();
         self.topics.create(vec![config]).await?;
-        self.start_offsets.seed_later(topic.clone());
+        self.offset_seeder.seed_for_existing_groups(topic.clone());
         self.prepare_again(message, &topic)
     }
 
@@ -101,9 +102,9 @@ impl SendRequests {
     }
 
     fn throttle(&self, limit: SendLimit, request: &Request, mut reply: Reply) {
-        reply.copy_names(request);
+        reply.copy_names_for_refusal(request);
         reply.drop_retry_copy();
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             tokio::time::sleep(THROTTLE_DELAY).await;
             reply.respond(Err(BrokerError::SendLimit { limit }));
         }));
@@ -136,7 +137,7 @@ pub(super) fn send(sends: &Arc<SendRequests>, request: Request, mut reply: Reply
                 usage = None;
                 let reason =
                     format_args!("one-way sends exceed the limit of {} {name}, but are stored", of.name());
-                reply.copy_names(&request);
+                reply.copy_names_for_refusal(&request);
                 reply.record_refusal(RefusalKind::SendLimit, "STORED_OVER_LIMIT", &reason);
             }
             Some(limit) => return sends.throttle(limit.clone(), &request, reply),
@@ -162,11 +163,11 @@ pub(super) fn send(sends: &Arc<SendRequests>, request: Request, mut reply: Reply
             Err(PrepareError::NeedsTopic(topic)) => DeferReason::NeedsTopic(topic),
         }
     };
-    reply.copy_names(&request);
+    reply.copy_names_for_refusal(&request);
     let task_sends = Arc::clone(sends);
-    sends
-        .tasks
-        .spawn(in_current_process(async move { send_deferred(&task_sends, request, reply, deferred).await }));
+    sends.tasks.spawn(inherit_simulated_process(async move {
+        send_deferred(&task_sends, request, reply, deferred).await
+    }));
 }
 
 /// What a send costs, if a limit applies to it. Retries, dead letters and replies are exempt.

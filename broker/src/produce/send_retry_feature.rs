@@ -6,7 +6,7 @@ use std::time::Duration;
 use daemon::Tasks;
 use disk::{Bug, planted};
 use runtime::Runtime;
-use store::{KeyWindow, MessageStore};
+use store::{DeduplicationWindow, MessageStore};
 
 use super::send_retries::SendRetryTracker;
 use crate::config::LiveConfig;
@@ -35,7 +35,10 @@ impl SendRetryFeature {
     pub(crate) fn start(&self, tasks: &Tasks, topics: Arc<TopicTable>, store: Arc<MessageStore>) {
         let (retries, runtime) = (Arc::clone(&self.retries), self.runtime.clone());
         tasks.spawn_periodic("repeated sends", EXPIRE_INTERVAL, move || retries.expire(runtime.now()));
-        tasks.spawn_until_stopped("keys of dedup windows", cache_keys(topics, store, self.runtime.clone()));
+        tasks.spawn_until_stopped(
+            "keys of dedup windows",
+            load_key_filters(topics, store, self.runtime.clone()),
+        );
     }
 }
 
@@ -62,7 +65,7 @@ impl Feature for SendRetryFeature {
 }
 
 /// Makes the store cache the keys of all dedup windows. Followers do it too, so that a new leader has nothing to read.
-async fn cache_keys(topics: Arc<TopicTable>, store: Arc<MessageStore>, runtime: Runtime) {
+async fn load_key_filters(topics: Arc<TopicTable>, store: Arc<MessageStore>, runtime: Runtime) {
     let mut version = None;
     let mut windows_ms: Vec<(Arc<str>, i64)> = Vec::new();
     let mut has_failed = false;
@@ -81,10 +84,11 @@ async fn cache_keys(topics: Arc<TopicTable>, store: Arc<MessageStore>, runtime: 
             let now_ms = runtime.unix_ms();
             let windows: Vec<_> = windows_ms
                 .iter()
-                .map(|(topic, ms)| KeyWindow { topic: Arc::clone(topic), since_ms: now_ms - ms })
+                .map(|(topic, ms)| DeduplicationWindow { topic: Arc::clone(topic), since_ms: now_ms - ms })
                 .collect();
             let store = Arc::clone(&store);
-            let cached = runtime.run_blocking(move || store.cache_keys(&windows, CACHE_BYTES_MAX)).await;
+            let cached =
+                runtime.run_blocking(move || store.load_key_filters(&windows, CACHE_BYTES_MAX)).await;
             if let (Err(error), false) = (&cached, has_failed) {
                 tracing::warn!(%error, "cannot read the key index; sends to topics with dedup.window are slower");
             }

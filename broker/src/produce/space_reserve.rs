@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use protocol::topic;
-use store::{AdmissionClass, MessageStore};
+use store::{DiskAdmissionClass, MessageStore};
 
 /// The disk is measured each time that the log has grown by this fraction (1/8) of a segment.
 const CHECKS_PER_SEGMENT: u64 = 8;
@@ -24,10 +24,14 @@ pub(crate) struct SpaceReserve {
 
 impl SpaceReserve {
     /// The class, which says how full the disk may be, with which an append goes to the log; `None` if it is refused.
-    pub(super) fn admit(&self, store: &MessageStore, admission: AdmissionClass) -> Option<AdmissionClass> {
+    pub(super) fn admit(
+        &self,
+        store: &MessageStore,
+        admission: DiskAdmissionClass,
+    ) -> Option<DiskAdmissionClass> {
         let end = store.commit_log_max();
         let is_full = store.is_disk_full();
-        if admission == AdmissionClass::Move || (!is_full && end < self.next_check_at.load(Relaxed)) {
+        if admission == DiskAdmissionClass::Move || (!is_full && end < self.next_check_at.load(Relaxed)) {
             return Some(admission);
         }
         if !is_full && !is_reserve_needed(store) {
@@ -35,11 +39,11 @@ impl SpaceReserve {
             return Some(admission);
         }
         match admission {
-            AdmissionClass::Delivery
+            DiskAdmissionClass::Delivery
                 if end < self.admit_deliveries_until.load(Relaxed) || store.has_space_for_deliveries() =>
             {
                 self.last_delivery_position.store(end, Relaxed);
-                Some(AdmissionClass::Move)
+                Some(DiskAdmissionClass::Move)
             }
             // The log refuses appends itself once the store has found the disk full.
             _ if is_full => Some(admission),

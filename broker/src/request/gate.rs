@@ -54,8 +54,9 @@ impl RequestGate {
     /// Refuses a request that a group address (a load balancer's) routed to the wrong Raft group, where its offsets would refer
     /// to other messages. Without a group address any broker name is served, as in RocketMQ.
     fn check_broker_name(&self, spec: &HandlerSpec, request: &Request) -> Result<(), BrokerError> {
-        let name_check = spec.name_check.filter(|_| self.config.get().has_group_address());
-        match name_check.and_then(|find_other| find_other(request, &self.broker)) {
+        let broker_name_check =
+            spec.broker_name_check.filter(|_| self.config.get().has_shared_client_address());
+        match broker_name_check.and_then(|find_other| find_other(request, &self.broker)) {
             Some(other) => Err(BrokerError::Parameter {
                 name: "broker name",
                 value: other.chars().take(64).collect(),

@@ -19,7 +19,7 @@ fn message(body: &'static str) -> RemotingCommand {
     let header = SendMessageRequestHeader {
         producer_group: "P".into(),
         topic: "T".into(),
-        default_topic: topic::AUTO_CREATE.into(),
+        default_topic: topic::AUTO_CREATE_TEMPLATE.into(),
         default_topic_queue_nums: 1,
         ..SendMessageRequestHeader::default()
     };
@@ -216,7 +216,7 @@ async fn a_commit_after_a_rollback_succeeds_and_has_no_effect() {
     let header = SendMessageRequestHeader {
         producer_group: "P".into(),
         topic: "T".into(),
-        default_topic: topic::AUTO_CREATE.into(),
+        default_topic: topic::AUTO_CREATE_TEMPLATE.into(),
         default_topic_queue_nums: 1,
         properties: Some("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}".into()),
         ..SendMessageRequestHeader::default()

@@ -180,7 +180,7 @@ pub(crate) struct HandlerSpec {
     pub(crate) access: Access,
     pub(crate) follower: FollowerPolicy,
     /// Adds what only this broker knows about the client, before the request goes to the leader.
-    pub(crate) amend: Option<AmendFn>,
+    pub(crate) before_forwarding: Option<AmendFn>,
     /// Whether the response must be linearizable. Before it reads, the leader confirms that it still leads, and has
     /// applied everything acknowledged earlier.
     pub(crate) is_fenced: bool,
@@ -188,9 +188,9 @@ pub(crate) struct HandlerSpec {
     /// Set for requests that long polling may hold.
     pub(crate) hold: Option<HoldField>,
     pub(crate) undo: Option<UndoFn>,
-    pub(crate) name_check: Option<BrokerNameCheck>,
+    pub(crate) broker_name_check: Option<BrokerNameCheck>,
     /// A refusal is recorded with the request's topic, group and user. Unless this is set, they are copied in advance.
-    pub(crate) copies_names_lazily: bool,
+    pub(crate) copies_names_only_on_refusal: bool,
     pub(crate) runner: Runner,
 }
 
@@ -231,13 +231,13 @@ impl HandlerSpec {
             code,
             access,
             follower: FollowerPolicy::Forwards,
-            amend: None,
+            before_forwarding: None,
             is_fenced: access == Access::Read,
             audit: None,
             hold: None,
             undo: None,
-            name_check: None,
-            copies_names_lazily: false,
+            broker_name_check: None,
+            copies_names_only_on_refusal: false,
             runner,
         }
     }
@@ -256,18 +256,18 @@ impl HandlerSpec {
 
     pub(crate) fn amended_before_forwarding(
         self,
-        amend: impl Fn(&mut Request) + Send + Sync + 'static,
+        before_forwarding: impl Fn(&mut Request) + Send + Sync + 'static,
     ) -> Self {
-        Self { amend: Some(Box::new(amend)), ..self }
+        Self { before_forwarding: Some(Box::new(before_forwarding)), ..self }
     }
 
     /// Declares that the handler refuses with [`Reply::respond_to`], so that only a refusal copies topic, group and user.
-    pub(crate) fn with_lazy_names(self) -> Self {
-        Self { copies_names_lazily: true, ..self }
+    pub(crate) fn copying_names_only_on_refusal(self) -> Self {
+        Self { copies_names_only_on_refusal: true, ..self }
     }
 
     /// Requires a fence (see [`Self::is_fenced`]), for requests that change state outside the log, such as a lock.
-    pub(crate) fn fenced(self) -> Self {
+    pub(crate) fn with_read_barrier(self) -> Self {
         Self { is_fenced: true, ..self }
     }
 
@@ -296,17 +296,17 @@ impl HandlerSpec {
     }
 
     /// Like [`Self::with_broker_name_check`], for a request that has the broker name outside that header field.
-    pub(crate) fn with_custom_broker_name_check(self, name_check: BrokerNameCheck) -> Self {
-        Self { name_check: Some(name_check), ..self }
+    pub(crate) fn with_custom_broker_name_check(self, broker_name_check: BrokerNameCheck) -> Self {
+        Self { broker_name_check: Some(broker_name_check), ..self }
     }
 
     /// Skips the fence, for reads of process-local state such as connected clients.
-    pub(crate) fn unfenced(self) -> Self {
+    pub(crate) fn without_read_barrier(self) -> Self {
         Self { is_fenced: false, ..self }
     }
 
     /// The leader collects the response from all replicas, because each knows different clients.
-    pub(crate) fn collected_by_leader(self) -> Self {
+    pub(crate) fn gathered_from_replicas_by_leader(self) -> Self {
         self.served_by_followers_if(Request::is_from_replica)
     }
 }

@@ -28,17 +28,17 @@ pub(super) fn leader_checks_signatures(connection: &Connection) -> bool {
 }
 
 /// Offers to forward clients' signatures. Also serves as a ping: it needs no user, and a network thread responds to it.
-pub(super) fn offer() -> RemotingCommand {
+pub(super) fn signature_offer() -> RemotingCommand {
     RemotingCommand::request(RequestCode::Ready).with_ext(FORWARDS_SIGNATURES, "true")
 }
 
-pub(super) fn is_offer(command: &RemotingCommand) -> bool {
+pub(super) fn is_signature_offer(command: &RemotingCommand) -> bool {
     command.code == RequestCode::Ready.number()
         && command.ext_fields.contains(FORWARDS_SIGNATURES)
         && !command.is_oneway()
 }
 
-pub(super) fn response_to_offer(checks_users: bool) -> RemotingCommand {
+pub(super) fn response_to_signature_offer(checks_users: bool) -> RemotingCommand {
     if checks_users { success().with_ext(FORWARDS_SIGNATURES, "true") } else { success() }
 }
 
@@ -48,7 +48,9 @@ pub(super) fn is_ready(connection: &Connection) -> bool {
 
 /// Whether the response to this request decides how its connection is used from then on.
 pub(super) fn is_handshake(command: &RemotingCommand) -> bool {
-    command.code == RequestCode::TrustedLink.number() || is_offer(command) || endpoint_link::is_hello(command)
+    command.code == RequestCode::TrustedLink.number()
+        || is_signature_offer(command)
+        || endpoint_link::is_hello(command)
 }
 
 /// Prepares a connection for forwarding. `forwards_signatures` says that this broker checks no users itself.
@@ -62,12 +64,16 @@ pub(super) async fn perform(
     }
     let Some(credentials) = credentials else {
         // Ping first: an idle connection may be dead, and a request that is not yet sent can still be refused with certainty.
-        connection.call(offer(), RESPONSE_TIMEOUT).await?;
+        connection.call(signature_offer(), RESPONSE_TIMEOUT).await?;
         connection.attach(Arc::new(HandshakeDone { leader_checks_signatures: false }));
         return Ok(());
     };
     let leader_checks_signatures = forwards_signatures
-        && connection.call(offer(), RESPONSE_TIMEOUT).await?.ext_fields.contains(FORWARDS_SIGNATURES);
+        && connection
+            .call(signature_offer(), RESPONSE_TIMEOUT)
+            .await?
+            .ext_fields
+            .contains(FORWARDS_SIGNATURES);
     if leader_checks_signatures || !forwards_signatures {
         authenticate(connection, credentials).await?;
     }
@@ -88,7 +94,7 @@ pub(super) async fn authenticate(
     }
     let challenge = challenge_response.header::<TrustedLinkHeader>().ok().and_then(|header| header.challenge);
     let challenge = challenge.unwrap_or_default();
-    let proof = Some(BASE64.encode(&ProofPayload::Link(&challenge).sign(credentials)).into());
+    let proof = Some(BASE64.encode(&ProofPayload::Forwarding(&challenge).sign(credentials)).into());
     let request = RemotingCommand::request_with(
         RequestCode::TrustedLink,
         &TrustedLinkHeader { challenge: None, proof },

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 const CHECK_TTL: Duration = Duration::from_secs(35);
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a readiness check waits for a follower that is just connecting to a new leader.
-const LINK_TIMEOUT: Duration = Duration::from_millis(500);
+const LEADER_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a partitioned replica keeps a connection that gets only "no leader". It cannot tell whether another replica
 /// would do better, and some clients need half a minute to recover from a disconnection.
 pub(crate) const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ pub(crate) struct BrokerHealth {
     state: Mutex<HealthState>,
     probe_requested: Notify,
     probe_passed: Notify,
-    linked: Notify,
+    leader_connected: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ struct HealthState {
     is_closing: bool,
     has_probe: bool,
     /// Whether this is a replica that cannot forward requests to a leader.
-    is_link_missing: bool,
+    is_leader_disconnected: bool,
     /// For each drain time, when a readiness check last requested it. A drain time is how long the load balancer needs to
     /// notice a failing check: whole seconds, up to 30.
     drains: BTreeMap<Duration, Instant>,
@@ -60,17 +60,17 @@ impl BrokerHealth {
     }
 
     pub(crate) fn set_leader_connected(&self, is_leader_connected: bool) {
-        self.state.lock().is_link_missing = !is_leader_connected;
+        self.state.lock().is_leader_disconnected = !is_leader_connected;
         if is_leader_connected {
-            self.linked.notify_waiters();
+            self.leader_connected.notify_waiters();
         }
     }
 
     /// Whether this broker has the connection to its leader, or needs none. Waits a moment for it.
     pub(crate) async fn is_leader_connected(&self) -> bool {
-        let linked = self.linked.notified();
-        let is_link_missing = self.state.lock().is_link_missing;
-        !is_link_missing || timeout(LINK_TIMEOUT, linked).await.is_ok()
+        let leader_connected = self.leader_connected.notified();
+        let is_leader_disconnected = self.state.lock().is_leader_disconnected;
+        !is_leader_disconnected || timeout(LEADER_CONNECT_TIMEOUT, leader_connected).await.is_ok()
     }
 
     /// Fails readiness checks from now on. Returns the time at which every balancer will have noticed.
@@ -90,7 +90,7 @@ impl BrokerHealth {
     }
 
     /// Whether this replica is partitioned, and a load balancer would move its clients to another one.
-    pub(crate) fn sheds_clients(&self) -> bool {
+    pub(crate) fn should_move_clients_away(&self) -> bool {
         self.has_balancer() && self.state.lock().readiness == Readiness::Disconnected
     }
 
@@ -151,8 +151,8 @@ impl ProcessHealth {
         self.0.iter().any(|health| health.status().is_ok())
     }
 
-    pub(crate) fn sheds_clients(&self) -> bool {
-        !self.is_ready() && self.0.iter().any(|health| health.sheds_clients())
+    pub(crate) fn should_move_clients_away(&self) -> bool {
+        !self.is_ready() && self.0.iter().any(|health| health.should_move_clients_away())
     }
 }
 

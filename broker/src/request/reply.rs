@@ -132,7 +132,7 @@ impl Reply {
     }
 
     /// Copies the request's topic, group and user for the record of a refusal.
-    pub(crate) fn copy_names(&mut self, request: &Request) {
+    pub(crate) fn copy_names_for_refusal(&mut self, request: &Request) {
         let field = |name| request.command.ext_fields.get_bytes(name);
         // SEND_MESSAGE_V2 has one-letter field names; `b` is the topic.
         let (topic, group) = match field("b") {
@@ -146,7 +146,7 @@ impl Reply {
     /// Like [`Self::respond`], but copies the request's names if it is refused.
     pub(crate) fn respond_to(mut self, request: &Request, result: HandlerResult) {
         if result.is_err() {
-            self.copy_names(request);
+            self.copy_names_for_refusal(request);
         }
         self.respond(result);
     }
@@ -213,7 +213,7 @@ impl Reply {
     }
 
     /// Whether a failure gets no response. The client then repeats the request after its timeout, whatever the outcome was.
-    pub(super) fn fails_silently(&self) -> bool {
+    pub(super) fn withholds_errors(&self) -> bool {
         self.failure == SafeFailure::Silence
     }
 

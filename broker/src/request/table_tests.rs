@@ -25,7 +25,7 @@ fn line(spec: &HandlerSpec) -> String {
     };
     let fence = if spec.is_fenced { ", fenced" } else { "" };
     let audit = if spec.audit.is_some() { ", audited" } else { "" };
-    let addressee = if spec.name_check.is_some() { ", addressed" } else { "" };
+    let addressee = if spec.broker_name_check.is_some() { ", addressed" } else { "" };
     let failures = SafeFailure::library_overrides(spec.code).iter();
     let failures: String =
         failures.map(|(library, failure)| format!(", {failure:?} for {library:?}")).collect();

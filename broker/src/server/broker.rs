@@ -126,24 +126,24 @@ impl Broker {
                     Identity::with_resolver(resolver_network.resolver(), &config, port, ha_port)
                 })
                 .await;
-            let (wait_diagnostics, first_config) =
+            let (wait_diagnostics, startup_config) =
                 (ports.wait_diagnostics.clone(), LiveConfig::new(start.config.clone()));
             router.expose_wait_diagnostics(&wait_diagnostics, &start.config);
             // A replica may have to wait for its Raft group here. Meanwhile it tells the name servers why.
             let parts = tokio::select! {
                 biased;
                 parts = BrokerParts::open(start, identity.clone(), ports, bulk_budget, test_overrides) => parts?,
-                never = run_wait_reports(&wait_diagnostics, &first_config, &identity, &network) => match never {},
+                never = run_wait_reports(&wait_diagnostics, &startup_config, &identity, &network) => match never {},
             };
             on_opened.await;
-            let tasks = Tasks::with_grid(runtime.grid());
+            let tasks = Tasks::with_aligned_timer(runtime.grid());
             parts.stats.history.tls.get_or_init(|| tls.clone());
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);
             Arc::clone(&parts.log).start(&tasks)?;
             let forwarder = Arc::new(Forwarder::new(
                 Arc::clone(&parts.log),
-                Arc::clone(parts.consume.backlog_reads.budget()),
+                Arc::clone(parts.consume.backlog_read_throttle.budget()),
                 &parts.config.get().auth,
                 runtime.clone(),
                 network.among_members(),
@@ -172,7 +172,7 @@ impl Broker {
             announcement::start(&tasks, &parts, &forwarder);
             tasks.spawn_until_stopped(
                 "leader link",
-                Arc::clone(&forwarder).maintain_link(Arc::clone(&parts.health)),
+                Arc::clone(&forwarder).keep_leader_connected(Arc::clone(&parts.health)),
             );
             tasks.spawn_until_stopped(
                 "readiness",
@@ -297,7 +297,7 @@ impl Broker {
             self.grpc.iter().for_each(|endpoint| endpoint.drain());
             parts.features.iter().for_each(|feature| feature.before_stop());
             parts.log.flush_buffered();
-            if parts.log.has_peers() {
+            if parts.log.is_raft_replica() {
                 let forwarder = self.dispatcher.forwarder();
                 tokio::select! {
                     biased;
@@ -329,7 +329,7 @@ impl Broker {
 }
 
 /// Starts the gRPC endpoint of these brokers. A port conflict is only logged: another process on this machine may have the port.
-pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Duration>) {
+pub(crate) fn serve_grpc(brokers: &mut [Broker], push_long_poll_max: Option<Duration>) {
     let Some(first) = brokers.first().map(|broker| &broker.parts) else { return };
     let (config, runtime, network) =
         (Arc::clone(&first.config), first.env.machine_runtime.clone(), first.env.network.clone());
@@ -337,7 +337,7 @@ pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Durati
     let health =
         Arc::new(ProcessHealth(brokers.iter().map(|broker| Arc::clone(&broker.parts.health)).collect()));
     let mut endpoint =
-        GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_polling_max }, local);
+        GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_long_poll_max }, local);
     for broker in brokers.iter_mut() {
         broker.router.serve_grpc(endpoint.connections());
         broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.env.network).unwrap_or_else(|error| {

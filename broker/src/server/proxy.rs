@@ -39,7 +39,7 @@ impl Proxy {
         health.set(Readiness::Ready);
         let parts = GrpcParts {
             health: Arc::new(ProcessHealth(vec![Arc::clone(&health)])),
-            push_polling_max: None,
+            push_long_poll_max: None,
             config: Arc::new(LiveConfig::new(config.clone())),
             runtime,
             network: network.clone(),

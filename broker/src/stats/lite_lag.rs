@@ -52,13 +52,13 @@ pub(crate) struct LaggingLiteTopic {
 }
 
 impl LiteLag {
-    /// Counts a lite topic with these unconsumed offsets, of which `open` are delivered but unacked.
-    pub(crate) fn add(&mut self, lite_topic: &str, unconsumed: Range<u64>, open: u64, last_ms: i64) {
+    /// Counts a lite topic with these unconsumed offsets, of which `unacked` are delivered but unacked.
+    pub(crate) fn add(&mut self, lite_topic: &str, unconsumed: Range<u64>, unacked: u64, last_ms: i64) {
         let Range { start: offset, end } = unconsumed;
         self.stored += end;
         let Some(messages) = end.checked_sub(offset).filter(|messages| *messages > 0) else { return };
         self.messages += messages;
-        self.in_flight += open.min(messages);
+        self.in_flight += unacked.min(messages);
         self.lite_topics += 1;
         let entry = || LaggingLiteTopic { lite_topic: lite_topic.to_owned(), offset, messages, last_ms };
         rank(&mut self.longest, Reverse(messages), |other| Reverse(other.messages), entry);

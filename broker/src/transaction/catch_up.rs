@@ -14,7 +14,7 @@ use protocol::topic;
 use roaring::RoaringTreemap;
 use store::{ConsumeQueue, MessageStore, StoreError, TimeBoundary};
 
-use super::java::{GROUP, JAVA_CHECK_WINDOW_MS, identity, is_java_copy};
+use super::java::{ROCKETMQ_CHECK_GROUP, ROCKETMQ_CHECK_WINDOW_MS, identity, is_rocketmq_check_copy};
 use super::op_message;
 use super::table::TransactionTable;
 use crate::log::{OperationError, StoreKind};
@@ -103,14 +103,14 @@ impl CatchUpReader<'_> {
     /// Replays the log of a master or slave. A Java broker may have used the store since the table was saved.
     fn read_classic(&mut self, offsets: &OffsetTable, end: u64) -> Result<(), OperationError> {
         // Java has ended every half message before this one, or has written it again after it.
-        let java_first = offsets.get(GROUP, topic::TRANSACTION_HALF, 0).map_or(0, unsigned);
+        let java_first = offsets.get(ROCKETMQ_CHECK_GROUP, topic::TRANSACTION_HALF, 0).map_or(0, unsigned);
         let (max, table_end) = (self.half_queue.max_offset(), self.table.applied_position());
         let shifts = self.store.offset_shifts_near(&self.half_queue, max).unwrap_or_default();
         if shifts.is_shifted() {
             // The offsets stored in some half messages differ from their queue offsets, so Java has applied op messages to
             // the wrong ones. Replay the log for the recent ones.
             let first = if table_end == 0 { shifts.resume_offset(java_first) } else { java_first };
-            let since = self.last_store_time()?.unwrap_or(0) - JAVA_CHECK_WINDOW_MS;
+            let since = self.last_store_time()?.unwrap_or(0) - ROCKETMQ_CHECK_WINDOW_MS;
             let recent = self.store.offset_by_time(topic::TRANSACTION_HALF, 0, since, TimeBoundary::Lower)?;
             self.load_half_messages(first.min(recent).min(max), true);
             self.read_log(0)?;
@@ -164,7 +164,7 @@ impl CatchUpReader<'_> {
         let start = self.position_of(first).max(known_until);
         let units = (copies.min_offset()..copies.max_offset()).rev().filter_map(|at| copies.unit(at).ok()?);
         for unit in units.filter(|unit| unit.is_message()).take_while(|unit| unit.physical_offset >= start) {
-            self.table.park_by_copy(unit.physical_offset);
+            self.table.park_original_of_copy(unit.physical_offset);
         }
     }
 
@@ -206,7 +206,7 @@ impl CatchUpReader<'_> {
         let (store, name) = (self.store, topic::TRANSACTION_OP_HALF);
         let Some(queue) = store.find_queue(name, 0) else { return Ok(0) };
         let (min, max) = (queue.min_offset(), queue.max_offset());
-        let known = offsets.get(GROUP, name, 0).map_or(0, unsigned);
+        let known = offsets.get(ROCKETMQ_CHECK_GROUP, name, 0).map_or(0, unsigned);
         self.read_op_messages(known.clamp(min, max)..max)?;
         let Some(last) = self.last_store_time()? else { return Ok(0) };
         let recent = store.offset_by_time(name, 0, last - OP_LIST_DELAY_MAX_MS, TimeBoundary::Lower)?;
@@ -235,14 +235,15 @@ impl CatchUpReader<'_> {
         let mut oldest_ms = i64::MAX;
         for offset in open {
             self.with_half_message(offset, |half, key| {
-                by_key.entry(key).or_default().push((offset, is_java_copy(half)));
-                if is_java_copy(half) {
+                by_key.entry(key).or_default().push((offset, is_rocketmq_check_copy(half)));
+                if is_rocketmq_check_copy(half) {
                     oldest_ms = oldest_ms.min(half.born_timestamp);
                 }
             })?;
         }
         for copies in by_key.values() {
-            let newest = copies.iter().rposition(|(_, is_java_copy)| *is_java_copy).unwrap_or(0);
+            let newest =
+                copies.iter().rposition(|(_, is_rocketmq_check_copy)| *is_rocketmq_check_copy).unwrap_or(0);
             copies[..newest].iter().for_each(|(offset, _)| self.table.record_end(*offset));
         }
         // Java may have processed the op message that ended the original, but not yet the copy.
@@ -257,7 +258,7 @@ impl CatchUpReader<'_> {
             self.with_half_message(ended, |half, key| {
                 let same = by_key.get(&key).into_iter().flatten();
                 same.filter(|(offset, is_open_copy)| {
-                    *is_open_copy || (is_java_copy(half) && *offset < ended)
+                    *is_open_copy || (is_rocketmq_check_copy(half) && *offset < ended)
                 })
                 .for_each(|(offset, _)| self.table.record_end(*offset));
             })?;

@@ -22,7 +22,7 @@ pub(crate) fn start_check_relay(
     transaction_checker: &Arc<TransactionChecker>,
     forwarder: &Arc<Forwarder>,
 ) {
-    if !transaction_checker.transactions.writer.log.has_peers() {
+    if !transaction_checker.transactions.writer.log.is_raft_replica() {
         return;
     }
     let (transaction_checker, forwarder) = (Arc::clone(transaction_checker), Arc::clone(forwarder));

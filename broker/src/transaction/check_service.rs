@@ -67,7 +67,7 @@ impl CheckService {
             transaction_checker: Arc::clone(transaction_checker),
             offsets: Arc::clone(offsets),
             config: Arc::clone(config),
-            java_due: now,
+            rocketmq_records_due: now,
             schedule: CheckSchedule::new(now),
             scheduled_until: 0,
             parking: TransactionParker::new(&transactions),
@@ -112,12 +112,12 @@ struct CheckWorker {
     offsets: Arc<OffsetTable>,
     config: Arc<LiveConfig>,
     /// When the records for a Java broker are written next.
-    java_due: Instant,
+    rocketmq_records_due: Instant,
     schedule: CheckSchedule,
     /// Every open half message before this offset is scheduled.
     scheduled_until: u64,
     parking: TransactionParker,
-    /// Whether `resolve_unknown` is waiting for the log.
+    /// Whether `resolve_timed_out_outcomes` is waiting for the log.
     is_resolving: Arc<AtomicBool>,
     /// Whether a change that removes deleted half messages is in flight.
     is_removing: Arc<AtomicBool>,
@@ -141,7 +141,7 @@ impl Work for CheckWorker {
 }
 
 impl DueWork for CheckWorker {
-    fn refresh(&mut self, _now: Instant) {
+    fn discard_cached_times(&mut self, _now: Instant) {
         self.is_catching_up = true;
     }
 
@@ -174,12 +174,12 @@ impl CheckWorker {
             return TICK;
         }
         let config = self.config.get();
-        self.resolve_unknown();
+        self.resolve_timed_out_outcomes();
         self.remove_deleted();
         self.schedule_resumed(now);
         let writer = &self.transactions.writer;
         // A test that advances the clock expects its check at once.
-        let waits_for_followers = writer.log.has_peers() && !writer.clock_advance.is_adjustable();
+        let waits_for_followers = writer.log.is_raft_replica() && !writer.clock_advance.is_test_clock();
         let not_before = if waits_for_followers { leader_since + FOLLOWER_REPORT_DELAY } else { now };
         let read_count = self.schedule_new(&config, now, not_before).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read open transactions; will retry");
@@ -198,8 +198,8 @@ impl CheckWorker {
             true
         });
         self.maintain_parked(&config, now);
-        if now >= self.java_due && !self.transactions.writer.log.has_peers() {
-            self.java_due = now + config.broker.transaction_op_interval.duration();
+        if now >= self.rocketmq_records_due && !self.transactions.writer.log.is_raft_replica() {
+            self.rocketmq_records_due = now + config.broker.transaction_op_interval.duration();
             java::append_committed_lists(&self.transactions, config.broker.transaction_op_bytes_max);
             java::update_offsets(&self.transactions, &self.offsets);
         }
@@ -216,7 +216,7 @@ impl CheckWorker {
     /// The longest pause of a leader while no half message arrives.
     fn idle_interval(&self) -> Duration {
         let TransactionService { table, writer, .. } = &*self.transactions;
-        if !table.unknown_outcomes().is_empty() || !table.open_from(self.scheduled_until, 1).is_empty() {
+        if !table.timed_out_outcomes().is_empty() || !table.open_from(self.scheduled_until, 1).is_empty() {
             TICK
         } else if writer.store.max_offset(topic::TRANSACTION_HALF, 0) > 0 {
             PENDING_POLL_INTERVAL
@@ -226,11 +226,11 @@ impl CheckWorker {
     }
 
     /// Resolves the commits and rollbacks whose append timed out. A *fence* waits until all earlier entries are applied.
-    fn resolve_unknown(&self) {
+    fn resolve_timed_out_outcomes(&self) {
         let transactions = &self.transactions;
-        let unknown = transactions.table.unknown_outcomes();
+        let unknown = transactions.table.timed_out_outcomes();
         // Without other replicas, the log eventually applies everything that it accepted.
-        if unknown.is_empty() || !transactions.writer.log.has_peers() {
+        if unknown.is_empty() || !transactions.writer.log.is_raft_replica() {
             return;
         }
         if self.is_resolving.swap(true, Relaxed) {
@@ -239,7 +239,7 @@ impl CheckWorker {
         let (table, is_resolving) = (Arc::clone(&transactions.table), Arc::clone(&self.is_resolving));
         transactions.writer.log.fence(Box::new(move |outcome| {
             if outcome.is_ok() {
-                table.resolve_unknown(&unknown);
+                table.resolve_timed_out_outcomes(&unknown);
             }
             is_resolving.store(false, Relaxed);
         }));
@@ -319,7 +319,7 @@ impl CheckWorker {
         };
         let all_due = self.schedule.take_due(due_by, READ_MAX);
         for mut due in all_due.chunks(READ_AHEAD_REQUESTS).inspect(prefetch).flatten().copied() {
-            let Some(was_sent) = self.transaction_checker.end_round(due) else {
+            let Some(was_sent) = self.transaction_checker.end_previous_check(due) else {
                 self.schedule.add(due, now + STEP);
                 continue;
             };
@@ -343,7 +343,7 @@ impl CheckWorker {
         let transactions = &self.transactions;
         let record = transactions.writer.store.message_in_queue(topic::TRANSACTION_HALF, 0, due.half)?;
         let Some(record) = record else { return Ok(()) };
-        if transactions.writer.purges.is_purged(&record) {
+        if transactions.writer.purges.is_of_deleted_topic(&record) {
             transactions.discard(due.half)?;
             // Its topic was deleted. Retry later, in case the log refuses the rollback.
             self.schedule.add(due, now + RETRY_DELAY);
@@ -367,7 +367,7 @@ impl CheckWorker {
             self.schedule
                 .add(DueCheck { half, check_count: config.broker.transaction_check_max }, now + RETRY_DELAY);
         }
-        if let Err(error) = self.parking.discard_purged() {
+        if let Err(error) = self.parking.discard_parked_of_deleted_topics() {
             tracing::warn!(%error, "failed to end the parked transactions of deleted topics; will retry");
         }
     }

@@ -13,7 +13,7 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use protocol::header::CheckTransactionStateRequestHeader;
-use protocol::message::{MessageFields, MessageView, encode_record, patch_record};
+use protocol::message::{MessageFields, MessageView, encode_record, set_offsets_and_store_time};
 use protocol::topic::TRANSACTION_HALF;
 use protocol::{RemotingCommand, RequestCode, broker_name, frame, properties as names};
 use roaring::RoaringTreemap;
@@ -114,7 +114,7 @@ impl TransactionChecker {
             );
         }
         // Without a producer, the first one that connects to a follower gets the check.
-        if first.is_some() || self.transactions.writer.log.has_peers() {
+        if first.is_some() || self.transactions.writer.log.is_raft_replica() {
             let recipient = CheckRecipient::new(group, first.as_ref().map(|first| first.origin));
             pending.enqueue(recipient, first.and_then(|first| first.local_client), due, is_grpc_sender);
         }
@@ -166,7 +166,7 @@ impl TransactionChecker {
     }
 
     /// Dequeues a half message's previous check, and returns whether it was sent; `None` while a producer may still respond.
-    pub(super) fn end_round(&self, due: DueCheck) -> Option<bool> {
+    pub(super) fn end_previous_check(&self, due: DueCheck) -> Option<bool> {
         let mut pending = self.pending.lock();
         if pending.backlogs.values().any(|backlog| backlog.sent_at(due.half).is_some()) {
             return None;
@@ -324,6 +324,6 @@ fn build_check(half: &MessageView<'_>, check_count: u32) -> Result<RemotingComma
     };
     let mut body = BytesMut::new();
     encode_record(&message, &mut body)?;
-    patch_record(&mut body, half.queue_offset, half.physical_offset, half.store_timestamp);
+    set_offsets_and_store_time(&mut body, half.queue_offset, half.physical_offset, half.store_timestamp);
     Ok(RemotingCommand::request_with(RequestCode::CheckTransactionState, &header).with_body(body.freeze()))
 }

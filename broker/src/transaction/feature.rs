@@ -6,7 +6,7 @@ use protocol::topic;
 use store::{MessageStore, QueuePositions};
 
 use super::catch_up;
-use super::java::GROUP;
+use super::java::ROCKETMQ_CHECK_GROUP;
 use super::table::TransactionTable;
 use crate::feature::{Feature, OnArrival};
 use crate::log::{OperationError, StoreKind};
@@ -31,7 +31,7 @@ impl Feature for TransactionFeature {
         let (table, is_slave) = (Arc::clone(&self.table), self.is_slave);
         Some(Box::new(move |arrival| {
             if is_slave && &**arrival.queue.topic() == topic::TRANSACTION_CHECK_MAX_TIME {
-                table.park_by_copy(arrival.physical_offset);
+                table.park_original_of_copy(arrival.physical_offset);
             }
             table.on_arrival(arrival);
         }))
@@ -40,7 +40,8 @@ impl Feature for TransactionFeature {
     /// A slave does not see which half messages a RocketMQ master has rewritten or *parked* (stopped checking). But it
     /// replicates the offset of the master's first open one.
     fn first_pending_position(&self, queues: &dyn QueuePositions) -> u64 {
-        let master_offset = self.offsets.get(GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
+        let master_offset =
+            self.offsets.get(ROCKETMQ_CHECK_GROUP, topic::TRANSACTION_HALF, 0).filter(|_| self.is_slave);
         // A slave does not learn that a master of release 0.11.0 has deleted a parked half message, so it would pin the log.
         let drops_parked = self.is_slave && self.table.store().is_some_and(|store| store.is_disk_full());
         let parked_from =

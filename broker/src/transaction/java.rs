@@ -13,15 +13,15 @@ use crate::metadata::consumer_offset::OffsetTable;
 use crate::request::{signed, unsigned};
 
 /// Source: RocketMQ `TransactionalMessageUtil.buildConsumerGroup`.
-pub(crate) const GROUP: &str = "CID_RMQ_SYS_TRANS";
+pub(crate) const ROCKETMQ_CHECK_GROUP: &str = "CID_RMQ_SYS_TRANS";
 /// Twice the time after which Java abandons a transaction by default: 15 checks, 30 s apart.
-pub(crate) const JAVA_CHECK_WINDOW_MS: i64 = 900_000;
+pub(crate) const ROCKETMQ_CHECK_WINDOW_MS: i64 = 900_000;
 /// The most op messages skipped per update.
 const OP_RECORDS_MAX: usize = 1_000;
 
 /// Whether a Java broker wrote this half message as a copy of the producer's. A half message sent twice is two
 /// transactions, and neither has these properties.
-pub(crate) fn is_java_copy(half: &MessageView<'_>) -> bool {
+pub(crate) fn is_rocketmq_check_copy(half: &MessageView<'_>) -> bool {
     let markers = [names::TRANSACTION_CHECK_TIMES, names::TRANSACTION_PREPARED_QUEUE_OFFSET];
     // A half message that Trireme has moved may have inherited the markers, but has a nonzero `prepared_transaction_offset`.
     half.prepared_transaction_offset == 0 && markers.iter().any(|marker| half.property(marker).is_some())
@@ -32,7 +32,7 @@ pub(crate) fn identity(half: &MessageView<'_>) -> Option<(String, i64)> {
     Some((half.property(names::UNIQ_KEY)?.to_owned(), half.born_timestamp))
 }
 
-/// Advances the offsets of [`GROUP`] past what is decided in the flushed log: a power cut must not lose a commit that an
+/// Advances the offsets of [`ROCKETMQ_CHECK_GROUP`] past what is decided in the flushed log: a power cut must not lose a commit that an
 /// offset already covers.
 pub(super) fn update_offsets(transactions: &TransactionService, offsets: &OffsetTable) {
     let store = &transactions.writer.store;
@@ -40,8 +40,8 @@ pub(super) fn update_offsets(transactions: &TransactionService, offsets: &Offset
     if half == 0 {
         return;
     }
-    offsets.buffer(GROUP, topic::TRANSACTION_HALF, 0, signed(half));
-    let known = offsets.get(GROUP, topic::TRANSACTION_OP_HALF, 0).map_or(0, unsigned);
+    offsets.buffer(ROCKETMQ_CHECK_GROUP, topic::TRANSACTION_HALF, 0, signed(half));
+    let known = offsets.get(ROCKETMQ_CHECK_GROUP, topic::TRANSACTION_OP_HALF, 0).map_or(0, unsigned);
     let mut next = known.max(store.min_offset(topic::TRANSACTION_OP_HALF, 0));
     for _ in 0..OP_RECORDS_MAX {
         let Ok(Some(record)) = store.message_in_queue(topic::TRANSACTION_OP_HALF, 0, next) else { break };
@@ -53,14 +53,15 @@ pub(super) fn update_offsets(transactions: &TransactionService, offsets: &Offset
         next += 1;
     }
     if next != known {
-        offsets.buffer(GROUP, topic::TRANSACTION_OP_HALF, 0, signed(next));
+        offsets.buffer(ROCKETMQ_CHECK_GROUP, topic::TRANSACTION_OP_HALF, 0, signed(next));
     }
 }
 
 /// Appends op messages that list the half messages committed since the last call.
 pub(super) fn append_committed_lists(transactions: &Arc<TransactionService>, bytes_max: usize) {
-    let mut committed =
-        std::mem::take(&mut transactions.table.lock_states().unlisted_commits).into_iter().peekable();
+    let mut committed = std::mem::take(&mut transactions.table.lock_states().commits_without_op_message)
+        .into_iter()
+        .peekable();
     while committed.peek().is_some() {
         let (mut body, mut listed) = (String::new(), Vec::new());
         // An offset takes at most 20 digits and a separator.
@@ -73,7 +74,7 @@ pub(super) fn append_committed_lists(transactions: &Arc<TransactionService>, byt
         let task_transactions = Arc::clone(transactions);
         let done = on_appended(move |outcome| {
             if outcome.is_err() {
-                task_transactions.table.lock_states().unlisted_commits.append(&mut listed);
+                task_transactions.table.lock_states().commits_without_op_message.append(&mut listed);
             }
         });
         let fields = op_message::fields(&transactions.writer, &body);

@@ -30,7 +30,7 @@ pub(crate) use check_service::CheckService;
 pub(crate) use checker::TransactionChecker;
 pub(crate) use feature::TransactionFeature;
 pub(crate) use half_identity::EXACT_ID_FIELD;
-pub(crate) use java::{GROUP as JAVA_GROUP, JAVA_CHECK_WINDOW_MS, identity, is_java_copy};
+pub(crate) use java::{ROCKETMQ_CHECK_GROUP, ROCKETMQ_CHECK_WINDOW_MS, identity, is_rocketmq_check_copy};
 pub(crate) use op_message::listed_offsets;
 pub(crate) use requests::handlers;
 pub(crate) use service::TransactionService;

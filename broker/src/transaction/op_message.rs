@@ -14,7 +14,7 @@ const PROPERTIES: &str = "TAGS\u{1}d\u{2}";
 const SEPARATOR: char = ',';
 
 /// The `flag` of a rollback that was the response to a check. RocketMQ ignores it, and treats the rollback as final.
-pub(super) const CHECKER_ROLLBACK_FLAG: i32 = 1;
+pub(super) const ROLLBACK_AFTER_CHECK_FLAG: i32 = 1;
 
 /// The logical offsets of the half messages that a record ends.
 ///

@@ -7,7 +7,7 @@ use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
 use protocol::properties::{self as names, Properties};
 use protocol::{RemotingCommand, RequestCode, sys_flag, topic, trireme_fields};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::runtime::Handle;
 
 use super::check_history::CheckHistory;
@@ -105,7 +105,7 @@ fn end_with_retries(
     let tasks = Handle::try_current().ok().filter(|_| retries_left > 0);
     let finish =
         move |outcome: HandlerResult| match outcome.as_ref().err().and_then(pending_download).zip(tasks) {
-            Some((repair, tasks)) => drop(tasks.spawn(in_current_process(async move {
+            Some((repair, tasks)) => drop(tasks.spawn(inherit_simulated_process(async move {
                 repair.wait().await;
                 end_with_retries(&task_checker, request, reply, retries_left - 1);
             }))),
@@ -152,7 +152,7 @@ async fn resume(transaction_checker: Arc<TransactionChecker>, request: Request) 
     request.check_stored_message_access(&record)?;
     let message = MessageView::parse(&record)?;
     let transactions = &transaction_checker.transactions;
-    if transactions.writer.purges.is_purged(&record) {
+    if transactions.writer.purges.is_of_deleted_topic(&record) {
         return Err(BrokerError::TransactionInvalid { what: "the topic of this transaction was deleted" });
     }
     let half = match message.topic {

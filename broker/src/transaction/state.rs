@@ -93,7 +93,7 @@ pub(super) struct TransactionStates {
     /// Transactions that an operator has reopened, until their next checks are scheduled.
     pub(super) resumed: Vec<u64>,
     /// Committed transactions not yet listed in an op message for a RocketMQ broker that takes over. A Raft group lists none.
-    pub(super) unlisted_commits: Vec<u64>,
+    pub(super) commits_without_op_message: Vec<u64>,
     /// No message after this position of the log has changed a transaction.
     pub(super) last_change_position: u64,
 }

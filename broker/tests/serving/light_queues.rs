@@ -187,7 +187,7 @@ async fn without_the_keys_no_text_of_a_client_makes_a_light_queue() {
     let (world, broker, client) = start_serving(&[]).await;
     assert_eq!(send_code(&client, "P", &lite_topic_property("x")).await, 604);
     let mut forged = String::new();
-    light_queue::reserve(&mut forged, &[A]);
+    light_queue::append_placeholders(&mut forged, &[A]);
     client.send("TopicA", 0, "now", &forged).await;
     client.send("TopicA", 0, "later", &format!("DELAY\u{1}2\u{2}{forged}")).await;
     let mut half = send_header("TopicA", 0, "TRAN_MSG\u{1}true\u{2}");

@@ -59,7 +59,7 @@ async fn start_after_loss() -> TestCluster {
     let cluster = TestCluster::start(&[]).await;
     send(&cluster.client(0), 3, "old").await;
     let next = (cluster.leader().await + 1) % 3;
-    cluster.replica(next).broker.parts().raft_log().expect("a replica").accept_loss().expect("recorded");
+    cluster.replica(next).broker.parts().raft_log().expect("a replica").record_data_loss().expect("recorded");
     cluster.transfer_leader_to(next).await;
     cluster
 }
@@ -96,7 +96,7 @@ async fn a_leader_serves_nothing_until_it_has_recorded_a_loss() {
     tokio::join!(client.send("Other", 0, &large, ""), client.send("Other", 0, &large, ""));
     let logs = [0, 1, 2].map(|number| cluster.replica(number).broker.parts().raft_log().expect("a replica"));
     wait_until("no disk has room", || logs.iter().all(|log| !log.has_space())).await;
-    logs[1].accept_loss().expect("recorded");
+    logs[1].record_data_loss().expect("recorded");
     logs[0].transfer_leader(1, Duration::from_secs(2)).await.expect("elected");
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(logs[1].status().borrow().ready && !cluster.is_leader(1).await);
@@ -271,7 +271,12 @@ async fn a_lagging_slave_that_takes_over_skips_no_new_message() {
         let slave = start_in(&node.stop().await, &as_slave).await;
         if has_gap {
             // The master has reported a later end of the queue.
-            slave.broker.parts().store.record_issued_offsets(vec![("TopicA".into(), 0, 8)]).expect("noted");
+            slave
+                .broker
+                .parts()
+                .store
+                .record_master_queue_ends(vec![("TopicA".into(), 0, 8)])
+                .expect("noted");
         }
         assert_eq!(slave.client().commit("G", "TopicA", 0, 8).await, 0);
         let node = start_and_wait_for_leader(&slave.stop().await, keys).await;
@@ -303,7 +308,7 @@ async fn a_group_that_is_bootstrapped_on_a_slaves_store_continues_its_idle_queue
     send(&node.client(), 3, "old").await;
     let as_slave = [&keys[..3], &[("brokerRole", "SLAVE"), ("brokerId", "1")]].concat();
     let slave = start_in(&node.stop().await, &as_slave).await;
-    slave.broker.parts().store.record_issued_offsets(vec![("TopicA".into(), 1, 100)]).expect("noted");
+    slave.broker.parts().store.record_master_queue_ends(vec![("TopicA".into(), 1, 100)]).expect("noted");
     let node = start_and_wait_for_leader(&slave.stop().await, &keys).await;
     let client = node.client();
     assert_eq!(client.send("TopicA", 1, "new", "").await.offset, 100);

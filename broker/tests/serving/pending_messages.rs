@@ -8,7 +8,7 @@ use std::time::Duration;
 use disk::{OpenMode, Segments, read_file};
 use protocol::BytesMut;
 use protocol::header::ConsumerSendMsgBackRequestHeader;
-use protocol::message::{MessageFields, encode_record, patch_record};
+use protocol::message::{MessageFields, encode_record, set_offsets_and_store_time};
 use protocol::{RemotingCommand, RequestCode, topic};
 
 use crate::simulated::SimWorld;
@@ -170,7 +170,7 @@ fn write_log(world: &SimWorld, topic: &str, offsets: &[u64], properties: &str) {
         };
         let mut record = BytesMut::new();
         encode_record(&fields, &mut record).expect("encoded");
-        patch_record(&mut record, *offset, position, world.runtime.unix_ms());
+        set_offsets_and_store_time(&mut record, *offset, position, world.runtime.unix_ms());
         segments.write_at(position, &[IoSlice::new(&record)]).expect("written");
         position += record.len() as u64;
     }

@@ -619,7 +619,7 @@ async fn a_pop_retry_moves_forward_on_a_full_disk_and_keeps_its_time_its_count_a
     change_invisible(&client, &received[1], RETRY_DELAY).await;
     assert_eq!(acknowledge(&client, &received[2]).await, 0);
     fill(&client, store, 130).await;
-    assert!(store.min_offset(topic::POP_COPIES, 0) > 0, "the copies have moved too");
+    assert!(store.min_offset(topic::POPPED_MESSAGE_COPIES, 0) > 0, "the copies have moved too");
     assert_eq!(client.call(RemotingCommand::request(RequestCode::CleanUnusedTopic)).await.code, 0);
     world.kill(broker).await;
     let broker = world.start(&keys).await;

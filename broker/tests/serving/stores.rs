@@ -10,7 +10,7 @@ use daemon::Properties;
 use disk::RealDisk;
 use protocol::header::EndTransactionRequestHeader;
 use protocol::sys_flag::TRANSACTION_COMMIT;
-use protocol::topic::POP_COPIES;
+use protocol::topic::POPPED_MESSAGE_COPIES;
 use protocol::{RequestCode, ResponseCode};
 use tempfile::TempDir;
 
@@ -324,7 +324,7 @@ async fn assert_redelivers_moved_retry(store: &[u8], keys: &[(&str, &str)], larg
         })
         .await;
         assert_eq!(parts.store.min_offset("Orders", 0), 2, "the original is deleted");
-        assert_eq!(parts.store.max_offset(POP_COPIES, 0), 1);
+        assert_eq!(parts.store.max_offset(POPPED_MESSAGE_COPIES, 0), 1);
         assert_eq!(
             parts.metadata.groups.read().get("Billing").map(|group| group.config.retry_max_times),
             Some(7)

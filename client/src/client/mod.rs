@@ -212,7 +212,7 @@ impl ClientInner {
         timeout: Duration,
     ) -> Result<RemotingCommand, ClientError> {
         let response = self.remoting.call(address, command, timeout).await?;
-        self.routes.check_forwarded(&response);
+        self.routes.mark_stale_if_forwarded(&response);
         match response.response_code() {
             Some(ResponseCode::Success) => Ok(response),
             _ => Err(refusal_error(address, response)),

@@ -34,7 +34,7 @@ pub(crate) struct AssignedQueueState {
     pub(crate) process_queue: ProcessQueue,
     pub(crate) next_pull_offset: u64,
     /// Incremented by each offset reset, so that responses to older pulls are ignored.
-    pub(crate) epoch: u64,
+    pub(crate) reset_count: u64,
     /// The replica that the broker suggests to read from.
     pub(crate) suggested_broker_id: i64,
     pub(crate) locked_at: Option<Instant>,
@@ -49,7 +49,7 @@ impl AssignedQueue {
             state: Mutex::new(AssignedQueueState {
                 process_queue: ProcessQueue::default(),
                 next_pull_offset,
-                epoch: 0,
+                reset_count: 0,
                 suggested_broker_id: MASTER_ID,
                 locked_at: None,
                 last_pull_ms: 0,
@@ -88,7 +88,7 @@ impl AssignedQueue {
         let mut state = self.state.lock();
         state.process_queue.reset(offset);
         state.next_pull_offset = offset;
-        state.epoch += 1;
+        state.reset_count += 1;
     }
 
     pub(crate) fn set_locked(&self, at: Option<Instant>) {

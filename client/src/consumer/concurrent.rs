@@ -19,7 +19,7 @@ const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The loop of one worker task: passes batches from any assigned queue to the listener.
 pub(crate) async fn consume_loop(consumer: Arc<Consumer>) {
-    while let Some(assigned) = consumer.ready.next().await {
+    while let Some(assigned) = consumer.ready_queues.next().await {
         let messages = assigned.state.lock().process_queue.take(consumer.config.consume_batch_max.max(1));
         if messages.is_empty() || assigned.is_dropped() {
             continue;
@@ -30,7 +30,7 @@ pub(crate) async fn consume_loop(consumer: Arc<Consumer>) {
 
 async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messages: Vec<MessageExt>) {
     let listener = consumer.listener.as_ref().expect("a push consumer has a listener");
-    let delivery = Delivery::new(restore_topics(messages), assigned.queue.clone());
+    let delivery = Delivery::new(restore_original_topics(messages), assigned.queue.clone());
     let outcome = call_listener(consumer, listener, delivery.clone()).await;
     if assigned.is_dropped() {
         // The queue was revoked meanwhile. Its new owner consumes these messages again.
@@ -86,16 +86,16 @@ async fn send_back_all(
     consumer.mark_consumed(assigned, done);
     if !unsent.is_empty() {
         let (this, assigned) = (consumer.clone(), assigned.clone());
-        consumer.spawn_loop(async move {
+        consumer.spawn_background(async move {
             tokio::time::sleep(LOCAL_RETRY_DELAY).await;
             assigned.state.lock().process_queue.requeue(unsent);
-            this.ready.push(&assigned, 1);
+            this.ready_queues.push(&assigned, 1);
         });
     }
 }
 
 /// Restores the original topic of retried messages, which arrive under the group's retry topic.
-pub(crate) fn restore_topics(mut messages: Vec<MessageExt>) -> Vec<MessageExt> {
+pub(crate) fn restore_original_topics(mut messages: Vec<MessageExt>) -> Vec<MessageExt> {
     for message in &mut messages {
         if topic::is_retry(&message.topic)
             && let Some(origin) = message.properties.get(properties::RETRY_TOPIC)

@@ -43,12 +43,12 @@ impl BackgroundFailures {
     }
 
     /// The first current failure, in the order of [`BackgroundTask`].
-    pub(crate) fn any(&self) -> Option<ClientError> {
+    pub(crate) fn first_failure(&self) -> Option<ClientError> {
         self.by_task.lock().values().next().map(|failure| failure.error.clone())
     }
 
     /// Waits for an urgent failure that was not reported yet.
-    pub(crate) async fn next_urgent(&self) -> ClientError {
+    pub(crate) async fn next_permanent_failure(&self) -> ClientError {
         loop {
             if let Some(failure) = self.by_task.lock().values_mut().find(|failure| failure.is_urgent) {
                 failure.is_urgent = false;

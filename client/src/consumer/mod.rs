@@ -75,7 +75,7 @@ pub(crate) struct Consumer {
     pub(crate) subscriptions: RwLock<BTreeMap<String, SubscriptionData>>,
     pub(crate) offsets: Mutex<OffsetTable>,
     pub(crate) assignment: Mutex<BTreeMap<MessageQueue, Arc<AssignedQueue>>>,
-    pub(crate) ready: ReadyQueues,
+    pub(crate) ready_queues: ReadyQueues,
     pub(crate) failures: BackgroundFailures,
     pub(crate) rebalance_needed: Notify,
     /// Sends a copy of a failed message to the retry topic if CONSUMER_SEND_MSG_BACK fails.
@@ -117,10 +117,10 @@ impl Consumer {
             }
         }
         client.heartbeat.send().await;
-        consumer.spawn_loop(rebalance::rebalance_loop(consumer.clone()));
-        consumer.spawn_loop(persist_loop(consumer.clone()));
+        consumer.spawn_background(rebalance::rebalance_loop(consumer.clone()));
+        consumer.spawn_background(persist_loop(consumer.clone()));
         if consumer.needs_lock() {
-            consumer.spawn_loop(rebalance::renew_locks_loop(consumer.clone()));
+            consumer.spawn_background(rebalance::renew_locks_loop(consumer.clone()));
         }
         if kind == ConsumerKind::Concurrent {
             for _ in 0..consumer.config.concurrency.max(1) {
@@ -159,7 +159,7 @@ impl Consumer {
             subscriptions: RwLock::new(subscriptions),
             offsets: Mutex::new(offsets),
             assignment: Mutex::default(),
-            ready: ReadyQueues::default(),
+            ready_queues: ReadyQueues::default(),
             failures: BackgroundFailures::default(),
             rebalance_needed: Notify::new(),
             sender,
@@ -183,7 +183,7 @@ impl Consumer {
         }
         let mut loops = std::mem::take(&mut *self.loops.lock());
         loops.shutdown().await;
-        self.ready.close();
+        self.ready_queues.close();
         let assignment: Vec<_> = self.assignment.lock().values().cloned().collect();
         assignment.iter().for_each(|assigned| assigned.worker_wakeup.notify_one());
         let mut workers = std::mem::take(&mut *self.workers.lock());
@@ -204,7 +204,7 @@ impl Consumer {
         self.stopping.store(true, Ordering::Release);
         self.loops.lock().abort_all();
         self.workers.lock().abort_all();
-        self.ready.close();
+        self.ready_queues.close();
         self.client.remove_consumer(self.group());
     }
 
@@ -217,7 +217,7 @@ impl Consumer {
     }
 
     /// Spawns a task that `stop` aborts.
-    pub(crate) fn spawn_loop(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(crate) fn spawn_background(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         spawn(&self.loops, task)
     }
 
@@ -292,10 +292,15 @@ impl Consumer {
         if is_stored_at_broker { self.offsets.lock().get(queue).filter(|offset| *offset > 0) } else { None }
     }
 
-    /// Applies a pull's result, unless the queue was revoked or reset meanwhile. `epoch` is from the time of the pull.
-    pub(crate) fn apply_pull_result(&self, assigned: &Arc<AssignedQueue>, epoch: u64, result: PullResult) {
+    /// Applies a pull's result, unless the queue was revoked or reset meanwhile. `reset_count` is from the time of the pull.
+    pub(crate) fn apply_pull_result(
+        &self,
+        assigned: &Arc<AssignedQueue>,
+        reset_count: u64,
+        result: PullResult,
+    ) {
         let mut state = assigned.state.lock();
-        if assigned.is_dropped() || state.epoch != epoch {
+        if assigned.is_dropped() || state.reset_count != reset_count {
             return;
         }
         let next = result.next_offset;
@@ -304,7 +309,7 @@ impl Consumer {
         if result.status == PullStatus::OffsetIllegal {
             tracing::warn!(queue = ?assigned.queue, next, min = result.offset_min, max = result.offset_max, "pull offset is out of range");
             state.process_queue.reset(next);
-            state.epoch += 1;
+            state.reset_count += 1;
             drop(state);
             self.offsets.lock().reset(&assigned.queue, next);
             return;
@@ -322,9 +327,9 @@ impl Consumer {
             match self.kind {
                 ConsumerKind::Orderly => assigned.worker_wakeup.notify_one(),
                 ConsumerKind::Concurrent => {
-                    self.ready.push(assigned, added.div_ceil(self.config.consume_batch_max.max(1)))
+                    self.ready_queues.push(assigned, added.div_ceil(self.config.consume_batch_max.max(1)))
                 }
-                ConsumerKind::Pull => self.ready.push(assigned, 1),
+                ConsumerKind::Pull => self.ready_queues.push(assigned, 1),
             }
         }
     }

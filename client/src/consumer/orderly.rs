@@ -8,7 +8,7 @@ use protocol::message::MessageExt;
 
 use super::Consumer;
 use super::assigned_queue::AssignedQueue;
-use super::concurrent::{call_listener, restore_topics};
+use super::concurrent::{call_listener, restore_original_topics};
 use super::listener::{ConsumeOutcome, Delivery};
 use super::rebalance::unlock_queue;
 use super::send_back::DEAD_LETTER_LEVEL;
@@ -28,7 +28,7 @@ pub(crate) async fn consume_loop(consumer: Arc<Consumer>, assigned: Arc<Assigned
             let _ = tokio::time::timeout(LOCK_CHECK_INTERVAL, assigned.worker_wakeup.notified()).await;
             continue;
         }
-        consume(&consumer, &assigned, restore_topics(messages)).await;
+        consume(&consumer, &assigned, restore_original_topics(messages)).await;
     }
     if consumer.needs_lock() {
         unlock_queue(&consumer, &assigned.queue).await;
@@ -69,7 +69,7 @@ async fn handle_failure(
         if outcome == ConsumeOutcome::DEAD_LETTER || is_exhausted {
             let sent = if is_exhausted {
                 // The broker dead-letters a retry whose count exceeds `max`.
-                consumer.send_retry(&message, max).await
+                consumer.send_to_retry_topic(&message, max).await
             } else {
                 consumer.send_back(&message, &assigned.queue, DEAD_LETTER_LEVEL).await
             };

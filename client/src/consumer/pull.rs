@@ -39,7 +39,7 @@ pub(crate) struct PullRequest<'a> {
     pub(crate) hold_timeout: Option<Duration>,
     pub(crate) subscription: &'a SubscriptionData,
     /// Sends LITE_PULL_MESSAGE, as Java's `DefaultLitePullConsumer` does. Unrelated to lite topics.
-    pub(crate) is_lite: bool,
+    pub(crate) is_lite_pull: bool,
 }
 
 /// The status of a pull response.
@@ -84,7 +84,7 @@ pub(crate) async fn send_pull(
         /* subscription */ true,
         /* class_filter */ false,
     );
-    if request.is_lite {
+    if request.is_lite_pull {
         flags |= pull_flag::LITE_PULL;
     }
     let header = PullMessageRequestHeader {
@@ -102,12 +102,12 @@ pub(crate) async fn send_pull(
         expression_type: request.subscription.expression_type.as_deref().map(Into::into),
         ..PullMessageRequestHeader::default()
     };
-    let code = if request.is_lite { RequestCode::LitePullMessage } else { RequestCode::PullMessage };
+    let code = if request.is_lite_pull { RequestCode::LitePullMessage } else { RequestCode::PullMessage };
     let response =
         client.remoting.call(address, RemotingCommand::request_with(code, &header), timeout).await?;
     // A replica marks a response that it got from the leader. That means a stale route only if we took it for the leader.
     if client.routes.master(&request.queue.broker_name).is_some_and(|master| master == address) {
-        client.routes.check_forwarded(&response);
+        client.routes.mark_stale_if_forwarded(&response);
     }
     decode_response(response, address, request.subscription)
 }
@@ -211,10 +211,10 @@ fn may_pull(consumer: &Consumer, assigned: &AssignedQueue) -> bool {
 
 async fn pull_once(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>) -> Result<(), ClientError> {
     let queue = &*assigned.queue;
-    let (offset, epoch, replica) = {
+    let (offset, reset_count, replica) = {
         let mut state = assigned.state.lock();
         state.last_pull_ms = consumer.client.runtime.unix_ms();
-        (state.next_pull_offset, state.epoch, state.suggested_broker_id)
+        (state.next_pull_offset, state.reset_count, state.suggested_broker_id)
     };
     let address = match consumer.client.routes.address(&queue.broker_name, replica) {
         Some(address) => address,
@@ -229,9 +229,9 @@ async fn pull_once(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>) -> R
         commit_offset: consumer.offset_to_commit(queue),
         hold_timeout: Some(consumer.config.hold_max),
         subscription: &subscription,
-        is_lite: consumer.kind == ConsumerKind::Pull,
+        is_lite_pull: consumer.kind == ConsumerKind::Pull,
     };
     let result = send_pull(&consumer.client, &address, &request, consumer.config.pull_timeout).await?;
-    consumer.apply_pull_result(assigned, epoch, result);
+    consumer.apply_pull_result(assigned, reset_count, result);
     Ok(())
 }

@@ -189,7 +189,7 @@ pub(crate) async fn assign_queue(
 }
 
 pub(crate) fn start_pull(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>) {
-    assigned.set_pull_task(consumer.spawn_loop(pull_loop(consumer.clone(), assigned.clone())));
+    assigned.set_pull_task(consumer.spawn_background(pull_loop(consumer.clone(), assigned.clone())));
 }
 
 /// Stops consuming a queue, and commits its offset.

@@ -37,7 +37,7 @@ impl Consumer {
             Err(error) => {
                 tracing::debug!(?queue, %error, "send-back failed; sending a copy to the retry topic");
                 let reconsume_times_max = if delay_level < 0 { 0 } else { self.reconsume_times_max() };
-                self.send_retry(message, reconsume_times_max).await
+                self.send_to_retry_topic(message, reconsume_times_max).await
             }
         }
     }
@@ -57,7 +57,7 @@ impl Consumer {
     }
 
     /// Sends a copy to the group's retry topic. The broker dead-letters it if its retries exceed `reconsume_times_max`.
-    pub(crate) async fn send_retry(
+    pub(crate) async fn send_to_retry_topic(
         &self,
         message: &MessageExt,
         reconsume_times_max: i32,
@@ -76,7 +76,7 @@ impl Consumer {
         }
         let level = FIRST_DELAY_LEVEL.saturating_add(message.reconsume_times);
         copy.properties.set(properties::DELAY, level.to_string());
-        self.sender.send_retry(copy, reconsume_times, Some(reconsume_times_max)).await?;
+        self.sender.send_to_retry_topic(copy, reconsume_times, Some(reconsume_times_max)).await?;
         Ok(())
     }
 

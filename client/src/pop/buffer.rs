@@ -41,7 +41,7 @@ impl PopBuffer {
     }
 
     /// Releases each remainder whose predecessors are acknowledged, and drops those that may have expired.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_unblocked(&mut self) {
         self.postponed.retain(|remainder| {
             let messages = remainder.messages.lock();
             let is_being_changed = Arc::strong_count(&remainder.messages) > 1;

@@ -65,7 +65,7 @@ pub struct PopConsumer {
     tasks: JoinSet<(String, PopTaskResult)>,
     is_popping: bool,
     /// Popped messages and errors that the application has yet to receive.
-    ready: PopBuffer,
+    popped_buffer: PopBuffer,
     /// Keeps the brokers from forgetting this consumer's filter while it does not pop.
     _filter_renewal: JoinSet<()>,
 }
@@ -110,7 +110,7 @@ impl PopConsumer {
             due: VecDeque::new(),
             tasks: JoinSet::new(),
             is_popping: false,
-            ready: PopBuffer::default(),
+            popped_buffer: PopBuffer::default(),
             _filter_renewal: filter_renewal,
         })
     }
@@ -134,10 +134,10 @@ impl PopConsumer {
         while let Some(joined) = self.tasks.try_join_next() {
             self.handle_task_result(joined);
         }
-        self.ready.drop_expired();
-        self.ready.release();
+        self.popped_buffer.drop_expired();
+        self.popped_buffer.release_unblocked();
         let mut late_pops = 0;
-        while self.ready.is_empty() {
+        while self.popped_buffer.is_empty() {
             let routed = self.sync_with_route().await;
             let remaining = wait.saturating_sub(started.elapsed());
             match routed {
@@ -162,11 +162,11 @@ impl PopConsumer {
             tokio::select! {
                 biased;
                 Some(joined) = self.tasks.join_next() => self.handle_task_result(joined),
-                () = self.source.acknowledged.notified() => self.ready.release(),
+                () = self.source.acknowledged.notified() => self.popped_buffer.release_unblocked(),
                 () = tokio::time::sleep(timeout) => {}
             }
         }
-        self.ready.take(count, self.source.config.is_ordered)
+        self.popped_buffer.take(count, self.source.config.is_ordered)
     }
 
     /// The messages one by one, interleaved with the errors of [`PopConsumer::receive`]. The stream ends when the client stops.
@@ -258,7 +258,7 @@ impl PopConsumer {
                     empty_pops,
                     ..BrokerPopState::default()
                 };
-                popped.into_iter().for_each(|item| self.ready.push(item));
+                popped.into_iter().for_each(|item| self.popped_buffer.push(item));
                 if empty_pops == 0 { self.due.push_back(name) } else { self.spawn_watch(name) }
             }
             PopTaskResult::Watched(Ok(())) => {
@@ -270,7 +270,7 @@ impl PopConsumer {
             }
             PopTaskResult::Popped(Err(error)) | PopTaskResult::Watched(Err(error)) => {
                 if !may_be_failover(&error) {
-                    self.ready.push(Err(error.clone().into()));
+                    self.popped_buffer.push(Err(error.clone().into()));
                 }
                 state.failures = state.failures.saturating_add(1);
                 state.failure = Some(error);
@@ -284,7 +284,7 @@ impl PopConsumer {
         (self.tasks, self.is_popping) = (JoinSet::new(), false);
         self.brokers.clear();
         self.due.clear();
-        self.ready.push(Err(ClientError::Stopped.into()));
+        self.popped_buffer.push(Err(ClientError::Stopped.into()));
     }
 
     /// Long-polls a broker name with NOTIFICATION. After a failure, only checks that it responds: a hanging pop would block the
@@ -304,7 +304,7 @@ impl PopConsumer {
                 tokio::time::sleep(empty_pop_backoff).await;
                 NOTIFICATION_HOLD_TIMEOUT
             };
-            let watched = source.watch(&name, hold, &attempt_id).await;
+            let watched = source.wait_for_notification(&name, hold, &attempt_id).await;
             (name, PopTaskResult::Watched(watched))
         });
     }

@@ -109,7 +109,7 @@ impl PopSource {
     }
 
     /// Waits up to `hold` until the broker may have messages, without popping any.
-    pub(super) async fn watch(
+    pub(super) async fn wait_for_notification(
         &self,
         broker: &str,
         hold: Duration,

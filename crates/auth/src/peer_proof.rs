@@ -57,7 +57,7 @@ pub enum ProofPayload<'a> {
     /// On a master's port for slaves. It is signed with the password itself, so that the master can check it for any user.
     Slave(Challenge<8>),
     /// On a connection that forwards requests to the leader. A broker signs any text there, so it has a dedicated key.
-    Link(&'a str),
+    Forwarding(&'a str),
 }
 
 impl ProofPayload<'_> {
@@ -68,7 +68,7 @@ impl ProofPayload<'_> {
                 [&[side as u8][..], &responder_challenge.0, &initiator_challenge.0, hello].concat()
             }
             Self::Slave(challenge) => format!("a slave, to its master: {}", challenge.to_hex()).into_bytes(),
-            Self::Link(challenge) => challenge.as_bytes().to_vec(),
+            Self::Forwarding(challenge) => challenge.as_bytes().to_vec(),
         }
     }
 
@@ -85,7 +85,7 @@ impl ProofPayload<'_> {
         match self {
             Self::Replica(..) => SigningKey::from_bytes(&password.key.mac(RAFT_LABEL)),
             Self::Slave(_) => password.key.clone(),
-            Self::Link(_) => password.link_key(),
+            Self::Forwarding(_) => password.link_key(),
         }
     }
 }
@@ -126,7 +126,7 @@ mod tests {
     const KINDS: [ProofPayload<'_>; 3] = [
         INITIATOR_PAYLOAD,
         ProofPayload::Slave(Challenge(0xabc_u64.to_be_bytes())),
-        ProofPayload::Link("challenge"),
+        ProofPayload::Forwarding("challenge"),
     ];
 
     fn passwords(all: &[&str]) -> PeerPasswords {
@@ -195,7 +195,7 @@ mod tests {
         let own = passwords(&["secret"]);
         for payload in &KINDS[..2] {
             let text = String::from_utf8(payload.to_bytes()).unwrap();
-            assert!(!own.accepts(*payload, &own.sign(ProofPayload::Link(&text))));
+            assert!(!own.accepts(*payload, &own.sign(ProofPayload::Forwarding(&text))));
         }
     }
 }

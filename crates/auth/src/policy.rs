@@ -191,7 +191,7 @@ impl Acl {
 
     /// Succeeds unless an entry denies one of `accesses`. Internal topics still need an explicit `Allow`, because they
     /// hold the delayed and half messages of all topics.
-    pub fn check_denials(
+    pub fn check_not_denied(
         &self,
         user: &str,
         accesses: &[ResourceAccess<'_>],

@@ -161,7 +161,7 @@ fn push_body_accesses(
 fn push_group(list: &mut AccessList<'_>, config: SubscriptionGroupConfig) {
     push(list, ResourceType::Group, config.group_name.into(), Actions::from_slice(&[Action::Create]));
     for (key, parent) in config.attributes {
-        if key.trim_start_matches('+') == light_queue::BIND_TOPIC && !parent.is_empty() {
+        if key.trim_start_matches('+') == light_queue::BIND_TOPIC_ATTRIBUTE && !parent.is_empty() {
             push(list, ResourceType::Topic, parent.into(), Actions::from_slice(&[Action::Sub, Action::Get]));
         }
     }

@@ -3,7 +3,7 @@
 
 use daemon::{Binding, Properties};
 
-use crate::tiered_keys::PLUG_IN;
+use crate::tiered_keys::TIERED_PLUG_IN;
 
 /// The key that enables a feature, its values for on and off, and the keys that make sense only with the feature.
 struct FeatureSwitch {
@@ -17,7 +17,7 @@ const SWITCHES: [FeatureSwitch; 2] = [
     FeatureSwitch { key: "enableDLegerCommitLog", on: "true", off: "false", implied_by: &["dLegerPeers"] },
     FeatureSwitch {
         key: "messageStorePlugIn",
-        on: PLUG_IN,
+        on: TIERED_PLUG_IN,
         off: "",
         implied_by: &["tieredStoreFilePath", "objectStoreBucket", "objectStoreEndpoint"],
     },

@@ -131,7 +131,7 @@ pub(crate) fn ignores_acl_enable(version: Option<&str>) -> bool {
     numbers.map_while(|number| number.parse::<u32>().ok()).ge(ACL_IGNORED_SINCE)
 }
 
-pub(crate) fn remedy(key: &str) -> &'static str {
+pub(crate) fn unsupported_key_advice(key: &str) -> &'static str {
     match key {
         "enableControllerMode" => {
             "not supported: a Raft group replaces it. Stop the master, run mqbroker import with its file, and replace the \
@@ -150,8 +150,8 @@ pub(crate) fn remedy(key: &str) -> &'static str {
 
 const INERT_KEYS: &str = include_str!("inert_keys.txt");
 
-/// RocketMQ's keys without effect here, from `inert_keys.txt`.
-pub fn inert_keys() -> Vec<&'static str> {
+/// RocketMQ's keys without effect here, from `keys_without_effect.txt`.
+pub fn keys_without_effect() -> Vec<&'static str> {
     INERT_KEYS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
 }
 
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn each_line_has_one_key_and_no_key_is_repeated() {
-        let keys = inert_keys();
+        let keys = keys_without_effect();
         for key in &keys {
             assert!(key.chars().all(|c| c.is_ascii_alphanumeric()), "{key:?}");
         }
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn no_key_of_rocketmq_is_unknown() {
-        let (config, inert) = (crate::Config::default(), inert_keys());
+        let (config, inert) = (crate::Config::default(), keys_without_effect());
         let defaults = Properties::parse(crate::migration::ROCKETMQ_DEFAULTS).unwrap();
         let keys = defaults.iter().map(|(key, _)| key);
         let unknown = Vec::from_iter(keys.filter(|key| config.value(key).is_none() && !inert.contains(key)));
@@ -185,7 +185,7 @@ mod tests {
         let found =
             |key, value, version| migration_blockers(&Properties::from_iter([(key, value)]), version).len();
         for (key, matters, _) in BLOCKERS {
-            assert!(inert_keys().contains(&key), "{key}");
+            assert!(keys_without_effect().contains(&key), "{key}");
             let (values, other) = match matters {
                 True => (["TRUE", "false"], None),
                 FalseWith(other, value) => (["false", "true"], Some((other, value))),

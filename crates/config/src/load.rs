@@ -3,7 +3,7 @@
 use crate::advertised::is_set;
 use crate::delay_levels::DelayLevels;
 use crate::identity::{advertised_name, broker_name, is_host, parse_ip, resolve_ip};
-use crate::inert::{UNSUPPORTED_KEYS, inert_keys, remedy};
+use crate::inert::{UNSUPPORTED_KEYS, keys_without_effect, unsupported_key_advice};
 use crate::peers::find_typos;
 use crate::{AuthKeys, BrokerKeys, BrokerRole, Identity, MetricsExporter, RaftKeys, StoreKeys, TieredKeys};
 use daemon::tls::TlsKeys;
@@ -118,7 +118,7 @@ impl Config {
             .bind(&mut config.tls)
             .bind(&mut config.auth)
             .bind(&mut config.tiered)
-            .inert(&inert_keys());
+            .inert(&keys_without_effect());
         let binding = check_unsupported_keys(check(binding, &config, changes), &config, changes);
         changes.iter().for_each(|(key, value)| config.record_retention_sign(key, value));
         (config, crate::feature_switches::check(binding, changes))
@@ -162,7 +162,7 @@ impl Config {
         filled.broker.broker_ip2 = host_of(&identity.ha_advertised);
         filled.store.ha_listen_port = identity.ha_address.port();
         filled.store.commit_log_dir = self.commit_log_dir().display().to_string();
-        filled.store.ha_fallbehind_max = ByteCount(self.store.gap_max());
+        filled.store.ha_fallbehind_max = ByteCount(self.store.slave_lag_max());
         filled
     }
 
@@ -180,11 +180,11 @@ impl Config {
     }
 
     /// Whether a change of this key takes effect without a restart.
-    pub fn is_live(&self, key: &str) -> bool {
+    pub fn applies_without_restart(&self, key: &str) -> bool {
         self.sections()
             .iter()
             .flat_map(|section| section.keys())
-            .any(|known| known.name == key && known.is_live())
+            .any(|known| known.name == key && known.applies_without_restart())
     }
 
     /// Whether only the configuration file may set this key.
@@ -305,7 +305,7 @@ impl Config {
     }
 
     /// Whether clients may reach this replica through an address of its whole Raft group, such as a load balancer's.
-    pub fn has_group_address(&self) -> bool {
+    pub fn has_shared_client_address(&self) -> bool {
         is_set(&self.raft.group_address) || is_set(&self.raft.group_external_address)
     }
 }
@@ -333,7 +333,7 @@ fn check_unsupported_keys<'a>(
         if let Some(value) = changes.get(key) {
             let value = value.trim();
             let is_supported = supported.iter().any(|supported| value.eq_ignore_ascii_case(supported));
-            binding = binding.check(is_supported, key, value, remedy(key));
+            binding = binding.check(is_supported, key, value, unsupported_key_advice(key));
         }
     }
     binding
@@ -438,7 +438,7 @@ fn is_host_and_port(address: &str) -> bool {
     match address.rsplit_once(':') {
         // Only the form is checked here: names are resolved when they are used.
         Some((host, port)) => {
-            let is_one_host = !host.is_empty() && daemon::is_one_item(host) && !host.contains('/');
+            let is_one_host = !host.is_empty() && daemon::is_single_list_item(host) && !host.contains('/');
             is_one_host && port.parse::<u16>().is_ok_and(|port| port > 0)
         }
         None => false,
@@ -569,7 +569,7 @@ logDirectory=my logs",
 
     #[test]
     fn no_key_is_both_bound_and_inert() {
-        let (config, inert) = (Config::default(), inert_keys());
+        let (config, inert) = (Config::default(), keys_without_effect());
         for section in config.sections() {
             for key in section.keys() {
                 assert!(!inert.contains(&key.name), "{}", key.name);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use daemon::{ConfigSection, Properties};
 
 use crate::inert::ignores_acl_enable;
-use crate::safe_defaults::{replacement, risk};
+use crate::safe_defaults::{data_loss_risk, safe_replacement};
 use crate::{BrokerRole, Config, FlushDiskType};
 
 /// The defaults of RocketMQ's releases, as lines of `key=value`.
@@ -55,14 +55,17 @@ pub fn setting_changes(source: &BTreeMap<String, String>, target: &Properties) -
         }
         let setting = format!("{key}={value}");
         if let Some(loss) = loss(&old, &new) {
-            let form = replacement(key, value).map(|safe| format!(", as {key}={safe}")).unwrap_or_default();
+            let form =
+                safe_replacement(key, value).map(|safe| format!(", as {key}={safe}")).unwrap_or_default();
             let text = format!(
                 "with {key}={own}, {loss}: add RocketMQ's {setting} to the file{form}. If you want the change, make it after the migration"
             );
             return Some(SettingChange { is_loss: true, text });
         }
-        if let Some(risk) = risk(key, value) {
-            let text = format!("with RocketMQ's {setting}, {risk}; the new broker does not use that value");
+        if let Some(data_loss_risk) = data_loss_risk(key, value) {
+            let text = format!(
+                "with RocketMQ's {setting}, {data_loss_risk}; the new broker does not use that value"
+            );
             return Some(SettingChange { is_loss: false, text });
         }
         let are_defaults = defaults.value(key)? == own
@@ -198,8 +201,9 @@ mod tests {
 
     #[test]
     fn defaults_addresses_roles_and_secrets_are_no_changes() {
-        let is_safe =
-            |line: &&str| line.split_once('=').is_none_or(|(key, value)| risk(key, value).is_none());
+        let is_safe = |line: &&str| {
+            line.split_once('=').is_none_or(|(key, value)| data_loss_risk(key, value).is_none())
+        };
         for line in ROCKETMQ_DEFAULTS.lines().filter(is_safe) {
             assert!(loss_flags(&line.replace('*', "20"), "", "V4_9_7").is_empty(), "{line}");
         }

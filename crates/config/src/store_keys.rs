@@ -132,7 +132,7 @@ daemon::settings! {
 
 impl StoreKeys {
     /// The lag in bytes at which a slave is out of sync, so that a SYNC_MASTER no longer waits for it.
-    pub fn gap_max(&self) -> u64 {
+    pub fn slave_lag_max(&self) -> u64 {
         match self.ha_fallbehind_max.0 {
             0 => self.ha_gap_max.0,
             older_name => older_name,

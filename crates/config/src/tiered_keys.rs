@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bucket::{Backend, BucketSettings, Credentials, S3Settings};
 use daemon::{Hours, InvalidValue, Millis, Secret};
 
-pub(crate) const PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageStore";
+pub(crate) const TIERED_PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageStore";
 const MEMORY_PROVIDER: &str = "org.apache.rocketmq.tieredstore.provider.MemoryFileSegment";
 /// Matched without its Java package, which differs between RocketMQ releases.
 const DIRECTORY_PROVIDER: &str = "PosixFileSegment";
@@ -102,7 +102,7 @@ impl TieredKeys {
 
     /// Whether the broker has tiered storage, even while uploads [are disabled](Self::is_disabled).
     pub fn is_configured(&self) -> bool {
-        self.plug_in == PLUG_IN
+        self.plug_in == TIERED_PLUG_IN
     }
 
     /// Whether uploads are stopped.
@@ -118,7 +118,7 @@ impl TieredKeys {
         (is_intended && !self.is_configured()).then(|| {
             format!(
                 "tiered storage is off, and messages expire after fileReservedTime: its keys have no effect without \
-                 messageStorePlugIn={PLUG_IN}"
+                 messageStorePlugIn={TIERED_PLUG_IN}"
             )
         })
     }
@@ -171,7 +171,7 @@ impl TieredKeys {
                 invalid.push(InvalidValue { key: key.to_owned(), value, allowed: allowed.to_owned() });
             }
         };
-        let only = format!("empty, or {PLUG_IN}; other plug-ins are not supported");
+        let only = format!("empty, or {TIERED_PLUG_IN}; other plug-ins are not supported");
         check(self.plug_in.is_empty() || self.is_configured(), "messageStorePlugIn", &only);
         if !self.is_configured() {
             return invalid;
@@ -223,7 +223,7 @@ mod tests {
     use crate::Config;
 
     fn parse(text: &str) -> Result<Config, String> {
-        let text = format!("brokerName=a\nmessageStorePlugIn={PLUG_IN}\n{text}");
+        let text = format!("brokerName=a\nmessageStorePlugIn={TIERED_PLUG_IN}\n{text}");
         let (config, bound) =
             Config::parse(&Properties::parse(&text).unwrap()).map_err(|error| error.to_string())?;
         assert!(bound.unknown.is_empty(), "{bound:?}");

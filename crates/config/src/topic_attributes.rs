@@ -35,7 +35,11 @@ static ATTRIBUTES: [Attribute; 6] = [
     Attribute { name: MESSAGE_TYPE, allowed: AllowedValues::Words(MESSAGE_TYPES), may_change: true },
     Attribute { name: "reserve.time", allowed: AllowedValues::Hours, may_change: true },
     Attribute { name: DEDUP_WINDOW, allowed: AllowedValues::Window, may_change: true },
-    Attribute { name: light_queue::EXPIRATION, allowed: AllowedValues::Expiration, may_change: true },
+    Attribute {
+        name: light_queue::EXPIRATION_ATTRIBUTE,
+        allowed: AllowedValues::Expiration,
+        may_change: true,
+    },
     // RocketMQ also has BatchCQ and COMPACTION, whose files this broker does not read. A new topic that requests BatchCQ gets
     // SimpleCQ.
     Attribute { name: "queue.type", allowed: AllowedValues::Words(&["SimpleCQ"]), may_change: false },

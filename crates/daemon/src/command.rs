@@ -18,7 +18,7 @@ pub use crate::output::print_line;
 use crate::output::{flush, print_error};
 use crate::positional::is_harmless;
 use crate::properties::Properties;
-use crate::protection::{AccessProtection, add_open_to_all};
+use crate::protection::{AccessProtection, add_open_to_all_from_env};
 use crate::suggestion::hint;
 
 /// Exit status after an invalid option. Source: RocketMQ 5.3.3 `BrokerStartup` and `NamesrvStartup`, −1.
@@ -54,7 +54,7 @@ impl ServerOptions {
     /// The settings of a server: [`Self::explicit_properties`], and `openToAll` from the environment.
     pub fn properties(&self, file: Option<&Path>) -> Result<Properties, DaemonError> {
         let mut properties = self.explicit_properties(file)?;
-        add_open_to_all(&mut properties)?;
+        add_open_to_all_from_env(&mut properties)?;
         Ok(properties)
     }
 
@@ -137,7 +137,9 @@ pub fn run<A: Parser, E: Display>(
         ExitCode::from(EXIT_START_FAILED)
     };
     let arguments = Vec::from_iter(arguments);
-    if let Err(error) = crate::positional::check_shell(program, arguments.get(1..).unwrap_or_default()) {
+    if let Err(error) =
+        crate::positional::reject_shell_command(program, arguments.get(1..).unwrap_or_default())
+    {
         return fail(&error);
     }
     let arguments = match crate::flags::try_parse::<A>(arguments) {
@@ -166,8 +168,11 @@ fn warnings(report: &BindReport) -> impl Iterator<Item = (&String, String)> {
     let unknown = unknown
         .map(|key| (key, format!("unknown configuration key{}", hint(key, report.known.iter().copied()))));
     let comment = "the value includes the # and what follows: put comments on a line of their own";
-    let replaced = report.replaced.iter().map(|(key, advice)| (key, (*advice).to_owned()));
-    unknown.chain(report.commented.iter().map(move |key| (key, comment.to_owned()))).chain(replaced)
+    let ignored_with_advice =
+        report.ignored_with_advice.iter().map(|(key, advice)| (key, (*advice).to_owned()));
+    unknown
+        .chain(report.keys_with_trailing_comment.iter().map(move |key| (key, comment.to_owned())))
+        .chain(ignored_with_advice)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::error::{DaemonError, InvalidValue};
-use crate::notation::{PLAIN_PATH_RULE, is_one_item, is_plain_path};
+use crate::notation::{PLAIN_PATH_RULE, is_plain_path, is_single_list_item};
 use crate::properties::Properties;
 
 /// A special property of a key.
@@ -51,7 +51,7 @@ impl ConfigKey {
     }
 
     /// Whether a change at run time takes effect at once.
-    pub fn is_live(&self) -> bool {
+    pub fn applies_without_restart(&self) -> bool {
         self.flags.contains(&KeyFlag::Live)
     }
 
@@ -64,7 +64,7 @@ impl ConfigKey {
     fn notation_violation(&self, value: &str) -> Option<String> {
         self.flags.iter().find_map(|flag| match flag {
             KeyFlag::Path if !is_plain_path(value) => Some(PLAIN_PATH_RULE.to_owned()),
-            KeyFlag::List(separator) if !value.split(*separator).all(is_one_item) => {
+            KeyFlag::List(separator) if !value.split(*separator).all(is_single_list_item) => {
                 Some(format!("a list without quotes, with {separator} between its items"))
             }
             _ => None,
@@ -268,11 +268,11 @@ pub struct BindReport {
     /// RocketMQ keys without effect here, logged in one line.
     pub inert: Vec<String>,
     /// RocketMQ's keys and Java options that are ignored in this form, each with advice on what to write instead.
-    pub replaced: Vec<(String, &'static str)>,
+    pub ignored_with_advice: Vec<(String, &'static str)>,
     /// Keys that were set.
     pub set: Vec<String>,
     /// Keys whose value seems to end in a comment, for a warning.
-    pub commented: Vec<String>,
+    pub keys_with_trailing_comment: Vec<String>,
     /// All valid keys, for spelling suggestions.
     pub known: Vec<&'static str>,
 }
@@ -283,7 +283,7 @@ pub struct Binding<'a> {
     properties: &'a Properties,
     set: BTreeSet<String>,
     inert: BTreeSet<String>,
-    commented: Vec<String>,
+    keys_with_trailing_comment: Vec<String>,
     known: Vec<&'static str>,
     invalid: Vec<InvalidValue>,
 }
@@ -291,8 +291,8 @@ pub struct Binding<'a> {
 impl<'a> Binding<'a> {
     /// Starts binding `properties`.
     pub fn new(properties: &'a Properties) -> Self {
-        let (set, inert, commented, known, invalid) = Default::default();
-        Self { properties, set, inert, commented, known, invalid }
+        let (set, inert, keys_with_trailing_comment, known, invalid) = Default::default();
+        Self { properties, set, inert, keys_with_trailing_comment, known, invalid }
     }
 
     /// Sets the keys of this struct; [`Binding::finish`] reports invalid values.
@@ -306,8 +306,10 @@ impl<'a> Binding<'a> {
             // Properties files have no trailing comments, so a `#` is suspicious. In a password (printed masked) it counts only
             // after a blank.
             let is_shown = || section.get(key).is_some_and(|shown| shown.contains('#'));
-            if value.contains('#') && (is_shown() || self.properties.commented().any(|other| other == key)) {
-                self.commented.push(key.to_owned());
+            if value.contains('#')
+                && (is_shown() || self.properties.keys_with_trailing_comment().any(|other| other == key))
+            {
+                self.keys_with_trailing_comment.push(key.to_owned());
             }
             self.set.insert(key.to_owned());
         }
@@ -343,7 +345,7 @@ impl<'a> Binding<'a> {
 
     /// Returns one error with all invalid values, or else the report.
     pub fn finish(self) -> Result<BindReport, DaemonError> {
-        self.properties.check_decoded(|key| self.set.contains(key))?;
+        self.properties.check_utf8(|key| self.set.contains(key))?;
         if !self.invalid.is_empty() {
             return Err(DaemonError::ConfigInvalid(self.invalid));
         }
@@ -351,14 +353,14 @@ impl<'a> Binding<'a> {
         let unknown = self.properties.iter().map(|(key, _)| key).filter(|key| !is_consumed(key));
         let unknown = unknown.map(str::to_owned).collect();
         let inert = self.inert.difference(&self.set).cloned().collect();
-        let Self { commented, known, set, .. } = self;
+        let Self { keys_with_trailing_comment, known, set, .. } = self;
         Ok(BindReport {
             unknown,
             inert,
-            commented,
+            keys_with_trailing_comment,
             known,
             set: set.into_iter().collect(),
-            replaced: Vec::new(),
+            ignored_with_advice: Vec::new(),
         })
     }
 }

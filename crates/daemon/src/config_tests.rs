@@ -67,8 +67,8 @@ fn a_value_that_swallowed_a_comment_is_named() {
     let (_, harbour, report) =
         bind("harbourName=Ostia # by the sea\nswims=true\nzzz=1 # unknown anyway").unwrap();
     assert_eq!(harbour.name, "Ostia # by the sea", "as in Java");
-    assert_eq!(report.commented, ["harbourName"]);
-    assert_eq!(bind("harbourName=Quay#7").unwrap().2.commented, ["harbourName"]);
+    assert_eq!(report.keys_with_trailing_comment, ["harbourName"]);
+    assert_eq!(bind("harbourName=Quay#7").unwrap().2.keys_with_trailing_comment, ["harbourName"]);
     let error = bind("listenPort=7 # ours").unwrap_err().to_string();
     assert!(error.contains("put comments on a line of their own"), "{error}");
 }
@@ -125,8 +125,8 @@ fn a_key_has_its_meaning_and_its_allowed_values() {
     let keys = Ferry::default().keys();
     assert_eq!(keys[1].doc, "Longest wait for a passenger, in milliseconds.");
     assert_eq!(keys[1].allowed, "a whole number of milliseconds from 10 to 60000");
-    assert!(keys[1].is_live() && !keys[1].is_important());
-    assert!(keys[2].is_live() && keys[2].is_important());
+    assert!(keys[1].applies_without_restart() && !keys[1].is_important());
+    assert!(keys[2].applies_without_restart() && keys[2].is_important());
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub fn start(target: LogTarget) -> Result<(), DaemonError> {
             &LOG_FILE
         }
     };
-    output::detach().map_err(DaemonError::LogThread)?;
+    output::start_writer_threads().map_err(DaemonError::LogThread)?;
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
     lines.with_writer(RateLimitedWriter::new(move || log)).try_init().map_err(|_| DaemonError::LogStarted)?;
     std::panic::set_hook(Box::new(move |panic| report_panic(panic, is_file)));

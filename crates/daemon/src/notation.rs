@@ -28,7 +28,7 @@ pub(crate) fn is_plain_path(text: &str) -> bool {
 }
 
 /// Whether this is one name, number or address, and not several with some separator between them.
-pub fn is_one_item(text: &str) -> bool {
+pub fn is_single_list_item(text: &str) -> bool {
     text.trim().chars().all(|letter| letter.is_alphanumeric() || ".-_:[]%/".contains(letter))
 }
 

@@ -1,7 +1,7 @@
 //! Non-blocking stdout, stderr and log output. Each destination has a bounded queue and a writer thread
 //! (docs/adr/0073).
 //!
-//! Invariant: after [`detach`], a failing or stalled destination drops lines, which are counted. It delays
+//! Invariant: after [`start_writer_threads`], a failing or stalled destination drops lines, which are counted. It delays
 //! only callers of [`flush`], once per stall.
 
 use std::collections::VecDeque;
@@ -39,7 +39,7 @@ struct Queue {
 }
 
 /// Moves stdout and stderr to their writer threads. Until then, writes block.
-pub fn detach() -> io::Result<()> {
+pub fn start_writer_threads() -> io::Result<()> {
     STDOUT.start("stdout", io::stdout())?;
     STDERR.start("stderr", io::stderr())
 }

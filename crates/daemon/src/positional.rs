@@ -60,7 +60,7 @@ pub(crate) fn is_harmless(program: &str, word: &str) -> bool {
 
 /// Compose passes a command such as `sh -c "…"` as arguments to the image's entrypoint, which would read `-c`
 /// as its configuration file. `arguments` excludes the program's name.
-pub(crate) fn check_shell(program: &str, arguments: &[OsString]) -> Result<(), DaemonError> {
+pub(crate) fn reject_shell_command(program: &str, arguments: &[OsString]) -> Result<(), DaemonError> {
     let words: Vec<_> = arguments.iter().map(|word| word.to_string_lossy()).collect();
     let Some(first_option @ 1..) = words.iter().position(|word| word.starts_with('-')) else { return Ok(()) };
     let shell = &*words[first_option - 1];
@@ -121,7 +121,7 @@ mod tests {
     fn a_script_for_a_shell_is_refused_and_a_configuration_file_is_not() {
         let checked = |line: &str| {
             let words: Vec<OsString> = line.split('|').map(OsString::from).collect();
-            check_shell("mqbroker", &words)
+            reject_shell_command("mqbroker", &words)
         };
         for line in [
             "sh|-c|echo a=b >> broker.conf && sh mqbroker -c broker.conf",

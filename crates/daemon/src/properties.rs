@@ -60,13 +60,13 @@ impl Properties {
     }
 
     /// The keys whose value seems to end in a comment. The format has no trailing comments: all of `/data # ours` is the path.
-    pub fn commented(&self) -> impl Iterator<Item = &str> {
+    pub fn keys_with_trailing_comment(&self) -> impl Iterator<Item = &str> {
         let is_commented = |value: &str| value.contains(" #") || value.contains("\t#");
         self.iter().filter(move |(_, value)| is_commented(value)).map(|(key, _)| key)
     }
 
     /// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Other bytes, such as comments in GBK, become replacement
-    /// characters: call [`Properties::check_decoded`] before a value takes effect.
+    /// characters: call [`Properties::check_utf8`] before a value takes effect.
     pub fn parse_bytes(bytes: &[u8]) -> Result<Self, PropertiesError> {
         let (text, _, has_undecodable) = UTF_8.decode(bytes);
         // Reject UTF-16 without a BOM: every key would be unknown, and a server would start with its defaults.
@@ -78,7 +78,7 @@ impl Properties {
 
     /// The line number, key and value of each entry of a file, in order. All entries must be decodable.
     pub fn parse_lines(bytes: &[u8]) -> Result<Vec<(usize, String, String)>, PropertiesError> {
-        Self::parse_bytes(bytes)?.check_decoded(|_| true)?;
+        Self::parse_bytes(bytes)?.check_utf8(|_| true)?;
         let entry = |line: LogicalLine| {
             let (key, value) = split(&line.text);
             Ok((line.number, unescape(key, line.number)?, unescape(value, line.number)?))
@@ -87,7 +87,7 @@ impl Properties {
     }
 
     /// Fails if a key for which `is_used` returns true is on a line that is not valid UTF-8.
-    pub fn check_decoded(&self, is_used: impl Fn(&str) -> bool) -> Result<(), PropertiesError> {
+    pub fn check_utf8(&self, is_used: impl Fn(&str) -> bool) -> Result<(), PropertiesError> {
         let lines = self.undecodable.iter().filter(|(key, _)| is_used(key)).map(|(_, line)| *line);
         lines.min().map_or(Ok(()), |line| Err(PropertiesError::Undecodable { line }))
     }
@@ -419,9 +419,9 @@ mod tests {
         let file = b"# \xe9\nunused=1 # \xc3\xfb\npath=/caf\xe9\ntwice=\xe9\ntwice=2\n";
         let mut properties = Properties::parse_bytes(file).unwrap();
         let is_used = |key: &str| key != "unused";
-        assert_eq!(properties.check_decoded(is_used), Err(PropertiesError::Undecodable { line: 3 }));
+        assert_eq!(properties.check_utf8(is_used), Err(PropertiesError::Undecodable { line: 3 }));
         properties.insert("path", "/cafe");
-        assert_eq!(properties.check_decoded(is_used), Ok(()));
+        assert_eq!(properties.check_utf8(is_used), Ok(()));
         assert_eq!(Properties::edit_bytes(file, &Properties::new()).unwrap(), file);
     }
 

@@ -71,7 +71,7 @@ impl AccessProtection {
 }
 
 /// Takes `openToAll` from the environment, unless the settings have that key.
-pub fn add_open_to_all(properties: &mut Properties) -> Result<(), DaemonError> {
+pub fn add_open_to_all_from_env(properties: &mut Properties) -> Result<(), DaemonError> {
     if env_flag(OPEN_TO_ALL_VARIABLE)? && properties.get(OPEN_KEY).is_none() {
         properties.insert(OPEN_KEY, "true");
     }

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use runtime::supervised;
+use runtime::abort_on_panic;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +45,8 @@ impl Shutdown {
             stop_signals(ignored_signals(), has_terminal).map(|(name, kind)| Ok((name, signal(kind)?)));
         let signals = signals.collect::<Result<_, _>>().map_err(DaemonError::Signals)?;
         let shutdown = Self::new();
-        let _ends_with_the_runtime = tokio::spawn(supervised("signals", listen(shutdown.clone(), signals)));
+        let _ends_with_the_runtime =
+            tokio::spawn(abort_on_panic("signals", listen(shutdown.clone(), signals)));
         Ok(shutdown)
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{TickGrid, in_current_process};
+use runtime::{TickGrid, inherit_simulated_process};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -73,7 +73,7 @@ impl Tasks {
     }
 
     /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `grid`.
-    pub fn with_grid(grid: TickGrid) -> Self {
+    pub fn with_aligned_timer(grid: TickGrid) -> Self {
         Self { grid, ..Self::new() }
     }
 
@@ -95,7 +95,7 @@ impl Tasks {
         let entry = TaskRegistration::new(&self.running, name);
         let task = AssertUnwindSafe(task).catch_unwind();
         let (cancelled, on_panic) = (self.cancelled.clone(), Arc::clone(&self.on_panic));
-        self.tracker.spawn(in_current_process(async move {
+        self.tracker.spawn(inherit_simulated_process(async move {
             if let Some(Err(panic)) = cancelled.run_until_cancelled(task).await {
                 on_panic(&entry.name(), panic_message(panic.as_ref()));
             }

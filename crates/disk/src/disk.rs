@@ -139,7 +139,7 @@ pub trait Disk: Send + Sync + Debug {
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
     /// An id that changes with each boot and each mount of the file system at `path`, after which unsynced data may be
     /// gone. `None` if unknown.
-    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
+    fn boot_and_mount_id(&self, _path: &Path) -> Option<u128> {
         None
     }
     /// An id that a file keeps across renames, and that a copy does not share. `None` if unknown.

@@ -119,7 +119,7 @@ impl GroupFlush {
             && progress.requested <= progress.synced
             && position.saturating_sub(progress.synced) <= INLINE_SYNC_BYTES_MAX
             && progress.latencies.is_fast()
-            && !self.shared.runtime.are_steps_delayed()
+            && !self.shared.runtime.simulates_slow_workers()
     }
 
     /// Syncs all recorded writes: on the calling thread if that [is fast](Self::is_fast), otherwise on the worker.

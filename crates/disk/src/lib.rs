@@ -29,9 +29,11 @@ pub use mmap::prefetch;
 pub use overload::{SEND_WAIT_MAX, SendBacklog};
 pub use pinned_disk::pin_directory;
 pub use planted::{Bug, planted};
-pub use rare::{Rare, record_branch};
+pub use rare::{RareBranch, record_coverage};
 pub use real_disk::RealDisk;
 pub use reserve::DiskReserve;
 pub use segments::{SegmentInfo, Segments, StagedSegment, salvage};
-pub use small_file::{bak_path, check_link, create_and_sync_dir, read_file, read_or_bak, replace_file};
+pub use small_file::{
+    bak_path, create_and_sync_dir, read_file, read_or_bak, reject_dangling_link, replace_file,
+};
 pub use sync_latency::SyncLatency;

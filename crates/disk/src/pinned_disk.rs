@@ -136,8 +136,8 @@ impl Disk for PinnedDisk {
         self.inner.space(&self.resolve(path)?)
     }
 
-    fn mount_epoch(&self, path: &Path) -> Option<u128> {
-        self.inner.mount_epoch(&self.resolve(path).ok()?)
+    fn boot_and_mount_id(&self, path: &Path) -> Option<u128> {
+        self.inner.boot_and_mount_id(&self.resolve(path).ok()?)
     }
 
     fn file_identity(&self, path: &Path) -> Option<u128> {
@@ -179,7 +179,7 @@ mod tests {
         for disk in [&*pinned, &checking] {
             replace_file(disk, &file, b"own").unwrap();
             assert_eq!(disk.metadata(&path).unwrap(), RealDisk.metadata(&path).unwrap());
-            assert_eq!(disk.mount_epoch(&path), RealDisk.mount_epoch(&path));
+            assert_eq!(disk.boot_and_mount_id(&path), RealDisk.boot_and_mount_id(&path));
         }
 
         fs::rename(&path, &moved).unwrap();

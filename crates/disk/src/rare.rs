@@ -1,6 +1,6 @@
 //! Coverage counters for branches that only faults lead to. The simulator reports the branches that no run reached.
 //!
-//! To count another branch, add it to the list and call `record_branch` there. The counters are in this low-level crate
+//! To count another branch, add it to the list and call `record_coverage` there. The counters are in this low-level crate
 //! so that all crates above can use them.
 //!
 //! Invariant: no counter is on the send or pull path.
@@ -11,11 +11,11 @@ macro_rules! branches {
     ($($(#[$doc:meta])* $branch:ident,)*) => {
         /// A branch that is rarely taken.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Rare {
+        pub enum RareBranch {
             $($(#[$doc])* $branch,)*
         }
 
-        impl Rare {
+        impl RareBranch {
             /// All branches.
             pub const ALL: &[Self] = &[$(Self::$branch,)*];
         }
@@ -53,15 +53,15 @@ branches! {
     VoteWithoutEntries,
 }
 
-static COUNTS: [AtomicU64; Rare::ALL.len()] = [const { AtomicU64::new(0) }; Rare::ALL.len()];
+static COUNTS: [AtomicU64; RareBranch::ALL.len()] = [const { AtomicU64::new(0) }; RareBranch::ALL.len()];
 
 /// Increments the branch's counter.
 #[cold]
-pub fn record_branch(branch: Rare) {
+pub fn record_coverage(branch: RareBranch) {
     COUNTS[branch as usize].fetch_add(1, Relaxed);
 }
 
-impl Rare {
+impl RareBranch {
     /// How often this process has taken the branch.
     pub fn count(self) -> u64 {
         COUNTS[self as usize].load(Relaxed)

@@ -167,7 +167,7 @@ impl Disk for RealDisk {
         })
     }
 
-    fn mount_epoch(&self, path: &Path) -> Option<u128> {
+    fn boot_and_mount_id(&self, path: &Path) -> Option<u128> {
         let boot = u128::from_str_radix(&boot_id(self).replace('-', ""), 16).ok()?;
         Some(boot.rotate_left(1) ^ u128::from(platform::mount_id(path)?))
     }

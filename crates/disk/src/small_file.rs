@@ -23,7 +23,7 @@ pub fn bak_path(path: &Path) -> PathBuf {
 }
 
 /// Fails for a symbolic link whose target is missing.
-pub fn check_link(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+pub fn reject_dangling_link(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     if disk.is_link(path) && !disk.exists(path) {
         return Err(DiskError::DanglingLink { path: path.to_owned() });
     }

@@ -26,7 +26,7 @@ pub enum MemoryClass {
     /// Memory without a deadline, such as a stream: up to the free budget, minus a quarter of the total.
     LongLived,
     /// An unauthenticated stream: up to the free budget, minus three quarters of the total.
-    Anonymous,
+    Unauthenticated,
 }
 
 /// The part of the budget that one connection uses.
@@ -51,7 +51,7 @@ impl MemoryAccount {
         Self { used: AtomicUsize::new(0), step: (max / STEPS).max(1), max, total_steps: Arc::default() }
     }
 
-    pub(crate) fn new_sibling(&self) -> Arc<Self> {
+    pub(crate) fn for_new_connection(&self) -> Arc<Self> {
         Arc::new(Self { used: AtomicUsize::new(0), total_steps: Arc::clone(&self.total_steps), ..*self })
     }
 
@@ -61,7 +61,7 @@ impl MemoryAccount {
     }
 
     /// Whether the connection must drop calls stalled by their client: it holds more than is free, or little is free.
-    pub(crate) fn must_shed(&self) -> bool {
+    pub(crate) fn must_drop_stalled_calls(&self) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         used >= self.step && self.free() < used.max(self.max / 8)
     }
@@ -76,7 +76,7 @@ impl MemoryAccount {
                 MemoryClass::Urgent => used / 8 < self.free(),
                 MemoryClass::Bulk => used <= self.free(),
                 MemoryClass::LongLived => used + self.max / 4 <= self.free(),
-                MemoryClass::Anonymous => used + self.max / 4 * 3 <= self.free(),
+                MemoryClass::Unauthenticated => used + self.max / 4 * 3 <= self.free(),
             }
     }
 
@@ -177,7 +177,7 @@ mod tests {
 
     /// A new connection that reserves as much as it can.
     fn greedy(budget: &MemoryAccount, class: MemoryClass) -> MemoryReservation {
-        let mut reservation = MemoryReservation::new(&budget.new_sibling());
+        let mut reservation = MemoryReservation::new(&budget.for_new_connection());
         while reservation.try_grow(STEP, class).is_ok() {}
         reservation
     }
@@ -189,7 +189,7 @@ mod tests {
             (MemoryClass::Urgent, 88),
             (MemoryClass::Bulk, 50),
             (MemoryClass::LongLived, 37),
-            (MemoryClass::Anonymous, 12),
+            (MemoryClass::Unauthenticated, 12),
         ] {
             assert_eq!(greedy(&budget, class).bytes() * 100 / MAX, percent, "{class:?}");
             assert_eq!(budget.total_used(), 0);
@@ -209,12 +209,15 @@ mod tests {
     fn a_full_budget_serves_connections_that_hold_little_and_has_the_others_shed() {
         let budget = MemoryAccount::new(MAX);
         let first = greedy(&budget, MemoryClass::Bulk);
-        assert!(!first.account.must_shed());
+        assert!(!first.account.must_drop_stalled_calls());
         let _others: Vec<MemoryReservation> =
             (0..100).map(|_| greedy(&budget, MemoryClass::Urgent)).collect();
-        assert!(budget.total_used() <= MAX && first.account.must_shed());
-        let mut small = MemoryReservation::new(&budget.new_sibling());
-        assert!(small.try_grow(STEP - 1, MemoryClass::LongLived).is_ok() && !small.account.must_shed());
+        assert!(budget.total_used() <= MAX && first.account.must_drop_stalled_calls());
+        let mut small = MemoryReservation::new(&budget.for_new_connection());
+        assert!(
+            small.try_grow(STEP - 1, MemoryClass::LongLived).is_ok()
+                && !small.account.must_drop_stalled_calls()
+        );
         assert!(matches!(small.try_grow(8 * STEP, MemoryClass::Urgent), Err(GrpcError::OverBudget)));
         assert_eq!(small.bytes(), STEP - 1);
     }

@@ -22,7 +22,7 @@ impl ReadReceipt {
     }
 
     /// Whether the service still holds a clone, and so may check the receipt.
-    pub(crate) fn has_observer(&self) -> bool {
+    pub(crate) fn is_held_by_service(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 }

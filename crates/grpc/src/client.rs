@@ -14,7 +14,7 @@ use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use net::Network;
 use prost::Message;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::budget::MemoryReservation;
@@ -49,7 +49,7 @@ impl<A: Message + Default> ResponseStream<A> {
     pub async fn next(&mut self) -> Result<Option<A>, GrpcError> {
         loop {
             if let Some(message) = self.messages.next()? {
-                self.messages.release_taken();
+                self.messages.release_returned_messages();
                 return decode(message).map(Some);
             }
             let Some(frame) = self.body.frame().await else { break };
@@ -103,7 +103,7 @@ impl Client {
             .initial_connection_window_size(16 << 20)
             .handshake(TokioIo::new(connection));
         let (sender, connection) = handshake.await.map_err(connection_error)?;
-        tokio::spawn(in_current_process(async move {
+        tokio::spawn(inherit_simulated_process(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "the connection broke");
             }

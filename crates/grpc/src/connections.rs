@@ -67,7 +67,7 @@ impl ConnectionHandler {
             service: Arc::clone(&service),
             health: self.health.clone(),
             message_bytes_max: self.message_bytes_max,
-            account: self.budget.new_sibling(),
+            account: self.budget.for_new_connection(),
         };
         // Unboxed, the future would store the connection twice: as an argument, and where it is polled.
         let end = serve(Box::new(Connection::new(stream, env)), service, stop).await;

@@ -108,7 +108,7 @@ impl MessageDecoder {
     }
 
     /// Charges the memory that `message` will need once it is decoded as a request of `method`.
-    pub(crate) fn charge_decoded(&mut self, method: &str, message: &[u8]) -> Result<(), GrpcError> {
+    pub(crate) fn charge_decoded_size(&mut self, method: &str, message: &[u8]) -> Result<(), GrpcError> {
         self.charge(decoded_size::estimate(method, message)?)
     }
 
@@ -171,7 +171,7 @@ impl MessageDecoder {
     }
 
     /// Copies a partial message, which would otherwise pin the whole read buffer.
-    pub(crate) fn detach_buffer(&mut self) {
+    pub(crate) fn copy_out_of_read_buffer(&mut self) {
         if let BodyBuffer::Single(first) = &self.buffer
             && !first.is_empty()
         {
@@ -188,7 +188,7 @@ impl MessageDecoder {
     }
 
     /// Releases the charge for the messages that `next` has returned. Also frees their buffer if no whole message remains.
-    pub(crate) fn release_taken(&mut self) {
+    pub(crate) fn release_returned_messages(&mut self) {
         if let (bytes, true) = self.buffered() {
             self.buffer = BodyBuffer::Joined(BytesMut::from(self.bytes()));
             self.buffer_bytes = bytes;
@@ -275,7 +275,7 @@ mod tests {
         for (chunk, message) in [(0..6, None), (6..11, Some(&[7, 7][..])), (0..0, None)] {
             messages.push(read.slice(chunk)).unwrap();
             assert_eq!(messages.next().unwrap().as_deref(), message);
-            messages.detach_buffer();
+            messages.copy_out_of_read_buffer();
             assert!(read.is_unique());
         }
         assert_eq!(messages.bytes(), [0; 4]);

@@ -62,8 +62,8 @@ impl RequestSender {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    pub(crate) fn detach_buffer(&self) {
-        self.0.lock().messages.detach_buffer();
+    pub(crate) fn copy_out_of_read_buffer(&self) {
+        self.0.lock().messages.copy_out_of_read_buffer();
     }
 
     /// Whether the client may send more.
@@ -118,13 +118,13 @@ impl StreamFailure {
 impl Inner {
     fn next_message<Q: Message + Default>(&mut self, method: &str) -> Result<Option<Q>, GrpcError> {
         if std::mem::take(&mut self.has_taken) {
-            self.messages.release_taken();
+            self.messages.release_returned_messages();
         }
         let Some(message) = self.messages.next()? else {
             return if self.has_ended { self.messages.check_end().map(|()| None) } else { Ok(None) };
         };
         self.has_taken = true;
-        self.messages.charge_decoded(method, &message)?;
+        self.messages.charge_decoded_size(method, &message)?;
         decode(message).map(Some)
     }
 }

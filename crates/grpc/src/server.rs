@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use net::{AcceptedConnection, Acceptor, Network, PeekedStream, TrustedProxies};
-use runtime::{in_current_process, supervised};
+use runtime::{abort_on_panic, inherit_simulated_process};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -71,8 +71,10 @@ impl Server {
         let (connections, drain_max) = (Arc::new(AtomicUsize::new(0)), config.drain_max);
         let (stopping, stop) = watch::channel(false);
         let open = OpenConnections { handler, count: Arc::clone(&connections), tasks: JoinSet::new() };
-        let accepting =
-            tokio::spawn(in_current_process(supervised("gRPC port", open.serve(acceptor, stop, drain_max))));
+        let accepting = tokio::spawn(inherit_simulated_process(abort_on_panic(
+            "gRPC port",
+            open.serve(acceptor, stop, drain_max),
+        )));
         Ok(Self { local_addr, connections, drain_max, stopping, accepting })
     }
 
@@ -133,7 +135,7 @@ impl OpenConnections {
 
     fn admit(&mut self, AcceptedConnection { stream, permit }: AcceptedConnection) {
         let handler = self.handler.clone();
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             let _permit = permit;
             let peer = stream.peer();
             // If this process is killed, the client gets a TCP reset and fails its calls at once.

@@ -66,7 +66,7 @@ impl AttemptCache {
     }
 
     /// Records that a group's delivery at `popped_ms` is replayed in another response.
-    pub fn add_repeated(&mut self, group: &str, popped_ms: i64) {
+    pub fn record_replay(&mut self, group: &str, popped_ms: i64) {
         if self.repeated.len() >= ATTEMPTS_MAX {
             self.repeated.pop_first();
         }
@@ -75,7 +75,7 @@ impl AttemptCache {
 
     /// Whether a delivery was replayed. If so, the consumer may have the messages even though one of the responses
     /// could not be written.
-    pub fn is_repeated(&self, group: &str, popped_ms: i64) -> bool {
+    pub fn was_replayed(&self, group: &str, popped_ms: i64) -> bool {
         self.repeated.contains(&(popped_ms, hash(group)))
     }
 

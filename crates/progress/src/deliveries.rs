@@ -327,7 +327,13 @@ impl Deliveries {
 
     /// Applies an action after [`AckLookup::AcceptIfStoredBeforePop`], once the message is known to have been stored before
     /// `popped_ms`. The delivery gets no owner, so it is not renewed again.
-    pub fn apply_ack_ahead(&mut self, offset: u64, popped_ms: i64, action: AckAction, now_ms: i64) {
+    pub fn apply_ack_of_untracked_delivery(
+        &mut self,
+        offset: u64,
+        popped_ms: i64,
+        action: AckAction,
+        now_ms: i64,
+    ) {
         let Some((visible_ms, held_by)) = action.next_visibility(now_ms) else {
             return self.acknowledge_ahead(offset);
         };

@@ -112,7 +112,7 @@ fn receipts_from_before_a_reset_count_no_more() {
 fn a_message_that_an_earlier_leader_delivered_is_acknowledged_once() {
     let mut deliveries = Deliveries::new(0, 0);
     assert_eq!(deliveries.change_invisible(3, 100, 200), AckLookup::AcceptIfStoredBeforePop);
-    deliveries.apply_ack_ahead(3, 100, AckAction::RetryAfter(100), 100);
+    deliveries.apply_ack_of_untracked_delivery(3, 100, AckAction::RetryAfter(100), 100);
     assert_eq!(pop(&mut deliveries, 2, 200, 9), [(3, 1), (0, 0), (1, 0)]);
     assert_eq!(deliveries.acknowledge(3, 200), resolved(AckResult::Accepted));
     assert_eq!(pop(&mut deliveries, 5, 300, 9), [(0, 1), (1, 1), (2, 0), (4, 0)]);
@@ -241,7 +241,7 @@ proptest! {
                     let (offset, in_flight) = model.in_flight.iter_mut().nth(which % count).unwrap();
                     in_flight.visible_ms = now_ms + ms;
                     if model.deliveries.change_invisible(*offset, in_flight.popped_ms, in_flight.visible_ms) == AckLookup::AcceptIfStoredBeforePop {
-                        model.deliveries.apply_ack_ahead(*offset, in_flight.popped_ms, AckAction::RetryAfter(ms), now_ms);
+                        model.deliveries.apply_ack_of_untracked_delivery(*offset, in_flight.popped_ms, AckAction::RetryAfter(ms), now_ms);
                     }
                     model.recent.insert(*offset, now_ms);
                 }

@@ -147,7 +147,7 @@ impl LossEpochs {
     }
 
     /// The position of the first loss since the consumer was last verified, ignoring losses before `log_start`.
-    pub fn first_missed_loss(
+    pub fn first_loss_since_verified(
         &self,
         consumer: Option<&str>,
         topic: &str,

@@ -15,7 +15,7 @@ fn a_consumer_is_checked_against_the_first_loss_that_it_has_missed() {
         state.apply(LossChange::Restore { position: number * 100, is_foreign: false });
         state.apply(verified(&format!("c{number}")));
     }
-    let missed = |consumer, log_start| state.first_missed_loss(Some(consumer), "T", 0, log_start);
+    let missed = |consumer, log_start| state.first_loss_since_verified(Some(consumer), "T", 0, log_start);
     let all = ["new", "c1", "c2", "c3", "c4", "c5"].map(|consumer| missed(consumer, 0));
     assert_eq!(all, [Some(100), Some(100), Some(300), Some(400), Some(500), None]);
     assert_eq!(missed("new", 350), Some(400));
@@ -26,7 +26,7 @@ fn a_power_cut_becomes_a_loss_epoch_when_queues_stop_leaving_offset_gaps() {
     let mut state = LossEpochs::default();
     state.apply(LossChange::PowerCut { position: 70 });
     state.apply(LossChange::GapsEnded);
-    assert_eq!((state.power_cut_at, state.first_missed_loss(Some("G"), "T", 0, 0)), (0, Some(70)));
+    assert_eq!((state.power_cut_at, state.first_loss_since_verified(Some("G"), "T", 0, 0)), (0, Some(70)));
 }
 
 #[test]
@@ -43,7 +43,10 @@ fn a_restore_clears_a_power_cut_beyond_its_log() {
 fn a_state_without_earlier_losses_is_read() {
     let text = r#"{"power_cut_at":0,"restored_at":9,"verified":{"G":{"T":[0]}},"verified_count":1}"#;
     let state: LossEpochs = serde_json::from_str(text).unwrap();
-    assert_eq!(["G", "H"].map(|name| state.first_missed_loss(Some(name), "T", 0, 0)), [None, Some(9)]);
+    assert_eq!(
+        ["G", "H"].map(|name| state.first_loss_since_verified(Some(name), "T", 0, 0)),
+        [None, Some(9)]
+    );
     assert_eq!(serde_json::from_slice::<LossEpochs>(&serde_json::to_vec(&state).unwrap()).unwrap(), state);
 }
 
@@ -118,7 +121,7 @@ impl Broker {
         };
         let claim =
             ConsumerOffsetClaim { offset, is_commit, group, message_model, stored: self.stored[number] };
-        match self.epochs.first_missed_loss(claim.owner().as_deref(), "T", 0, 1) {
+        match self.epochs.first_loss_since_verified(claim.owner().as_deref(), "T", 0, 1) {
             Some(position) => claim.classify(history, || i64::try_from(position - 1)).unwrap(),
             None => OffsetProvenance::Trusted,
         }

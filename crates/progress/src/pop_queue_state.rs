@@ -108,7 +108,7 @@ impl PopQueueState {
     }
 
     /// Converts the state for an unordered group, if needed. Consumers keep the messages that they hold.
-    pub fn make_ordinary(&mut self) -> &mut Deliveries {
+    pub fn make_unordered(&mut self) -> &mut Deliveries {
         if let Self::Ordered(queue) = self {
             *self = Self::Ordinary(Deliveries::with_unacked(queue.end(), queue.unacked()));
         }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use bytes::BytesMut;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use protocol::header::{SendMessageRequestHeader, SendMessageResponseHeader};
-use protocol::message::{MessageFields, MessageView, encode_record, patch_record};
+use protocol::message::{MessageFields, MessageView, encode_record, set_offsets_and_store_time};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, frame};
 
 const PROPERTIES: &str = "KEYS\u{1}order-4711\u{2}UNIQ_KEY\u{1}7F0000010A4C18B4AAC25E1A7B2C0001\u{2}WAIT\u{1}true\u{2}TAGS\u{1}TagA\u{2}";
@@ -81,7 +81,7 @@ fn records(c: &mut Criterion) {
         b.iter(|| {
             out.clear();
             encode_record(&fields, &mut out).unwrap();
-            patch_record(&mut out, 1, 2, 3);
+            set_offsets_and_store_time(&mut out, 1, 2, 3);
             black_box(out.len())
         });
     });

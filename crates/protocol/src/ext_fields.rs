@@ -161,7 +161,7 @@ impl ExtFields {
     pub(crate) fn text(&self, span: Span) -> Text {
         if span.start & ADDED_BIT == 0 {
             let start = span.start as usize;
-            Text::from_checked(self.decoded.slice(start..start + span.len as usize))
+            Text::from_valid_utf8(self.decoded.slice(start..start + span.len as usize))
         } else {
             Text::from(as_utf8(self.bytes(span)))
         }

@@ -28,19 +28,19 @@ pub const LITE_TOPIC_BYTES_MAX: usize = 64;
 pub const QUEUES_PER_MESSAGE_MAX: usize = 1_000;
 
 /// The attribute of a parent topic: after how many minutes without a message a lite topic is deleted.
-pub const EXPIRATION: &str = "lite.topic.expiration";
+pub const EXPIRATION_ATTRIBUTE: &str = "lite.topic.expiration";
 /// The attribute that makes a consumer group a *lite group*, which consumes lite topics. The value is their parent topic.
-pub const BIND_TOPIC: &str = "lite.bind.topic";
+pub const BIND_TOPIC_ATTRIBUTE: &str = "lite.bind.topic";
 /// The attribute of a lite group: `Shared` or `Exclusive`.
-pub const SUB_MODEL: &str = "lite.sub.model";
+pub const SUBSCRIPTION_MODEL_ATTRIBUTE: &str = "lite.sub.model";
 /// The attribute of a lite group that reads all lite topics of its parent.
-pub const WILDCARD: &str = "lite.sub.wildcard";
+pub const WILDCARD_ATTRIBUTE: &str = "lite.sub.wildcard";
 /// The attribute of a lite group: how many lite topics one client may subscribe to.
-pub const CLIENT_QUOTA: &str = "lite.sub.client.quota";
+pub const CLIENT_QUOTA_ATTRIBUTE: &str = "lite.sub.client.quota";
 /// The attribute of a lite group: whether the offset is reset when another client takes over an exclusive subscription.
-pub const RESET_AT_EVICTION: &str = "lite.sub.reset.offset.exclusive";
+pub const RESET_AT_EVICTION_ATTRIBUTE: &str = "lite.sub.reset.offset.exclusive";
 /// The attribute of a lite group: whether unsubscribing resets the offset.
-pub const RESET_AT_UNSUBSCRIBE: &str = "lite.sub.reset.offset.unsubscribe";
+pub const RESET_AT_UNSUBSCRIBE_ATTRIBUTE: &str = "lite.sub.reset.offset.unsubscribe";
 /// The field with which an acknowledgement, a change of invisible time, a dead letter or a pull names a lite topic.
 pub const LITE_TOPIC_FIELD: &str = "liteTopic";
 
@@ -91,7 +91,7 @@ fn shortened(name: &str) -> String {
 
 /// Appends the properties that put a message into `queues`, with placeholders that the log's writer fills in. They must
 /// stay the record's last properties. The names must be valid and distinct; a message of [`EXPIRY_TOPIC`] has none.
-pub fn reserve(text: &mut String, queues: &[&str]) {
+pub fn append_placeholders(text: &mut String, queues: &[&str]) {
     const OFFSET_PLACEHOLDER: &str = "0000000000000000";
     const POSITION_PLACEHOLDER: &str = "--------------------";
     const _: () = assert!(
@@ -120,15 +120,15 @@ fn may_have_position(bytes: &[u8]) -> bool {
             .is_some_and(|at| at >= name && bytes[at - name..=at] == *POSITION_PREFIX)
 }
 
-/// Whether a record ends with the placeholder that [`reserve`] writes.
+/// Whether a record ends with the placeholder that [`append_placeholders`] writes.
 #[inline]
-pub fn is_reserved(record: &[u8]) -> bool {
+pub fn has_offset_placeholders(record: &[u8]) -> bool {
     const END: &[u8; POSITION_PREFIX.len() + POSITION_DIGITS + 1] =
         b"\x02__LIGHT_AT\x01--------------------\x02";
     record.ends_with(END)
 }
 
-/// The values of the three trailing properties that [`reserve`] appends: queues, offsets, position.
+/// The values of the three trailing properties that [`append_placeholders`] appends: queues, offsets, position.
 fn trailing_property_values(text: &[u8]) -> Option<(&str, &str, &str)> {
     let text = std::str::from_utf8(text).ok()?.strip_suffix(properties::PROPERTY_SEPARATOR)?;
     let mut pairs = text.rsplit(properties::PROPERTY_SEPARATOR);
@@ -140,8 +140,10 @@ fn trailing_property_values(text: &[u8]) -> Option<(&str, &str, &str)> {
 
 /// Fills in the placeholders: the offset that `next` returns for each light queue, and the record's position. Offsets
 /// are unpadded, as in RocketMQ; leading zeros in the position take up the slack.
-pub fn stamp(text: &mut [u8], position: u64, mut next: impl FnMut(&str) -> u64) {
-    let Some((queues, reserved, _)) = trailing_property_values(text).filter(|_| is_reserved(text)) else {
+pub fn fill_placeholders(text: &mut [u8], position: u64, mut next: impl FnMut(&str) -> u64) {
+    let Some((queues, reserved, _)) =
+        trailing_property_values(text).filter(|_| has_offset_placeholders(text))
+    else {
         return;
     };
     let mut end = Vec::with_capacity(reserved.len() + POSITION_PREFIX.len() + POSITION_DIGITS);
@@ -181,11 +183,11 @@ mod tests {
 
     fn stamped(queues: &[&str], offset: u64, position: u64) -> String {
         let mut text = String::from("KEYS\x01k");
-        reserve(&mut text, queues);
+        append_placeholders(&mut text, queues);
         let mut bytes = text.into_bytes();
-        assert!(is_reserved(&bytes) && queue_offsets(&bytes, 0).is_none());
-        stamp(&mut bytes, position, |_| offset);
-        assert!(!is_reserved(&bytes));
+        assert!(has_offset_placeholders(&bytes) && queue_offsets(&bytes, 0).is_none());
+        fill_placeholders(&mut bytes, position, |_| offset);
+        assert!(!has_offset_placeholders(&bytes));
         String::from_utf8(bytes).unwrap()
     }
 

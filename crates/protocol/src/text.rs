@@ -27,7 +27,7 @@ impl Text {
         std::str::from_utf8(&bytes).is_ok().then_some(Self(bytes))
     }
 
-    pub(crate) fn from_checked(bytes: Bytes) -> Self {
+    pub(crate) fn from_valid_utf8(bytes: Bytes) -> Self {
         debug_assert!(std::str::from_utf8(&bytes).is_ok());
         Self(bytes)
     }

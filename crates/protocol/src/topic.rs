@@ -26,7 +26,7 @@ pub const DEAD_LETTERS_GROUP: &str = "CID_RMQ_SYS_DEAD_LETTERS";
 pub const PROBE_GROUP: &str = "CID_RMQ_SYS_PROBE";
 
 /// Topics that are created at the first send inherit from this one.
-pub const AUTO_CREATE: &str = "TBW102";
+pub const AUTO_CREATE_TEMPLATE: &str = "TBW102";
 /// Delayed messages wait here.
 pub const SCHEDULE: &str = "SCHEDULE_TOPIC_XXXX";
 /// RocketMQ's benchmark.
@@ -46,7 +46,7 @@ pub const OFFSET_MOVED_EVENT: &str = "OFFSET_MOVED_EVENT";
 /// Timer messages of 5.x wait here.
 pub const TIMER: &str = "rmq_sys_wheel_timer";
 /// Copies of popped messages, made so that retention can delete their segments. Not in RocketMQ.
-pub const POP_COPIES: &str = "rmq_sys_POP_COPIES";
+pub const POPPED_MESSAGE_COPIES: &str = "rmq_sys_POP_COPIES";
 /// The messages with which consoles measure availability. RocketMQ does not have it.
 pub const PROBE: &str = "rmq_sys_PROBE";
 /// The topic in which RocketMQ logs pops; the cluster's name follows.
@@ -65,7 +65,7 @@ pub const GROUP_LEN_MAX: usize = 255;
 
 /// Topics whose names no application may create or change.
 pub const SYSTEM_TOPICS: &[&str] = &[
-    AUTO_CREATE,
+    AUTO_CREATE_TEMPLATE,
     SCHEDULE,
     BENCHMARK,
     TRANSACTION_HALF,
@@ -87,7 +87,7 @@ pub const NOT_ALLOWED_TO_SEND: &[&str] = &[
     // RocketMQ accepts sends to this topic; here it also records delivery progress.
     TIMER,
     crate::light_queue::EXPIRY_TOPIC,
-    POP_COPIES,
+    POPPED_MESSAGE_COPIES,
 ];
 
 /// The retry topic of a group.
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn system_topics_are_known() {
         assert!(is_system("TBW102") && is_system("rmq_sys_wheel_timer") && !is_system("TopicA"));
-        assert!(is_not_allowed_to_send(SCHEDULE) && !is_not_allowed_to_send(AUTO_CREATE));
+        assert!(is_not_allowed_to_send(SCHEDULE) && !is_not_allowed_to_send(AUTO_CREATE_TEMPLATE));
         assert!(is_retry("%RETRY%g") && is_dlq("%DLQ%g"));
     }
 }

@@ -146,7 +146,7 @@ fn record(name: &str) -> (Bytes, MessageExt) {
     };
     let mut again = BytesMut::new();
     encode_record(&fields, &mut again).unwrap();
-    patch_record(&mut again, view.queue_offset, view.physical_offset, view.store_timestamp);
+    set_offsets_and_store_time(&mut again, view.queue_offset, view.physical_offset, view.store_timestamp);
     assert_eq!(again, bytes);
     let message = MessageExt::decode(&bytes).unwrap();
     (bytes, message)

@@ -20,7 +20,7 @@ pub enum LogContent {
 impl LogContent {
     /// Whether this store may vote for, and follow, a member whose store id is not in its log. That member must know this store's
     /// id.
-    pub fn accepts_contender(self) -> bool {
+    pub fn accepts_competing_bootstrapper(self) -> bool {
         self != Self::Data
     }
 

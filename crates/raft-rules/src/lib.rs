@@ -35,5 +35,5 @@ pub use quorum::Quorum;
 pub use rank::{LeaderObstacle, LeaderRank, rank};
 pub use rejoining::{RecordedMember, RejoinStep};
 pub use successors::{LeaderFitness, TransferCandidate, TransferReason, successors};
-pub use take_over::{SurvivingMember, TakeOverFacts, TakeOverRefused};
+pub use take_over::{SurvivingMember, TakeOverFacts, TakeOverRefusalReason};
 pub use voting_right::{PreviousRun, VotingRight};

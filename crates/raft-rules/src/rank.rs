@@ -37,7 +37,7 @@ pub enum LeaderObstacle {
     #[error("it is missing the first segments of its group's log")]
     IncompleteLog,
     #[error("a name server has assigned its broker name to another group")]
-    Refused,
+    BrokerNameTaken,
     #[error("its disk is full")]
     FullDisk,
     #[error("its disk cannot read a part of the log")]
@@ -51,7 +51,7 @@ pub enum LeaderObstacle {
     #[error("its process is often starved of CPU or memory")]
     Stalls,
     #[error("a name server objects to its log or to its group")]
-    Suspended,
+    NameServerObjects,
     #[error("its group version is too old for this release")]
     OldVersion,
     #[error("it has not compared its clock with those of its group yet")]
@@ -64,13 +64,13 @@ pub enum LeaderObstacle {
 pub fn rank(obstacle: Option<LeaderObstacle>, is_preferred: bool) -> LeaderRank {
     use LeaderObstacle::*;
     match obstacle {
-        Some(HangingDisk | Stopping | Standby | NoVote | Diverged | IncompleteLog | Refused) => {
+        Some(HangingDisk | Stopping | Standby | NoVote | Diverged | IncompleteLog | BrokerNameTaken) => {
             LeaderRank::Unfit
         }
         Some(FullDisk) => LeaderRank::ServesReads,
         Some(UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls) => LeaderRank::Unhealthy,
         // These would affect any other leader too, or clear quickly.
-        Some(Suspended | OldVersion | UncheckedClock | UncheckedState) | None => {
+        Some(NameServerObjects | OldVersion | UncheckedClock | UncheckedState) | None => {
             if is_preferred {
                 LeaderRank::Preferred
             } else {
@@ -89,8 +89,10 @@ impl LeaderObstacle {
     pub fn stops_service(self) -> bool {
         use LeaderObstacle::*;
         match self {
-            Diverged | IncompleteLog | Suspended | OldVersion | UncheckedClock | UncheckedState => true,
-            HangingDisk | Stopping | Standby | NoVote | Refused => false,
+            Diverged | IncompleteLog | NameServerObjects | OldVersion | UncheckedClock | UncheckedState => {
+                true
+            }
+            HangingDisk | Stopping | Standby | NoVote | BrokerNameTaken => false,
             FullDisk | UnreadableLog | WrongClock | ShortOfSpace | SlowDisk | Stalls => false,
         }
     }
@@ -109,9 +111,9 @@ impl LeaderObstacle {
             Self::Stalls => Some("stalls"),
             Self::HangingDisk | Self::SlowDisk => Some("slow_disk"),
             Self::IncompleteLog => Some("incomplete_log"),
-            Self::Refused => Some("refused"),
+            Self::BrokerNameTaken => Some("refused"),
             Self::Stopping | Self::Standby | Self::NoVote | Self::Diverged => None,
-            Self::Suspended | Self::OldVersion | Self::UncheckedClock | Self::UncheckedState => None,
+            Self::NameServerObjects | Self::OldVersion | Self::UncheckedClock | Self::UncheckedState => None,
         }
     }
 }

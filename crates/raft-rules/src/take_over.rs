@@ -41,7 +41,7 @@ pub struct TakeOverFacts {
 /// Why a take-over is unsafe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "the error texts document the variants")]
-pub enum TakeOverRefused {
+pub enum TakeOverRefusalReason {
     #[error(
         "the group has a live majority ({alive} of {voters} voters) when this replica runs, and --force would retire the others for good"
     )]
@@ -85,35 +85,35 @@ pub enum TakeOverRefused {
 
 impl TakeOverFacts {
     /// Decides whether the store may take over without `--force`.
-    pub fn may_take_over(&self) -> Result<(), TakeOverRefused> {
+    pub fn may_take_over(&self) -> Result<(), TakeOverRefusalReason> {
         if let Some(generation) = self.superseded_by {
-            return Err(TakeOverRefused::Superseded { generation });
+            return Err(TakeOverRefusalReason::Superseded { generation });
         }
         if self.is_backup {
             // One live member may form a majority with the store that the backup was copied from.
             return self.survivors.first().map_or(Ok(()), |&SurvivingMember { node, .. }| {
-                Err(TakeOverRefused::BackupWithLiveMember { node })
+                Err(TakeOverRefusalReason::BackupWithLiveMember { node })
             });
         }
         if let Some(generation) = self.later_known_generation {
-            return Err(TakeOverRefused::Outdated { generation });
+            return Err(TakeOverRefusalReason::Outdated { generation });
         }
         let others = self.survivors.iter().filter(|survivor| survivor.is_voter).count();
         // Count this replica too: it only has to be started.
         let alive = others + usize::from(self.is_voter);
         if others > 0 && Quorum::for_voters(self.voters).is_met_by(alive) {
-            return Err(TakeOverRefused::LiveMajority { alive, voters: self.voters });
+            return Err(TakeOverRefusalReason::LiveMajority { alive, voters: self.voters });
         }
         let best = self.survivors.iter().filter_map(|survivor| Some((survivor.last?, survivor.node))).max();
         match (best, self.last) {
-            (Some((remote, node)), Some(own)) if remote > own => Err(TakeOverRefused::BetterSurvivor {
+            (Some((remote, node)), Some(own)) if remote > own => Err(TakeOverRefusalReason::BetterSurvivor {
                 node,
                 remote_index: remote.index,
                 local_index: own.index,
             }),
-            _ => {
-                self.node_with_older_segments.map_or(Ok(()), |node| Err(TakeOverRefused::Incomplete { node }))
-            }
+            _ => self
+                .node_with_older_segments
+                .map_or(Ok(()), |node| Err(TakeOverRefusalReason::Incomplete { node })),
         }
     }
 }
@@ -148,17 +148,17 @@ mod tests {
         assert_eq!(TakeOverFacts { voters: 1, ..facts(&[(false, 10)]) }.may_take_over(), Ok(()));
         assert_eq!(
             facts(&[(true, 5)]).may_take_over(),
-            Err(TakeOverRefused::LiveMajority { alive: 2, voters: 3 })
+            Err(TakeOverRefusalReason::LiveMajority { alive: 2, voters: 3 })
         );
         assert_eq!(TakeOverFacts { is_voter: false, ..facts(&[(true, 5)]) }.may_take_over(), Ok(()));
-        let better = TakeOverRefused::BetterSurvivor { node: 2, remote_index: 11, local_index: 10 };
+        let better = TakeOverRefusalReason::BetterSurvivor { node: 2, remote_index: 11, local_index: 10 };
         assert_eq!(facts(&[(false, 9), (false, 11)]).may_take_over(), Err(better));
     }
 
     #[test]
     fn only_a_backup_supersedes_a_later_generation_that_the_name_servers_know() {
         let outdated = TakeOverFacts { later_known_generation: Some(7), ..facts(&[]) };
-        assert_eq!(outdated.may_take_over(), Err(TakeOverRefused::Outdated { generation: 7 }));
+        assert_eq!(outdated.may_take_over(), Err(TakeOverRefusalReason::Outdated { generation: 7 }));
         assert_eq!(TakeOverFacts { is_backup: true, ..outdated }.may_take_over(), Ok(()));
     }
 
@@ -166,7 +166,7 @@ mod tests {
     fn a_backup_is_refused_if_any_member_runs() {
         for is_voter in [true, false] {
             let backup = TakeOverFacts { is_backup: true, ..facts(&[(is_voter, 5)]) };
-            assert_eq!(backup.may_take_over(), Err(TakeOverRefused::BackupWithLiveMember { node: 1 }));
+            assert_eq!(backup.may_take_over(), Err(TakeOverRefusalReason::BackupWithLiveMember { node: 1 }));
         }
     }
 }

@@ -12,7 +12,7 @@ use auth::Credentials;
 use net::Network;
 use parking_lot::Mutex;
 use protocol::RemotingCommand;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -201,7 +201,7 @@ impl RemotingClient {
             return Err(RemotingError::Stopped);
         }
         connections.tasks.spawn_on(
-            in_current_process(driver::serve(
+            inherit_simulated_process(driver::serve(
                 reader,
                 connection.clone(),
                 self.handler.clone(),

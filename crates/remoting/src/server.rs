@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use net::{AcceptedConnection, Acceptor, Network, TrustedProxies};
-use runtime::{in_current_process, supervised};
+use runtime::{abort_on_panic, inherit_simulated_process};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -97,7 +97,7 @@ impl Server {
             unidentified: VecDeque::new(),
             ip_to_reset: ip_to_reset.subscribe(),
         };
-        let accept_task = tokio::spawn(in_current_process(supervised(
+        let accept_task = tokio::spawn(inherit_simulated_process(abort_on_panic(
             "remoting port",
             open.serve(acceptor, stop, drain_max),
         )));
@@ -177,7 +177,7 @@ impl OpenConnections {
         let (handler, memory) = (self.handler.clone(), self.memory.clone());
         let check =
             permit.overflow_reason().map(|overflow_reason| self.check_member(&connection, overflow_reason));
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             match check {
                 None => driver::serve(reader, connection, handler, memory).await,
                 // Without the box, the task of every connection would be larger.

@@ -27,7 +27,7 @@ pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
 }
 
 /// Wraps a long-lived task, so that its panic aborts the process. Without the task, the server would look healthy and not work.
-pub fn supervised<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
+pub fn abort_on_panic<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
     let mut task = Box::pin(task);
     poll_fn(move |cx| critical(name, || task.as_mut().poll(cx)))
 }

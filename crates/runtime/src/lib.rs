@@ -21,11 +21,11 @@ mod work;
 
 pub use activity::Activity;
 pub use clock::{Clock, SystemClock};
-pub use critical::{critical, supervised};
+pub use critical::{abort_on_panic, critical};
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use pool::{BlockingPool, PoolFull, PoolLimits};
-pub use process::{ProcessTask, SimulatedProcess, in_current_process};
-pub use runtime::{Runtime, mix};
+pub use process::{ProcessTask, SimulatedProcess, inherit_simulated_process};
+pub use runtime::{Runtime, hash_u64};
 pub use tick_grid::TickGrid;
 pub use time_zone::time_zone;
 pub use wake::Wake;

@@ -1,8 +1,8 @@
 //! Simulated processes. All machines of a simulation share one thread; this module tracks which process owns each task,
 //! so that killing a process ends only its tasks.
 //!
-//! Invariant: a task spawned through [`in_current_process`] belongs to the spawning task's process, and no task of an
-//! ended process is polled again. Outside a simulation, `in_current_process` has no effect.
+//! Invariant: a task spawned through [`inherit_simulated_process`] belongs to the spawning task's process, and no task of an
+//! ended process is polled again. Outside a simulation, `inherit_simulated_process` has no effect.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ impl SimulatedProcess {
 
     /// Starts a task of this process. Its handle returns an error when the process ends first.
     pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        tokio::spawn(self.enter(|| in_current_process(work)))
+        tokio::spawn(self.enter(|| inherit_simulated_process(work)))
     }
 
     /// Ends the process as a kill does: no task takes another step, and all are dropped soon. Only the first reason counts.
@@ -175,7 +175,7 @@ enum PollDecision {
 }
 
 /// Ties a task to the caller's simulated process, so that it ends with that process. Wrap every task that a server spawns.
-pub fn in_current_process<F: Future>(work: F) -> ProcessTask<F> {
+pub fn inherit_simulated_process<F: Future>(work: F) -> ProcessTask<F> {
     ProcessTask { process: SimulatedProcess::current(), number: None, work: Some(work) }
 }
 
@@ -235,7 +235,7 @@ mod tests {
         let seconds = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&seconds);
         process.spawn(async move {
-            tokio::spawn(in_current_process(async move {
+            tokio::spawn(inherit_simulated_process(async move {
                 loop {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     counted.fetch_add(1, Ordering::SeqCst);
@@ -303,12 +303,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_panic_of_a_supervised_task_ends_the_process() {
         let process = SimulatedProcess::new("one", |_| {});
-        assert_eq!(process.spawn(crate::supervised("done", async { 7 })).await.unwrap(), 7);
-        let cancelled = process.spawn(crate::supervised("cancelled", std::future::pending::<()>()));
+        assert_eq!(process.spawn(crate::abort_on_panic("done", async { 7 })).await.unwrap(), 7);
+        let cancelled = process.spawn(crate::abort_on_panic("cancelled", std::future::pending::<()>()));
         tokio::task::yield_now().await;
         cancelled.abort();
         assert!(cancelled.await.is_err() && !process.is_ended());
-        let panicking = process.spawn(crate::supervised("clumsy", async {
+        let panicking = process.spawn(crate::abort_on_panic("clumsy", async {
             tokio::task::yield_now().await;
             resume_unwind(Box::new("slipped"))
         }));

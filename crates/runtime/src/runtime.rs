@@ -12,7 +12,7 @@ use crate::wake::Wake;
 use crate::work::{Work, Worker, wait_for_delay};
 
 /// The whole seconds to which all servers in this process align their periodic work.
-static GRID: LazyLock<TickGrid> = LazyLock::new(|| TickGrid::new(SystemClock.now()));
+static ALIGNED_TIMER: LazyLock<TickGrid> = LazyLock::new(|| TickGrid::new(SystemClock.now()));
 
 /// Time, threads and random numbers of one server. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -79,7 +79,7 @@ impl Runtime {
 
     /// The timer for slow periodic work, whose deadlines fall on common whole seconds.
     pub fn grid(&self) -> TickGrid {
-        self.simulation.as_ref().map_or_else(|| *GRID, |simulation| simulation.grid)
+        self.simulation.as_ref().map_or_else(|| *ALIGNED_TIMER, |simulation| simulation.grid)
     }
 
     /// Milliseconds since 1970.
@@ -102,7 +102,7 @@ impl Runtime {
     }
 
     /// Whether [`Self::delay_steps`] is in effect. Disk I/O must then be left to a worker, where the delay applies.
-    pub fn are_steps_delayed(&self) -> bool {
+    pub fn simulates_slow_workers(&self) -> bool {
         self.simulation.as_ref().is_some_and(|simulation| simulation.step_delay_ms.load(Ordering::SeqCst) > 0)
     }
 
@@ -159,11 +159,11 @@ impl Runtime {
 /// Source: SplitMix64, Steele and others, "Fast splittable pseudorandom number generators", 2014.
 fn split_mix(state: &AtomicU64) -> u64 {
     const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-    mix(state.fetch_add(STEP, Ordering::SeqCst).wrapping_add(STEP))
+    hash_u64(state.fetch_add(STEP, Ordering::SeqCst).wrapping_add(STEP))
 }
 
 /// Hashes 64 bits with the finalizer of SplitMix64. It must not change, because replicas compare digests that are built with it.
-pub fn mix(mut bits: u64) -> u64 {
+pub fn hash_u64(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::critical::critical;
-use crate::process::{SimulatedProcess, in_current_process};
+use crate::process::{SimulatedProcess, inherit_simulated_process};
 use crate::wake::{Sleeper, Wake};
 
 /// Background work, done in steps.
@@ -107,7 +107,7 @@ impl Worker {
             notify,
         });
         // The task ends with the work, which the Worker owns.
-        drop(tokio::spawn(in_current_process(work.clone().drive(wake.clone(), clock))));
+        drop(tokio::spawn(inherit_simulated_process(work.clone().drive(wake.clone(), clock))));
         Self { wake, driver: Driver::Task(work) }
     }
 }

@@ -93,7 +93,7 @@ pub struct StoreConfig {
     /// `enableLmq`, false. The first startup with it scans a non-Raft log for messages of light queues (LMQ).
     pub light_enabled: bool,
     /// Key index entries that are buffered in memory before they are written to an index file, 524 288 (8 MiB).
-    pub index_run_max: usize,
+    pub index_memory_entries_max: usize,
     /// The most consume queue files that stay open, 512.
     pub queue_files_open_max: usize,
     /// File descriptors that queue files share with the process's connections; no limit by default. A file with a higher
@@ -131,7 +131,7 @@ impl StoreConfig {
             put_bytes_max: 64 << 20,
             index_enabled: true,
             light_enabled: false,
-            index_run_max: 1 << 19,
+            index_memory_entries_max: 1 << 19,
             queue_files_open_max: 512,
             descriptor_budget: u64::MAX,
             delay_levels: parse_delay_levels(DELAY_LEVELS).unwrap_or_default(),
@@ -169,7 +169,12 @@ impl StoreConfig {
             self.read.count_max as u64,
             "at least 1",
         );
-        require(self.index_run_max > 0, "indexRunMax", self.index_run_max as u64, "at least 1");
+        require(
+            self.index_memory_entries_max > 0,
+            "indexRunMax",
+            self.index_memory_entries_max as u64,
+            "at least 1",
+        );
         violations.extend(self.retention.validate());
         violations
     }

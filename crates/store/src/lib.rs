@@ -24,22 +24,22 @@ mod unread;
 
 pub use commit_log::dispatch::DispatchResult;
 pub use commit_log::{
-    LIGHT_DELETIONS_QUEUE, OnPut, Put, PutCallback, PutResult, PutSource, PutStatus, SPACER, StoredRecord,
-    find_corruption,
+    LIGHT_DELETIONS_QUEUE, OnPut, PADDING_RECORD, Put, PutCallback, PutResult, PutSource, PutStatus,
+    StoredRecord, find_corruption,
 };
 pub use config::{ConfigViolation, DELAY_LEVELS, FlushDiskType, ReadLimits, StoreConfig, parse_delay_levels};
 pub use consume_queue::{ConsumeQueue, ConsumeQueueUnit, QueueOffsetAssigner, UNIT_BYTES};
 pub use download::PendingDownload;
 pub use error::StoreError;
 pub use hooks::{Arrival, ArrivalListener, FatalHandler, LightArrival, NoopListener, StoreHooks};
-pub use index::KeyWindow;
+pub use index::DeduplicationWindow;
 pub use light::{LightEnds, LightQueue, LightQueues, ShardedMap, light_expiry_body};
 pub use maintenance::ends_snapshot::EndsSnapshot;
 pub use maintenance::expiry::ExpiryBounds;
 pub use maintenance::periodic::disk_usage::{DiskLevel, DiskUsage};
 pub use maintenance::periodic::pressure::DiskPressure;
 pub use maintenance::retention::RetentionConfig;
-pub use pending::{AdmissionClass, PendingMessages, PinnedSegments, QueuePositions};
+pub use pending::{DiskAdmissionClass, PendingMessages, PinnedSegments, QueuePositions};
 pub use read_request::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
 pub use recovery::log_mismatch::{LogMismatch, checkpoint_position, is_raft_log, log_extent, log_mismatch};
 pub use remote::{PositionHint, RemoteLog, RemoteMessage, RemoteQueue};

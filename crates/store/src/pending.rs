@@ -51,7 +51,7 @@ pub struct PinnedSegments {
 /// How full the disk may be for an append. Pending messages must be delivered or moved before their segments can be
 /// freed, so they may use the space above `diskSpaceWarningLevelRatio`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AdmissionClass {
+pub enum DiskAdmissionClass {
     /// A new message: up to `diskSpaceWarningLevelRatio`.
     Send,
     /// A pending message's delivery, a retry or a dead letter: up to half of the space above the limit for sends.
@@ -60,7 +60,7 @@ pub enum AdmissionClass {
     Move,
 }
 
-impl AdmissionClass {
+impl DiskAdmissionClass {
     /// The log space that this class must leave to the later classes and to metadata changes.
     pub fn reserved_bytes(self, segment_bytes: u64) -> u64 {
         match self {

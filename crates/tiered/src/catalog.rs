@@ -60,7 +60,7 @@ impl SegmentObject {
 
     /// Whether both objects were built from the same messages. A rewrite keeps the times; an object of the same segment
     /// with other times comes from a diverged log.
-    pub fn has_same_source(&self, other: &Self) -> bool {
+    pub fn has_same_messages(&self, other: &Self) -> bool {
         (self.first_ms, self.last_ms) == (other.first_ms, other.last_ms)
     }
 
@@ -221,7 +221,7 @@ impl Catalog {
             }
             CatalogChange::Truncate { end } if end < self.end => {
                 // Change the token, because no manifest matches the truncated catalog.
-                (self.end, self.token) = (end, runtime::mix(self.token ^ end));
+                (self.end, self.token) = (end, runtime::hash_u64(self.token ^ end));
                 self.objects.truncate(end);
                 self.queues.values_mut().for_each(|starts| starts.retain(|_, start| start.since < end));
             }

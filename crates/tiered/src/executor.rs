@@ -3,7 +3,7 @@
 use std::io;
 use std::panic::resume_unwind;
 
-use runtime::{Runtime, in_current_process};
+use runtime::{Runtime, inherit_simulated_process};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
 
@@ -32,7 +32,7 @@ impl TieredExecutor {
     }
 
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.handle.spawn(in_current_process(work));
+        self.handle.spawn(inherit_simulated_process(work));
     }
 
     /// Spawns `work` at once, and returns a future of its result. Dropping the future aborts the work.
@@ -40,7 +40,7 @@ impl TieredExecutor {
         &self,
         work: F,
     ) -> impl Future<Output = T> + Send + use<T, F> {
-        let mut task = AbortOnDrop(self.handle.spawn(in_current_process(work)));
+        let mut task = AbortOnDrop(self.handle.spawn(inherit_simulated_process(work)));
         async move {
             match (&mut task.0).await.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(result) => result,

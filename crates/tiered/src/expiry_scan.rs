@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream};
 use crate::catalog::{Catalog, QueueSpan, QueueSpans, SegmentObject};
 use crate::error::TieredError;
 use crate::layout::QueueSummary;
-use crate::object_list::ListPart;
+use crate::object_list::PageOrTail;
 use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
 /// A rewrite costs a download and an upload. It pays if half of the bytes have expired, and the rest stays at least this long.
@@ -42,7 +42,7 @@ pub struct ExpiryScan {
     /// The values of `ExpiryParams::retention_ms`.
     retentions_ms: BTreeSet<i64>,
     /// What the previous scan covered: the log position that it reached, its time, and the positions that it deferred.
-    settled: (u64, i64, Range<u64>),
+    previous_coverage: (u64, i64, Range<u64>),
     /// The positions of the objects that are deferred to the next scan.
     deferred_range: Range<u64>,
     /// Why a deferred object cannot be read.
@@ -80,14 +80,14 @@ impl ExpiryScan {
         let is_still_valid = |previous: &&Self| {
             previous.params.deletions == params.deletions && params.retention_ms.iter().all(is_no_shorter)
         };
-        let settled = previous.filter(is_still_valid).map(|previous| {
+        let previous_coverage = previous.filter(is_still_valid).map(|previous| {
             let before = previous.params.before.min(previous.progress.position);
             (before, previous.params.now_ms, previous.deferred_range.clone())
         });
         Self {
             retentions_ms: params.retention_ms.values().copied().collect(),
             params,
-            settled: settled.unwrap_or_default(),
+            previous_coverage: previous_coverage.unwrap_or_default(),
             deferred_range: 0..0,
             failure: None,
             progress: ScanProgress::default(),
@@ -96,7 +96,7 @@ impl ExpiryScan {
 
     /// Starts a scan of only the objects in which something has expired.
     pub fn for_expired_only(params: ExpiryParams) -> Self {
-        Self { settled: (u64::MAX, i64::MIN, 0..0), ..Self::new(params, None) }
+        Self { previous_coverage: (u64::MAX, i64::MIN, 0..0), ..Self::new(params, None) }
     }
 
     /// Whether the scan has covered all objects, or was stopped.
@@ -165,15 +165,15 @@ impl ExpiryScan {
     ) -> Result<(Vec<(SegmentObject, i64)>, ScanProgress), TieredError> {
         let (ScanProgress { position, mut newest_ms }, before) = (self.progress, self.params.before);
         let mut due = Vec::new();
-        for part in catalog.objects.parts(position..before) {
+        for part in catalog.objects.pages_and_tail(position..before) {
             // A page lists many older objects, and is downloaded only if one of them may be due.
-            if let ListPart::Page(page) = &part
+            if let PageOrTail::Page(page) = &part
                 && !self.is_due(page.segment..page.end, newest_ms, newest_ms.max(page.last_ms))
             {
                 newest_ms = newest_ms.max(page.last_ms);
                 continue;
             }
-            let all = objects.load_part(&part).await?;
+            let all = objects.load_listed_objects(&part).await?;
             for object in all.iter().filter(|object| position <= object.segment && object.end <= before) {
                 newest_ms = newest_ms.max(object.last_ms);
                 if self.is_due(object.segment..object.end, newest_ms, newest_ms) {
@@ -189,7 +189,7 @@ impl ExpiryScan {
 
     /// Whether objects at these positions, with store times in `from_ms..=to_ms`, need to be examined.
     fn is_due(&self, positions: Range<u64>, from_ms: i64, to_ms: i64) -> bool {
-        let (before, at_ms, deferred) = &self.settled;
+        let (before, at_ms, deferred) = &self.previous_coverage;
         // Of the retentions that may have elapsed, the longest elapses last. Check whether that was after the previous scan.
         let ended = self.retentions_ms.range(..=self.params.now_ms.saturating_sub(from_ms)).next_back();
         positions.end > *before

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use crate::catalog::{Catalog, PAGES, SEGMENTS, SegmentObject};
 use crate::error::TieredError;
 use crate::manifest::{ManifestName, TieredManifest};
-use crate::object_list::{ListPart, ObjectList};
+use crate::object_list::{ObjectList, PageOrTail};
 use crate::object_store::ObjectStore;
 
 const REMOVED: &str = "removed";
@@ -43,18 +43,20 @@ async fn list_saved(objects: &ObjectStore) -> Result<Vec<(i64, String)>, TieredE
 }
 
 /// The objects before a position that the saved catalogs list, by segment, newest catalog first.
-pub(crate) async fn retained_objects(
+pub(crate) async fn objects_in_saved_catalogs(
     objects: &ObjectStore,
     before: u64,
 ) -> Result<BTreeMap<u64, Vec<SegmentObject>>, TieredError> {
     let (mut versions, mut read) = (BTreeMap::<u64, Vec<SegmentObject>>::new(), HashSet::new());
     for (_, key) in list_saved(objects).await?.into_iter().rev() {
         let list = TieredManifest::read_from_key(objects, &key).await?.catalog.objects;
-        for part in list.parts(0..before) {
-            if matches!(&part, ListPart::Page(page) if !read.insert((page.id, page.end))) {
+        for part in list.pages_and_tail(0..before) {
+            if matches!(&part, PageOrTail::Page(page) if !read.insert((page.id, page.end))) {
                 continue;
             }
-            for object in objects.load_part(&part).await?.iter().filter(|object| object.segment < before) {
+            for object in
+                objects.load_listed_objects(&part).await?.iter().filter(|object| object.segment < before)
+            {
                 let known = versions.entry(object.segment).or_default();
                 if !known.contains(object) {
                     known.push(*object);
@@ -149,15 +151,15 @@ async fn exclude_referenced(
     names: &mut BTreeSet<ObjectId>,
 ) -> Result<(), TieredError> {
     let from = |segment: u64| (segment, 0, 0, false);
-    for part in list.parts(0..u64::MAX) {
-        if let ListPart::Page(page) = &part {
+    for part in list.pages_and_tail(0..u64::MAX) {
+        if let PageOrTail::Page(page) = &part {
             names.remove(&id_of(&page.object()));
             let has_any = names.range(from(page.segment)..from(page.end)).next().is_some();
             if !has_any || !read.insert((page.id, page.end)) {
                 continue;
             }
         }
-        for object in objects.load_part(&part).await?.iter() {
+        for object in objects.load_listed_objects(&part).await?.iter() {
             names.remove(&id_of(object));
             if object.revision >= published {
                 let all: Vec<ObjectId> =

@@ -252,7 +252,7 @@ async fn the_catalog_of_a_million_objects_is_at_most_twice_that_of_a_thousand() 
                 segment,
                 end: segment + SEGMENT,
                 revision: number,
-                id: runtime::mix(number),
+                id: runtime::hash_u64(number),
                 ..first
             }
         };

@@ -44,7 +44,7 @@ impl ManifestName {
 
     /// Checks that the bucket serves reads of this manifest.
     pub async fn check_readable(&self, objects: &ObjectStore) -> Result<(), TieredError> {
-        objects.metered(0, objects.bucket.get(&self.key(), Some(0..1))).await.map(drop)
+        objects.with_metrics(0, objects.bucket.get(&self.key(), Some(0..1))).await.map(drop)
     }
 
     /// All manifests of a bucket, oldest first.
@@ -124,7 +124,7 @@ impl TieredManifest {
     }
 
     pub(crate) async fn read_from_key(objects: &ObjectStore, key: &str) -> Result<Self, TieredError> {
-        let bytes = objects.metered(0, objects.bucket.get(key, None)).await?;
+        let bytes = objects.with_metrics(0, objects.bucket.get(key, None)).await?;
         let unreadable = |reason: String| TieredError::Manifest { object: objects.display_name(key), reason };
         let is_intact =
             |(crc, json): &(&[u8], &[u8])| *crc == format!("{:08x}\n", crc32fast::hash(json)).as_bytes();

@@ -51,7 +51,7 @@ pub struct ListPage {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum ListPart {
+pub(crate) enum PageOrTail {
     Page(ListPage),
     Tail(Arc<Vec<SegmentObject>>),
 }
@@ -104,10 +104,10 @@ impl ObjectList {
     }
 
     /// The pages that may list objects of these log positions, oldest first, and then the tail.
-    pub(crate) fn parts(&self, positions: Range<u64>) -> Vec<ListPart> {
+    pub(crate) fn pages_and_tail(&self, positions: Range<u64>) -> Vec<PageOrTail> {
         let pages =
             self.pages.iter().filter(|page| positions.start < page.end && page.segment < positions.end);
-        pages.copied().map(ListPart::Page).chain([ListPart::Tail(Arc::clone(&self.tail))]).collect()
+        pages.copied().map(PageOrTail::Page).chain([PageOrTail::Tail(Arc::clone(&self.tail))]).collect()
     }
 
     /// Removes the objects from a position on.

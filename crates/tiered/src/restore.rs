@@ -79,8 +79,8 @@ impl RestoredState {
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), TieredError> {
         let (mut done, total) = (0, list.count());
-        for part in list.parts(0..u64::MAX) {
-            let listed = objects.load_part(&part).await?;
+        for part in list.pages_and_tail(0..u64::MAX) {
+            let listed = objects.load_listed_objects(&part).await?;
             for chunk in listed.chunks(READ_CONCURRENCY) {
                 let reads = Vec::from_iter(chunk.iter().map(|object| light_queues(objects, object)));
                 let read = join_all(reads).await;

@@ -168,12 +168,15 @@ async fn directories<'a>(
     let mut versions = BTreeMap::<u64, Vec<(SegmentObject, bool)>>::new();
     let chosen =
         objects.objects_in_range(&catalog.objects, 0..before).await?.into_iter().map(|object| (object, true));
-    let retained =
-        grace::retained_objects(objects, before).await?.into_values().flatten().map(|object| (object, false));
+    let retained = grace::objects_in_saved_catalogs(objects, before)
+        .await?
+        .into_values()
+        .flatten()
+        .map(|object| (object, false));
     for (object, is_in_catalog) in chosen.chain(retained) {
         let known = versions.entry(object.segment).or_default();
         // An earlier catalog may come from a diverged log.
-        if known.iter().all(|(later, _)| *later != object && later.has_same_source(&object)) {
+        if known.iter().all(|(later, _)| *later != object && later.has_same_messages(&object)) {
             known.push((object, is_in_catalog));
         }
     }

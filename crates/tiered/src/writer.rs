@@ -9,7 +9,7 @@ use crate::block::{BlockHandle, BlockWriter};
 use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::layout::Section;
-use crate::object_store::{ObjectStore, RANGE_BYTES};
+use crate::object_store::{ObjectStore, REQUEST_BYTES_MAX};
 
 /// How many ranges are read back concurrently: one S3 connection is slower than a broker's writes.
 const READ_BACK_CONCURRENCY: usize = 8;
@@ -91,7 +91,7 @@ impl<'a> ObjectWriter<'a> {
         };
         if let Some(upload) = self.upload.take() {
             // If the abort fails, the bucket's lifecycle rule removes the parts.
-            let _ = self.objects.metered(0, upload.abort()).await;
+            let _ = self.objects.with_metrics(0, upload.abort()).await;
         }
         stored?;
         let (objects, key) = (self.objects, self.object.key());
@@ -107,8 +107,8 @@ impl<'a> ObjectWriter<'a> {
     async fn read_back(self) -> Result<SegmentObject, TieredError> {
         let (object, mut crc) = (self.object, crc32fast::Hasher::new());
         let objects = self.objects;
-        let read = |from: u64| objects.get(&object, from..object.bytes.min(from + RANGE_BYTES));
-        let mut ranges = stream::iter((0..object.bytes).step_by(RANGE_BYTES as usize))
+        let read = |from: u64| objects.get(&object, from..object.bytes.min(from + REQUEST_BYTES_MAX));
+        let mut ranges = stream::iter((0..object.bytes).step_by(REQUEST_BYTES_MAX as usize))
             .map(read)
             .buffered(READ_BACK_CONCURRENCY);
         while let Some(bytes) = ranges.next().await {
@@ -134,11 +134,11 @@ impl<'a> ObjectWriter<'a> {
             "the remaining bytes make exactly one part"
         );
         let Some(upload) = &mut self.upload else {
-            return objects.metered(rest.len(), objects.bucket.put(&self.object.key(), rest)).await;
+            return objects.with_metrics(rest.len(), objects.bucket.put(&self.object.key(), rest)).await;
         };
-        objects.metered(rest.len(), upload.put_part(rest)).await?;
+        objects.with_metrics(rest.len(), upload.put_part(rest)).await?;
         objects
-            .metered(0, self.upload.take().expect("the upload exists: it just took a part").complete())
+            .with_metrics(0, self.upload.take().expect("the upload exists: it just took a part").complete())
             .await
     }
 
@@ -160,9 +160,13 @@ impl<'a> ObjectWriter<'a> {
         while self.unsent.len() > PART_BYTES {
             let upload = match &mut self.upload {
                 Some(upload) => upload,
-                none => none.insert(objects.metered(0, objects.bucket.upload(&self.object.key())).await?),
+                none => {
+                    none.insert(objects.with_metrics(0, objects.bucket.upload(&self.object.key())).await?)
+                }
             };
-            objects.metered(PART_BYTES, upload.put_part(self.unsent.split_to(PART_BYTES).freeze())).await?;
+            objects
+                .with_metrics(PART_BYTES, upload.put_part(self.unsent.split_to(PART_BYTES).freeze()))
+                .await?;
         }
         // Yield after each block, because downloads share this thread.
         tokio::task::yield_now().await;

@@ -41,7 +41,7 @@ pub struct DeliveredRange {
     /// The position of the last timer; `u64::MAX` if the set has all timers of that due time.
     pub position: u64,
     /// Timers that were added after this position are not in the set.
-    pub added_through: u64,
+    pub added_up_to_position: u64,
 }
 
 /// When a batch is full.
@@ -72,32 +72,32 @@ pub(crate) fn spent_recalls(
     delivered: DeliveredRange,
     fingerprint: Fingerprint,
 ) -> Vec<u64> {
-    let DeliveredRange { due_ms, position, added_through } = delivered;
+    let DeliveredRange { due_ms, position, added_up_to_position } = delivered;
     let through = SortKey { due_ms, kind: RecordKind::Timer, position };
     let mut records = MergeIter::new(runs.to_vec(), table.delivery_records());
-    let mut recalls = RecallFilter::new(fingerprint, added_through);
+    let mut recalls = RecallFilter::new(fingerprint, added_up_to_position);
     while position != u64::MAX
         && let Some((sort_key, record)) =
             records.next_due(due_ms).filter(|(sort_key, _)| *sort_key <= through)
     {
-        if sort_key.due_ms == due_ms && sort_key.position <= added_through {
+        if sort_key.due_ms == due_ms && sort_key.position <= added_up_to_position {
             recalls.admit(sort_key, &record, table.recalls());
         }
     }
     recalls.into_spent()
 }
 
-/// Collects the first timers that are due. `added_through` is the log position of the newest timer.
+/// Collects the first timers that are due. `added_up_to_position` is the log position of the newest timer.
 pub(crate) fn first_due(
     runs: &[SortedRun],
     table: &MemTable,
-    added_through: u64,
+    added_up_to_position: u64,
     now_ms: i64,
     limit: BatchLimit,
     fingerprint: Fingerprint,
 ) -> Option<DueBatch> {
     let mut records = MergeIter::new(runs.to_vec(), table.delivery_records());
-    let mut recalls = RecallFilter::new(fingerprint, added_through);
+    let mut recalls = RecallFilter::new(fingerprint, added_up_to_position);
     let mut timers = Vec::new();
     let (mut count, mut bytes) = (0, 0);
     let mut last: Option<SortKey> = None;
@@ -114,6 +114,6 @@ pub(crate) fn first_due(
     }
     let last = last?;
     let position = if is_full { last.position } else { u64::MAX };
-    let delivered = DeliveredRange { due_ms: last.due_ms, position, added_through };
+    let delivered = DeliveredRange { due_ms: last.due_ms, position, added_up_to_position };
     Some(DueBatch { timers, delivered, corrupt_bytes: records.corrupt_bytes() })
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-use crate::recalls::{RecallIndex, count_visit};
+use crate::recalls::{RecallIndex, count_visit_for_tests};
 use crate::record::{RecordKind, SortKey, TimerRecord};
 
 /// The timers and recalls that are not pending in a sorted run on disk.
@@ -56,11 +56,11 @@ impl MemTable {
         }
     }
 
-    /// Removes the records in this range that were added up to the log position `added_through`.
-    pub(crate) fn remove(&mut self, range: impl RangeBounds<SortKey>, added_through: u64) {
+    /// Removes the records in this range that were added up to the log position `added_up_to_position`.
+    pub(crate) fn remove(&mut self, range: impl RangeBounds<SortKey>, added_up_to_position: u64) {
         let is_seen = |sort_key: &SortKey, _: &mut TimerRecord| {
-            count_visit();
-            sort_key.position <= added_through
+            count_visit_for_tests();
+            sort_key.position <= added_up_to_position
         };
         for (sort_key, record) in self.records.extract_if(range, is_seen) {
             self.bytes -= record.bytes().len() as u64;

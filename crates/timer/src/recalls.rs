@@ -32,7 +32,7 @@ pub(crate) struct RecallFilter {
     /// The ascending positions of the recalls that have cancelled their one timer.
     spent: BTreeMap<RecallTarget, Vec<u64>>,
     /// Recalls after this position do not count.
-    added_through: u64,
+    added_up_to_position: u64,
     fingerprint: Fingerprint,
 }
 
@@ -65,16 +65,23 @@ impl RecallIndex {
 }
 
 impl RecallFilter {
-    pub(crate) fn new(fingerprint: Fingerprint, added_through: u64) -> Self {
-        Self { due_ms: 0, read: RecallIndex::default(), spent: BTreeMap::new(), added_through, fingerprint }
+    pub(crate) fn new(fingerprint: Fingerprint, added_up_to_position: u64) -> Self {
+        Self {
+            due_ms: 0,
+            read: RecallIndex::default(),
+            spent: BTreeMap::new(),
+            added_up_to_position,
+            fingerprint,
+        }
     }
 
     /// Processes the next record, and returns whether it is a timer that no recall cancels. `skipped` has the recalls
     /// that the record stream leaves out.
     pub(crate) fn admit(&mut self, sort_key: SortKey, record: &TimerRecord, skipped: &RecallIndex) -> bool {
-        count_visit();
+        count_visit_for_tests();
         if self.due_ms != sort_key.due_ms {
-            *self = Self { due_ms: sort_key.due_ms, ..Self::new(self.fingerprint, self.added_through) };
+            *self =
+                Self { due_ms: sort_key.due_ms, ..Self::new(self.fingerprint, self.added_up_to_position) };
         }
         if sort_key.kind == RecordKind::Cancel {
             self.read.insert(sort_key, record);
@@ -84,10 +91,10 @@ impl RecallFilter {
         if indexes.iter().all(|index| index.0.is_empty()) {
             return true;
         }
-        let added_through = self.added_through;
+        let added_up_to_position = self.added_up_to_position;
         let first_after = |target: &RecallTarget, position: u64| {
             let first = indexes.iter().filter_map(|index| index.first_after(target, position)).min();
-            first.filter(|recall| *recall <= added_through)
+            first.filter(|recall| *recall <= added_up_to_position)
         };
         let key_only = RecallTarget { due_ms: sort_key.due_ms, key: record.key(), fingerprint: Bytes::new() };
         if indexes.iter().any(|index| index.has_fingerprints(&key_only)) {
@@ -110,7 +117,7 @@ impl RecallFilter {
     }
 }
 
-pub(crate) fn count_visit() {
+pub(crate) fn count_visit_for_tests() {
     #[cfg(test)]
     VISITS.set(VISITS.get() + 1);
 }

@@ -22,7 +22,7 @@ pub(crate) enum RecordKind {
     /// A message to be delivered.
     Timer = 1,
     /// Journal only: timers up to this sort key were delivered. The body has
-    /// `DeliveredRange::added_through`, and the positions of the recalls that have cancelled their one timer.
+    /// `DeliveredRange::added_up_to_position`, and the positions of the recalls that have cancelled their one timer.
     Delivered = 2,
     /// Journal only: the log was read up to this position. The body has the `LogRange`.
     Checkpoint = 3,

@@ -279,11 +279,11 @@ impl TimerStore {
     /// # Errors
     /// When the disk fails.
     pub fn remove_delivered(&mut self, delivered: DeliveredRange) -> Result<(), TimerError> {
-        let DeliveredRange { due_ms, position, added_through } = delivered;
+        let DeliveredRange { due_ms, position, added_up_to_position } = delivered;
         let spent = batch::spent_recalls(&self.runs, &self.table, delivered, self.fingerprint);
         debug_assert!(spent.is_sorted(), "`remove` finds spent recalls by binary search");
         let body: Vec<u8> =
-            [added_through].iter().chain(&spent).flat_map(|word| word.to_le_bytes()).collect();
+            [added_up_to_position].iter().chain(&spent).flat_map(|word| word.to_le_bytes()).collect();
         let record = TimerRecord::new(SortKey { due_ms, kind: RecordKind::Delivered, position }, &[], &body)?;
         self.journal.push(record.bytes())?;
         self.remove(delivered, &spent);
@@ -376,9 +376,9 @@ impl TimerStore {
         if sort_key.kind == RecordKind::Delivered {
             let body = record.body();
             let mut words = body.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-            let (added_through, spent) = (words.next().unwrap_or(0), words.collect::<Vec<_>>());
+            let (added_up_to_position, spent) = (words.next().unwrap_or(0), words.collect::<Vec<_>>());
             return self.remove(
-                DeliveredRange { due_ms: sort_key.due_ms, position: sort_key.position, added_through },
+                DeliveredRange { due_ms: sort_key.due_ms, position: sort_key.position, added_up_to_position },
                 &spent,
             );
         }
@@ -407,7 +407,7 @@ impl TimerStore {
                 && sort_key.due_ms == delivered.due_ms
                 && delivered.position != u64::MAX
                 && spent.binary_search(&sort_key.position).is_err();
-            sort_key.position <= delivered.added_through && !is_needed
+            sort_key.position <= delivered.added_up_to_position && !is_needed
         };
         let mut others = Vec::new();
         for run in &mut self.runs {
@@ -421,12 +421,14 @@ impl TimerStore {
             merge.record_delivered(through);
         }
         if delivered.position == u64::MAX {
-            self.table.remove(..=through, delivered.added_through);
+            self.table.remove(..=through, delivered.added_up_to_position);
         } else {
             let recall = |position| SortKey { kind: RecordKind::Cancel, position, ..through };
-            self.table.remove(..recall(0), delivered.added_through);
-            spent.iter().for_each(|at| self.table.remove(recall(*at)..=recall(*at), delivered.added_through));
-            self.table.remove(SortKey { position: 0, ..through }..=through, delivered.added_through);
+            self.table.remove(..recall(0), delivered.added_up_to_position);
+            spent
+                .iter()
+                .for_each(|at| self.table.remove(recall(*at)..=recall(*at), delivered.added_up_to_position));
+            self.table.remove(SortKey { position: 0, ..through }..=through, delivered.added_up_to_position);
         }
         others.into_iter().for_each(|(sort_key, record)| self.table.insert(sort_key, record));
     }

@@ -38,7 +38,8 @@ impl KnownNames {
         let record = self.records.entry(name.to_owned()).or_default();
         let previous = record.last_seen.as_ref();
         // A replica that waits for its Raft group registers no topics, which says nothing about its store.
-        let is_open = if snapshot.has_topics() { snapshot.is_open } else { previous.is_some() };
+        let is_open_to_producers =
+            if snapshot.has_topics() { snapshot.is_open_to_producers } else { previous.is_some() };
         let topics = match previous {
             // A slave or a follower may not have all of its master's topics yet.
             Some(previous) if !snapshot.has_master || !snapshot.has_topics() => {
@@ -47,8 +48,13 @@ impl KnownNames {
             _ => snapshot.topics,
         };
         let NameSnapshot { cluster, address, .. } = snapshot;
-        let last_seen =
-            is_open.then_some(LastSeen { cluster, address, topics, left_at_ms, replaced_at_ms: None });
+        let last_seen = is_open_to_producers.then_some(LastSeen {
+            cluster,
+            address,
+            topics,
+            left_at_ms,
+            replaced_at_ms: None,
+        });
         self.changed.masters |= record.last_seen != last_seen;
         record.last_seen = last_seen;
         if left_at_ms.is_some() {
@@ -121,7 +127,7 @@ impl KnownNames {
     }
 
     /// False only if the name is known not to have had this topic.
-    pub(crate) fn may_have_had(&self, name: &str, topic: &str) -> bool {
+    pub(crate) fn may_have_had_topic(&self, name: &str, topic: &str) -> bool {
         let last_seen = self.records.get(name).and_then(|record| record.last_seen.as_ref());
         last_seen.is_none_or(|seen| seen.topics.contains(topic))
     }

@@ -83,7 +83,7 @@ impl KnownNames {
         let record = self.records.get(name)?;
         let group = record.group.as_ref()?;
         let is_awaited = group.replicas.values().any(|replica| !replica.has_registered);
-        let registered = group.replicas.keys().filter(|address| table.has_id(name, address)).count();
+        let registered = group.replicas.keys().filter(|address| table.has_broker_id(name, address)).count();
         let master = table.owner(name, MASTER_ID).and_then(|address| group.replicas.get(address));
         let is_barred =
             group.contenders.get(&claim.identity.restored_in).is_some_and(|contender| contender.is_barred);
@@ -144,7 +144,7 @@ impl KnownNames {
             // A leader's report can overtake its registration.
             ClaimDecision::Refused(ClaimObjection::Behind { committed })
                 if claim.committed.is_some_and(|own| own.term == committed.term)
-                    && has_id_0(table, claimant) =>
+                    && has_master_id(table, claimant) =>
             {
                 ClaimDecision::Belongs
             }
@@ -172,12 +172,12 @@ impl KnownNames {
         decision: ClaimDecision,
     ) {
         let Claimant { broker_name: name, address, claim, .. } = claimant;
-        if !table.has_id(name, address) || matches!(decision, ClaimDecision::Refused(_)) {
+        if !table.has_broker_id(name, address) || matches!(decision, ClaimDecision::Refused(_)) {
             return;
         }
         self.evict_if_full(table);
         let before = self.group(name).filter(|group| group.owns_name()).cloned();
-        let is_authoritative = has_id_0(table, claimant) || decision == ClaimDecision::Replaces;
+        let is_authoritative = has_master_id(table, claimant) || decision == ClaimDecision::Replaces;
         let is_full = || self.records.len() >= ADDRESSES_MAX && self.groups().len() >= ADDRESSES_MAX;
         if before.is_none() && (!is_authoritative || is_full()) {
             return;
@@ -203,7 +203,9 @@ impl KnownNames {
                 group.standbys = standbys;
             }
         }
-        group.replicas.retain(|address, replica| !replica.has_registered || table.has_id(name, address));
+        group
+            .replicas
+            .retain(|address, replica| !replica.has_registered || table.has_broker_id(name, address));
         if group.has_member(claim) {
             group.replicas.insert(address.to_owned(), ReplicaStatus { has_registered: true, leads });
         }
@@ -217,7 +219,7 @@ impl KnownNames {
     }
 
     /// Treats the replicas that have not registered since the name server's start as down.
-    pub(crate) fn end_grace_period(&mut self) {
+    pub(crate) fn end_startup_grace_period(&mut self) {
         let groups = self.records.values_mut().filter_map(|record| record.group.as_mut());
         groups.for_each(|group| group.replicas.retain(|_, replica| replica.has_registered));
     }
@@ -271,6 +273,6 @@ impl GroupRecord {
     }
 }
 
-fn has_id_0(table: &RouteTable, claimant: Claimant<'_>) -> bool {
+fn has_master_id(table: &RouteTable, claimant: Claimant<'_>) -> bool {
     table.owner(claimant.broker_name, MASTER_ID) == Some(claimant.address)
 }

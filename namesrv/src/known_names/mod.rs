@@ -172,6 +172,6 @@ mod tests {
     fn the_masters_of_release_0_12_0_are_read_whole() {
         let names = read_losslessly(include_str!("../../tests/golden/masters-0.12.0.json"));
         assert!(names.records["slaves"].owner.is_none());
-        assert!(names.may_have_had("a", "Orders") && !names.may_have_had("a", "Refunds"));
+        assert!(names.may_have_had_topic("a", "Orders") && !names.may_have_had_topic("a", "Refunds"));
     }
 }

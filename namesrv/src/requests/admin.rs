@@ -49,9 +49,9 @@ fn queues_of(data: QueueData) -> (String, TopicQueues) {
         sys_flag: data.topic_sys_flag,
         is_ordered: false,
         is_lite: false,
-        is_wiped: false,
+        is_write_perm_wiped: false,
     };
-    (data.broker_name, queues.clamped())
+    (data.broker_name, queues.with_clamped_counts())
 }
 
 pub(super) fn wipe_write_perm(state: &NamesrvState, command: &RemotingCommand) -> RequestResult {
@@ -94,7 +94,7 @@ pub(super) fn forget_broker(
         if was_known {
             state.group_file.save()?;
         }
-        state.save_order()?;
+        state.save_ordered_topics()?;
         Ok(success())
     })
 }
@@ -184,7 +184,7 @@ fn updated_config(config: &Config, changes: &Properties) -> Result<Config, Reque
     for key in &bound.unknown {
         tracing::warn!(key, "unknown configuration key");
     }
-    for key in bound.set.iter().filter(|key| !config.is_live(key)) {
+    for key in bound.set.iter().filter(|key| !config.applies_without_restart(key)) {
         tracing::warn!(key, "this setting takes effect after a restart");
     }
     Ok(updated)

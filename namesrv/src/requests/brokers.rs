@@ -75,7 +75,7 @@ pub(super) fn register(
     let accepts_deltas =
         table.accepts_deltas() && (is_delta || has_field(trireme_fields::SUPPORTS_INCREMENTAL));
     // Displaced: left without any id. RocketMQ's replicas also take id 0 from each other, but keep another id.
-    let was_displaced = !is_first && is_classic && !table.has_id(&new.broker_name, &broker.address);
+    let was_displaced = !is_first && is_classic && !table.has_broker_id(&new.broker_name, &broker.address);
     let contender = table.owner(&new.broker_name, new.broker_id).filter(|owner| *owner != broker.address);
     let contender = contender.map(str::to_owned);
     let is_arrival = !table.brokers.contains_key(&new.broker_name);
@@ -195,7 +195,7 @@ fn apply_decision(
             Some(Ok(registration_response(state, None)))
         }
         ClaimDecision::Refused(objection) => {
-            if table.has_id(name, address) {
+            if table.has_broker_id(name, address) {
                 state.after_removal(&table.unregister(&new.broker), DepartureReason::Unregistered);
             }
             // A new member is refused too, until it has applied the log entry that starts the group's current generation.
@@ -385,7 +385,7 @@ fn named_queues(key: String, topic: &TopicConfig) -> (String, TopicQueues) {
         sys_flag: topic.topic_sys_flag,
         is_ordered: topic.order || topic.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == "FIFO"),
         is_lite: topic.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == "LITE"),
-        is_wiped: false,
+        is_write_perm_wiped: false,
     };
-    (name, queues.clamped())
+    (name, queues.with_clamped_counts())
 }

@@ -42,9 +42,9 @@ pub(super) fn route(state: &NamesrvState, request: &NamesrvRequest<'_>) -> Reque
     let wants_leader = is_tool || command.ext_fields.get(trireme_fields::REAL_LEADER) == Some("true");
     let audience = RouteAudience { is_external: request.is_external, wants_leader };
     let keep_queues_enabled = config.namesrv.ordered_topic_keep_queues;
-    let keeps_queues = keep_queues_enabled && follows_order_conf(command, &header);
-    let may_be_proxy = keeps_queues && placeholders::may_be_proxy(command);
-    let variant = RouteVariant { dialect, has_second_name, keeps_queues, may_be_proxy, audience };
+    let keeps_down_queues = keep_queues_enabled && follows_order_conf(command, &header);
+    let may_be_proxy = keeps_down_queues && placeholders::may_be_proxy(command);
+    let variant = RouteVariant { dialect, has_second_name, keeps_down_queues, may_be_proxy, audience };
     // Hold one lock for the body and `DOWN_BROKERS`, so that a broker name that leaves or returns is in one of them.
     let table = state.table.read();
     let body = match zone_of(command) {
@@ -112,7 +112,7 @@ fn current_route(
     // Read the order configuration under the table's lock: a change to it invalidates the route cache afterwards.
     route.order_topic_conf = order_conf(state, topic);
     let is_configured = route.order_topic_conf.is_some();
-    if !is_configured && variant.keeps_queues {
+    if !is_configured && variant.keeps_down_queues {
         route.order_topic_conf = table.order_conf_in_outage(topic, zone);
     }
     if variant.has_second_name
@@ -158,18 +158,18 @@ pub(super) fn cluster_info(state: &NamesrvState, request: &NamesrvRequest<'_>) -
     let table = state.table.read();
     let names = state.group_file.names.lock();
     let groups = serde_json::to_string(&names.known_groups(&table)).expect("all map keys are strings");
-    let mut displaced = table.displaced();
-    displaced.extend(names.refused(now));
-    let displaced = serde_json::to_string(&displaced).expect("all map keys are strings");
+    let mut displaced_brokers = table.displaced_brokers();
+    displaced_brokers.extend(names.refused(now));
+    let displaced_brokers = serde_json::to_string(&displaced_brokers).expect("all map keys are strings");
     drop(names);
     drop(table);
-    let response = response.with_ext(KNOWN_GROUPS, &groups).with_ext(DISPLACED_BROKERS, &displaced);
+    let response = response.with_ext(KNOWN_GROUPS, &groups).with_ext(DISPLACED_BROKERS, &displaced_brokers);
     let waiting =
         serde_json::to_string(&state.waiting_replicas.lock().recent(now)).expect("serializes to JSON");
     let response = response.with_ext(WAITING_REPLICAS, &waiting);
-    let facts = state.facts(state.guard.key_with_other_password(request, now));
-    let facts = serde_json::to_string(&facts).expect("serializes to JSON");
-    let response = response.with_ext(NAME_SERVER_FACTS, &facts);
+    let doctor_facts = state.doctor_facts(state.guard.key_with_other_password(request, now));
+    let doctor_facts = serde_json::to_string(&doctor_facts).expect("serializes to JSON");
+    let response = response.with_ext(NAME_SERVER_FACTS, &doctor_facts);
     let refusals = state.refusals.lock().recent(now);
     Ok(response.with_ext(REFUSALS, &serde_json::to_string(&refusals).expect("serializes to JSON")))
 }
@@ -182,7 +182,7 @@ pub(super) fn lost_brokers(state: &NamesrvState, topic: Option<&str>) -> String 
     let mut lost = names.absent(&table, state.started_ms, now_ms);
     // Ordered sends fail while their broker name is down. So report that name even if `names` has no record of it, as
     // after an upgrade.
-    for (name, last) in table.down_brokers_with_keys() {
+    for (name, last) in table.down_brokers_of_ordered_topics() {
         lost.entry(name).or_insert_with(|| LostBroker {
             cluster: last.cluster.clone(),
             address: last.address.clone(),
@@ -190,7 +190,7 @@ pub(super) fn lost_brokers(state: &NamesrvState, topic: Option<&str>) -> String 
             ..LostBroker::default()
         });
     }
-    lost.retain(|name, _| topic.is_none_or(|topic| names.may_have_had(name, topic)));
+    lost.retain(|name, _| topic.is_none_or(|topic| names.may_have_had_topic(name, topic)));
     serde_json::to_string(&lost).expect("all map keys are strings")
 }
 

@@ -91,12 +91,12 @@ pub struct TopicQueues {
     /// Whether the topic has lite topics (lightweight subtopics), whose names choose the queue.
     pub is_lite: bool,
     /// Whether an operator has removed a write permission that the broker had registered.
-    pub is_wiped: bool,
+    pub is_write_perm_wiped: bool,
 }
 
 impl TopicQueues {
     /// Clamps the queue counts, because clients allocate memory for each queue in a route.
-    pub(crate) fn clamped(self) -> Self {
+    pub(crate) fn with_clamped_counts(self) -> Self {
         let number = |queues: i32| queues.clamp(0, topic::QUEUES_MAX);
         Self { read_nums: number(self.read_nums), write_nums: number(self.write_nums), ..self }
     }
@@ -141,7 +141,7 @@ pub(crate) struct BrokerEntry {
     /// The topics that a follower has added while no leader was registered.
     pub(crate) unconfirmed_topics: BTreeSet<String>,
     /// When the registration of a new leader, or of a slave, last undid `wipeWritePerm`.
-    pub(crate) reopened_at: Option<Instant>,
+    pub(crate) write_perm_restored_at: Option<Instant>,
 }
 
 impl BrokerEntry {
@@ -213,7 +213,7 @@ pub struct RouteTable {
     /// Grows with each change of `ordered`.
     pub(crate) ordered_revision: u64,
     /// The generation at which `ordered` was last brought up to date.
-    pub(crate) recorded_generation: u64,
+    pub(crate) ordered_updated_at_generation: u64,
     /// The broker names whose [`NameSnapshot`](crate::NameSnapshot) may have changed since it was last recorded.
     pub(crate) changed_names: BTreeSet<String>,
 }

@@ -26,17 +26,17 @@ pub struct NameSnapshot {
     pub(crate) address: String,
     pub(crate) topics: TopicHashes,
     /// Whether producers may send to the name.
-    pub(crate) is_open: bool,
+    pub(crate) is_open_to_producers: bool,
     pub(crate) has_master: bool,
     /// When a failover last undid `wipeWritePerm`.
-    reopened_at: Option<Instant>,
+    write_perm_restored_at: Option<Instant>,
 }
 
 impl NameSnapshot {
     /// The snapshot of a name whose last process leaves now.
     pub(crate) fn at_departure(&self, now: Instant) -> Self {
-        let is_rolling_stop = self.reopened_at.is_some_and(|at| now < at + STOP_TIMEOUT);
-        Self { is_open: self.is_open && !is_rolling_stop, ..self.clone() }
+        let is_rolling_stop = self.write_perm_restored_at.is_some_and(|at| now < at + STOP_TIMEOUT);
+        Self { is_open_to_producers: self.is_open_to_producers && !is_rolling_stop, ..self.clone() }
     }
 
     /// Whether any process of the name has registered its topics.
@@ -49,19 +49,20 @@ impl RouteTable {
     /// The snapshot of a registered broker name. Scans every topic.
     pub(crate) fn snapshot(&self, broker_name: &str) -> Option<NameSnapshot> {
         let broker = self.brokers.get(broker_name)?;
-        let (mut hashes, mut is_open) = (Vec::new(), false);
+        let (mut hashes, mut is_open_to_producers) = (Vec::new(), false);
         for (name, queues) in self.queues_of(broker_name) {
             hashes.push(hash(name));
             // A consumer group that connects to a closed name creates writable topics for its retries and dead letters.
-            is_open |= perm::is_writable(queues.perm) && !topic::is_retry(name) && !topic::is_dlq(name);
+            is_open_to_producers |=
+                perm::is_writable(queues.perm) && !topic::is_retry(name) && !topic::is_dlq(name);
         }
         Some(NameSnapshot {
             cluster: broker.cluster.clone(),
             address: broker.addresses.values().next()?.clone(),
             topics: TopicHashes::new(hashes),
-            is_open,
+            is_open_to_producers,
             has_master: broker.has_master(),
-            reopened_at: broker.reopened_at,
+            write_perm_restored_at: broker.write_perm_restored_at,
         })
     }
 }

@@ -57,7 +57,7 @@ impl RouteTable {
     }
 
     /// The broker names that have no registered process but still own keys of a served topic.
-    pub(crate) fn down_brokers_with_keys(&self) -> BTreeMap<&str, &MasterLocation> {
+    pub(crate) fn down_brokers_of_ordered_topics(&self) -> BTreeMap<&str, &MasterLocation> {
         let served = self.ordered.topics.keys().filter(|topic| self.topics.contains_key(*topic));
         let down: BTreeSet<_> = served.flat_map(|topic| self.down_write_queues(topic).into_keys()).collect();
         let all = self.ordered.brokers.iter();
@@ -67,11 +67,12 @@ impl RouteTable {
 
     /// Brings the record up to date. Must be called before a broker leaves the table.
     pub(crate) fn update_ordered_record(&mut self) {
-        if self.recorded_generation == self.generation {
+        if self.ordered_updated_at_generation == self.generation {
             return;
         }
-        self.recorded_generation = self.generation;
-        let served = self.topics.iter().filter(|(_, topic)| is_keyed(topic)).map(|(name, _)| name);
+        self.ordered_updated_at_generation = self.generation;
+        let served =
+            self.topics.iter().filter(|(_, topic)| has_key_hashed_queues(topic)).map(|(name, _)| name);
         let unserved = self.ordered.topics.keys().filter(|name| !self.topics.contains_key(*name));
         let mut record = OrderedTopics::default();
         let mut entries = 0;
@@ -103,7 +104,7 @@ impl RouteTable {
     }
 
     /// Removes the recorded queues of a deleted topic, everywhere or in one cluster.
-    pub(crate) fn remove_ordered(&mut self, topic: &str, cluster: Option<&str>) {
+    pub(crate) fn remove_ordered_topic(&mut self, topic: &str, cluster: Option<&str>) {
         let OrderedTopics { brokers, topics } = &mut self.ordered;
         let Some(queues) = topics.get_mut(topic) else { return };
         let is_elsewhere = |at: &MasterLocation| cluster.is_some_and(|cluster| cluster != at.cluster);
@@ -126,7 +127,7 @@ impl RouteTable {
     fn down_write_queues(&self, topic: &str) -> WriteQueues {
         let Some(recorded) = self.ordered.topics.get(topic) else { return WriteQueues::new() };
         let is_same = |listed: &TopicEntry| {
-            is_keyed(listed) && listed.queues.keys().any(|name| recorded.contains_key(name))
+            has_key_hashed_queues(listed) && listed.queues.keys().any(|name| recorded.contains_key(name))
         };
         if !self.topics.get(topic).is_none_or(is_same) {
             return WriteQueues::new();
@@ -152,7 +153,7 @@ impl RouteTable {
 }
 
 /// Whether producers choose the queue by hashing a key. The queues of a static topic do not depend on its broker names.
-fn is_keyed(topic: &TopicEntry) -> bool {
+fn has_key_hashed_queues(topic: &TopicEntry) -> bool {
     topic.mappings.is_empty() && topic.queues.values().any(|queues| queues.is_ordered || queues.is_lite)
 }
 

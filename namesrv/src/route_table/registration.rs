@@ -106,17 +106,17 @@ impl RouteTable {
     }
 
     /// Whether an address has any id of a broker name.
-    pub(crate) fn has_id(&self, broker_name: &str, address: &str) -> bool {
+    pub(crate) fn has_broker_id(&self, broker_name: &str, address: &str) -> bool {
         self.brokers
             .get(broker_name)
             .is_some_and(|broker| broker.addresses.values().any(|known| known == address))
     }
 
     /// The connected processes outside Raft groups whose id another process has taken: the broker name by address.
-    pub(crate) fn displaced(&self) -> BTreeMap<&str, &str> {
+    pub(crate) fn displaced_brokers(&self) -> BTreeMap<&str, &str> {
         let all = self.live.iter().map(|(broker, live)| (broker.address.as_str(), live.broker_name.as_str()));
         let is_classic = |name: &str| self.brokers.get(name).is_some_and(|broker| !broker.raft_group);
-        all.filter(|(address, name)| is_classic(name) && !self.has_id(name, address)).collect()
+        all.filter(|(address, name)| is_classic(name) && !self.has_broker_id(name, address)).collect()
     }
 
     /// Applies a registration.
@@ -124,7 +124,7 @@ impl RouteTable {
         if self.exceeds_limits(&new) {
             return RegistrationResult::LimitExceeded;
         }
-        if self.is_foreign(&new) {
+        if self.is_outside_raft_group(&new) {
             self.remove_if_without_id(&new.broker);
             return RegistrationResult::ForeignProcess;
         }
@@ -144,22 +144,22 @@ impl RouteTable {
         if inserted.defines_topics {
             self.confirm_topics(&new);
             let is_successor = inserted.is_first || new.broker_id != MASTER_ID;
-            let was_wiped = is_successor && self.is_wiped(&new.broker_name);
+            let was_wiped = is_successor && self.is_write_perm_wiped(&new.broker_name);
             self.update_topics(&new, inserted.is_first);
-            if was_wiped && !self.is_wiped(&new.broker_name) {
+            if was_wiped && !self.is_write_perm_wiped(&new.broker_name) {
                 self.brokers
                     .entry(new.broker_name.clone())
-                    .and_modify(|broker| broker.reopened_at = Some(now));
+                    .and_modify(|broker| broker.write_perm_restored_at = Some(now));
             }
         }
         let min_id_change = inserted.is_new_min.then(|| self.min_id_change(&new)).flatten();
         let master = self.master_addresses(&new);
-        self.refresh(new, now);
+        self.update_live_info(new, now);
         RegistrationResult::Accepted { master, min_id_change }
     }
 
-    fn is_wiped(&self, broker_name: &str) -> bool {
-        self.queues_of(broker_name).any(|(_, queues)| queues.is_wiped)
+    fn is_write_perm_wiped(&self, broker_name: &str) -> bool {
+        self.queues_of(broker_name).any(|(_, queues)| queues.is_write_perm_wiped)
     }
 
     fn exceeds_limits(&self, new: &Registration) -> bool {
@@ -194,7 +194,7 @@ impl RouteTable {
 
     /// Whether a process outside the Raft group wants an id that a live replica of the group holds. A process that registered
     /// under the broker name before belongs to the group, and so does one whose term another replica knows.
-    fn is_foreign(&self, new: &Registration) -> bool {
+    fn is_outside_raft_group(&self, new: &Registration) -> bool {
         let Some(broker) = self.brokers.get(&new.broker_name).filter(|broker| broker.raft_group) else {
             return false;
         };
@@ -202,11 +202,11 @@ impl RouteTable {
         let is_known = self.live.get(&new.broker).is_some_and(|live| live.broker_name == new.broker_name);
         let term = new.data_version.state_version;
         new.broker.cluster != broker.cluster
-            || (is_taken && !is_known && self.known_term(broker).is_none_or(|known| known < term))
+            || (is_taken && !is_known && self.highest_live_term(broker).is_none_or(|known| known < term))
     }
 
     /// The highest state version that a live process with an id of this broker name registered.
-    pub(crate) fn known_term(&self, broker: &BrokerEntry) -> Option<i64> {
+    pub(crate) fn highest_live_term(&self, broker: &BrokerEntry) -> Option<i64> {
         let key =
             |address: &String| BrokerAddress { cluster: broker.cluster.clone(), address: address.clone() };
         let members = broker.addresses.values().filter_map(|address| self.live.get(&key(address)));
@@ -268,7 +268,7 @@ impl RouteTable {
             raft_group: false,
             fence: i64::MIN,
             unconfirmed_topics: BTreeSet::new(),
-            reopened_at: None,
+            write_perm_restored_at: None,
         });
         let before = (broker.route_addresses(), broker.zone.clone(), broker.enable_acting_master);
         let had_master = broker.has_master();
@@ -368,7 +368,7 @@ impl RouteTable {
         }
     }
 
-    fn refresh(&mut self, new: Registration, now: Instant) {
+    fn update_live_info(&mut self, new: Registration, now: Instant) {
         let before = self.live.remove(&new.broker);
         let (previous_servers, advertised) =
             before.map(|live| (live.filter_servers, live.advertised)).unwrap_or_default();

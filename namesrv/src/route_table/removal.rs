@@ -91,7 +91,7 @@ impl RouteTable {
     /// Removes an address from its broker name, with everything that depended on it.
     fn remove_address(&mut self, broker_name: &str, process: &BrokerAddress) -> Option<MinIdChange> {
         // Lower the minimum term for id 0 to the highest term that a remaining replica knows.
-        let known = self.known_term(self.brokers.get(broker_name)?).unwrap_or(i64::MIN);
+        let known = self.highest_live_term(self.brokers.get(broker_name)?).unwrap_or(i64::MIN);
         let broker = self.brokers.get_mut(broker_name)?;
         broker.fence = broker.fence.min(known);
         let min_before = broker.min_id();

@@ -146,7 +146,7 @@ fn a_closed_raft_group_whose_replicas_stop_in_turn_is_lost_only_if_it_has_served
         let [(_, snapshot)] = &table.connection_closed(2).departed_names[..] else {
             panic!("one name leaves")
         };
-        assert_eq!(snapshot.at_departure(Instant::now() + served).is_open, is_lost);
+        assert_eq!(snapshot.at_departure(Instant::now() + served).is_open_to_producers, is_lost);
         assert!(snapshot.topics.contains("T") && !snapshot.topics.contains("other"));
     }
 }

@@ -25,7 +25,7 @@ const RW: TopicQueues = TopicQueues {
     sys_flag: 0,
     is_ordered: false,
     is_lite: false,
-    is_wiped: false,
+    is_write_perm_wiped: false,
 };
 
 fn version(state_version: i64, counter: i64) -> DataVersion {

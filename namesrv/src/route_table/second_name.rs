@@ -30,7 +30,7 @@ impl RouteTable {
     /// Adds the second name, if the topic exists only on one Raft group.
     pub(crate) fn add_second_name(&self, topic_name: &str, route: &mut TopicRouteData) {
         let has_order = route.order_topic_conf.as_ref().is_some_and(|order| !order.is_empty());
-        if has_order || route.topic_queue_mapping_by_broker.is_some() || self.is_reserved(topic_name) {
+        if has_order || route.topic_queue_mapping_by_broker.is_some() || self.is_internal_topic(topic_name) {
             return;
         }
         let Some(topic) = self.topics.get(topic_name).filter(|topic| topic.queues.len() == 1) else { return };
@@ -60,7 +60,7 @@ impl RouteTable {
     }
 
     /// Whether the topic belongs to the system or to a consumer group. Tools read the routes of such topics to find brokers.
-    fn is_reserved(&self, name: &str) -> bool {
+    fn is_internal_topic(&self, name: &str) -> bool {
         topic::is_system(name)
             || topic::is_retry(name)
             || topic::is_dlq(name)

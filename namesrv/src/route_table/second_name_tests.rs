@@ -15,7 +15,7 @@ const RW: TopicQueues = TopicQueues {
     sys_flag: 0,
     is_ordered: false,
     is_lite: false,
-    is_wiped: false,
+    is_write_perm_wiped: false,
 };
 
 /// A replica of the group `name`, over connection `port`, with topics of several kinds.

@@ -55,7 +55,7 @@ impl RouteTable {
 
     /// Removes a topic, everywhere or on the brokers of one cluster.
     pub fn delete_topic(&mut self, topic: &str, cluster: Option<&str>) {
-        self.remove_ordered(topic, cluster);
+        self.remove_ordered_topic(topic, cluster);
         let names: Vec<_> = match (cluster, self.topics.get(topic)) {
             (None, Some(entry)) => entry.queues.keys().cloned().collect(),
             (Some(cluster), Some(_)) => self.clusters.get(cluster).into_iter().flatten().cloned().collect(),
@@ -84,7 +84,7 @@ impl RouteTable {
     pub fn wipe_write_perm(&mut self, broker_name: &str) -> usize {
         self.release_ordered_keys(broker_name);
         self.update_queues(broker_name, |queues| TopicQueues {
-            is_wiped: queues.is_wiped || perm::is_writable(queues.perm),
+            is_write_perm_wiped: queues.is_write_perm_wiped || perm::is_writable(queues.perm),
             ..queues.without_write()
         })
     }
@@ -92,8 +92,8 @@ impl RouteTable {
     /// Restores the write permission that [`Self::wipe_write_perm`] removed from a broker name; returns its number of topics.
     pub fn add_write_perm(&mut self, broker_name: &str) -> usize {
         self.update_queues(broker_name, |queues| {
-            let restored = if queues.is_wiped { perm::WRITE } else { 0 };
-            TopicQueues { perm: queues.perm | restored, is_wiped: false, ..queues }
+            let restored = if queues.is_write_perm_wiped { perm::WRITE } else { 0 };
+            TopicQueues { perm: queues.perm | restored, is_write_perm_wiped: false, ..queues }
         })
     }
 }

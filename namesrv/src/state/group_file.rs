@@ -30,7 +30,7 @@ const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The records of the broker names, and their two files.
 #[derive(Debug)]
-pub(crate) struct GroupFile {
+pub(crate) struct NameRecordFiles {
     pub(crate) names: Mutex<KnownNames>,
     /// Whether the masters file is outdated. It is larger than the groups file, and changes far less often.
     has_unsaved_masters: AtomicBool,
@@ -42,7 +42,7 @@ pub(crate) struct GroupFile {
     disk: Arc<dyn Disk>,
 }
 
-impl GroupFile {
+impl NameRecordFiles {
     /// Reads the files. Without a path the records stay in memory.
     pub(crate) fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>) -> Self {
         let groups = read(&*disk, path.clone(), "Raft groups");
@@ -96,7 +96,7 @@ impl GroupFile {
     /// Ends the startup grace period, in which the persisted groups can register and no other group replaces them.
     pub(crate) async fn run_startup_grace_period(self: Arc<Self>) {
         tokio::time::sleep(STARTUP_GRACE_PERIOD).await;
-        self.names.lock().end_grace_period();
+        self.names.lock().end_startup_grace_period();
     }
 
     /// Writes the file after each change. Runs until it is dropped.
@@ -119,7 +119,7 @@ impl NamesrvState {
     }
 
     /// Writes the pending changes.
-    pub(crate) async fn flush_names(self: &Arc<Self>) -> Result<(), DiskError> {
+    pub(crate) async fn flush_name_records(self: &Arc<Self>) -> Result<(), DiskError> {
         let state = Arc::clone(self);
         let flush = move || {
             state.record_snapshots();

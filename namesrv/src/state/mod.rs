@@ -34,7 +34,7 @@ use crate::reachability::ReachabilityCheck;
 use crate::route_cache::RouteCache;
 use crate::route_table::removal::Removal;
 use crate::route_table::{MinIdChange, RouteTable};
-use crate::state::group_file::GroupFile;
+use crate::state::group_file::NameRecordFiles;
 use crate::state::order_file::OrderFile;
 use crate::waiting_replicas::WaitingReplicas;
 
@@ -57,7 +57,7 @@ pub(crate) struct NamesrvState {
     pub(crate) refusals: Mutex<RefusalTable>,
     pub(crate) waiting_replicas: Mutex<WaitingReplicas>,
     pub(crate) kv: RwLock<KvConfig>,
-    pub(crate) group_file: Arc<GroupFile>,
+    pub(crate) group_file: Arc<NameRecordFiles>,
     pub(crate) order_file: OrderFile,
     /// The file thread: writes the KV and the server configuration, so that no socket waits for a disk.
     pub(crate) file_jobs: BlockingPool,
@@ -82,7 +82,7 @@ impl NamesrvState {
         notifications: mpsc::Sender<Notification>,
     ) -> Result<Self, NamesrvError> {
         let kv = load_kv(disk.as_ref(), &config.kv_config_path())?;
-        let order_file = OrderFile::new(config.order_path());
+        let order_file = OrderFile::new(config.ordered_topics_path());
         let table = RouteTable { ordered: order_file.read(&*disk), ..RouteTable::new(config.route_rules()) };
         Ok(Self {
             guard: AuthGuard::new(&config.guard),
@@ -95,7 +95,7 @@ impl NamesrvState {
             refusals: Mutex::default(),
             waiting_replicas: Mutex::default(),
             kv: RwLock::new(kv),
-            group_file: Arc::new(GroupFile::open(Arc::clone(&disk), config.known_groups_path())),
+            group_file: Arc::new(NameRecordFiles::open(Arc::clone(&disk), config.known_groups_path())),
             file_jobs: BlockingPool::start(runtime, "namesrv-files", FILE_JOBS)
                 .map_err(NamesrvError::Thread)?,
             disk,
@@ -154,7 +154,7 @@ impl NamesrvState {
     }
 
     /// The state of this process that `mqadmin doctor` checks.
-    pub(crate) fn facts(&self, key_with_other_password: Option<&str>) -> NameServerFacts {
+    pub(crate) fn doctor_facts(&self, key_with_other_password: Option<&str>) -> NameServerFacts {
         let config = self.config();
         let status = self.tls.status();
         let now_ms = self.runtime.unix_ms();

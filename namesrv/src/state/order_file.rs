@@ -46,9 +46,9 @@ impl OrderFile {
 
 impl NamesrvState {
     /// Writes the file if it is outdated; blocks.
-    pub(crate) fn save_order(&self) -> Result<(), DiskError> {
+    pub(crate) fn save_ordered_topics(&self) -> Result<(), DiskError> {
         let path = self.order_file.path.lock();
-        if !self.has_unsaved_order() {
+        if !self.has_unsaved_ordered_topics() {
             return Ok(());
         }
         let table = self.table.read();
@@ -62,23 +62,23 @@ impl NamesrvState {
         Ok(())
     }
 
-    /// Like [`Self::save_order`], but on a blocking thread.
-    pub(crate) async fn flush_order(self: &Arc<Self>) -> Result<(), DiskError> {
-        if !self.has_unsaved_order() {
+    /// Like [`Self::save_ordered_topics`], but on a blocking thread.
+    pub(crate) async fn flush_ordered_topics(self: &Arc<Self>) -> Result<(), DiskError> {
+        if !self.has_unsaved_ordered_topics() {
             return Ok(());
         }
         let state = Arc::clone(self);
-        self.runtime.run_blocking(move || state.save_order()).await
+        self.runtime.run_blocking(move || state.save_ordered_topics()).await
     }
 
     /// Writes the file after each change. Runs until it is dropped.
     pub(crate) async fn run_order_saver(self: Arc<Self>) {
         let state = Arc::clone(&self);
-        let save = move || state.save_order();
+        let save = move || state.save_ordered_topics();
         self.order_file.saver.run("the queues of ordered topics", UPDATE_INTERVAL, &self.runtime, save).await;
     }
 
-    fn has_unsaved_order(&self) -> bool {
+    fn has_unsaved_ordered_topics(&self) -> bool {
         let mut table = self.table.write();
         table.update_ordered_record();
         table.ordered_revision != self.order_file.saved.load(Relaxed)

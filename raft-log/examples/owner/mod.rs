@@ -24,7 +24,7 @@ impl ApplySink for AckSink {
 /// Leaves records as they are.
 pub struct NoopStamper;
 
-impl Stamper for NoopStamper {
+impl OffsetStamper for NoopStamper {
     fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }

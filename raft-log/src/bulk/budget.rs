@@ -28,7 +28,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub enum BulkLimit {
     /// The highest rate that does not slow the producers' commits.
     #[default]
-    Adaptive,
+    FollowsCommitLatency,
     /// A configured rate, in bytes per second.
     Fixed(u64),
     /// No limit.
@@ -67,8 +67,8 @@ impl BulkBudget {
     }
 
     /// Whether the rate follows the commit latency.
-    pub fn is_adaptive(&self) -> bool {
-        self.0.lock().limit == BulkLimit::Adaptive
+    pub fn follows_commit_latency(&self) -> bool {
+        self.0.lock().limit == BulkLimit::FollowsCommitLatency
     }
 
     /// The current rate; `None` if unlimited.
@@ -116,7 +116,7 @@ impl BulkBudget {
 impl BudgetState {
     fn bytes_per_second(&self, now: Instant) -> Option<f64> {
         match self.limit {
-            BulkLimit::Adaptive => self.rate.limit(now),
+            BulkLimit::FollowsCommitLatency => self.rate.limit(now),
             BulkLimit::Fixed(bytes) => Some(bytes.max(1) as f64),
             BulkLimit::Off => None,
         }

@@ -96,8 +96,8 @@ fn commits_that_jitter_or_become_slower_for_another_reason_do_not_hold_a_replay_
     let disks: [fn(u32) -> u32; 7] = [
         |ms| if ms % 1000 < 125 { 11 } else { 2 },
         |ms| if ms % 120 < 60 { 11 } else { 2 },
-        |ms| if runtime::mix(u64::from(ms / 400)).is_multiple_of(4) { 25 } else { 2 },
-        |ms| 4 + (runtime::mix(u64::from(ms / 70)) % 40) as u32,
+        |ms| if runtime::hash_u64(u64::from(ms / 400)).is_multiple_of(4) { 25 } else { 2 },
+        |ms| 4 + (runtime::hash_u64(u64::from(ms / 70)) % 40) as u32,
         |ms| 4 + 200_u32.saturating_sub(ms % 1000),
         |ms| 2 + ms / 1000,
         |_| 40,

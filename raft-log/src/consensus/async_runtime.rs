@@ -10,7 +10,7 @@ use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, Tokio
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use runtime::{Runtime, in_current_process, supervised};
+use runtime::{Runtime, abort_on_panic, inherit_simulated_process};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::consensus::ordered_watch::OrderedWatch;
@@ -38,7 +38,7 @@ impl SimulatedTasks {
     }
 
     pub(crate) fn spawn<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> JoinHandle<T> {
-        let handle = tokio::spawn(in_current_process(SIMULATED_TASKS.scope(self.clone(), task)));
+        let handle = tokio::spawn(inherit_simulated_process(SIMULATED_TASKS.scope(self.clone(), task)));
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
         tasks.push(handle.abort_handle());
@@ -60,7 +60,7 @@ where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    spawn_unsupervised(Box::pin(supervised("a task of the replicated log", task)))
+    spawn_unsupervised(Box::pin(abort_on_panic("a task of the replicated log", task)))
 }
 
 /// Like `spawn`, for a connection's task: its panic only closes that connection.

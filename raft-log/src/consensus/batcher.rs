@@ -230,7 +230,7 @@ impl Batcher {
         queue.awaited_load = taken.is_none().then_some(load);
         let (kind, batch, arrived_at) = taken?;
         drop(queue);
-        self.replica.log.stages.queue.record(self.replica.runtime.now() - arrived_at);
+        self.replica.log.latencies.queue.record(self.replica.runtime.now() - arrived_at);
         Some(SharedBatch::new(kind, batch))
     }
 
@@ -301,7 +301,7 @@ impl BatchResponder {
                         bytes,
                     });
                 }
-                replica.log.stages.commit.record(elapsed);
+                replica.log.latencies.commit.record(elapsed);
             }
             Err(ClientWriteError::ForwardToLeader(forward)) => {
                 self.batch.refuse(&ProposeError::NotLeader { leader: forward.leader_id });

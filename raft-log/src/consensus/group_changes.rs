@@ -184,7 +184,7 @@ impl ChangeMembers for GroupChanges {
             match (replica.snapshots.current().and_then(|snapshot| snapshot.last), replica.applied.index()) {
                 (Some(last), _) => self.purge(replica, last).await,
                 (None, Some(applied)) => {
-                    replica.choose_snapshot(None);
+                    replica.set_next_snapshot(None);
                     self.clone().snapshot_and_purge(replica, applied).await
                 }
                 (None, None) => return,

@@ -42,7 +42,7 @@ pub(crate) async fn run(
         replica.ticker.set_recent_heartbeat(!is_leader && idle_until.is_some());
         update_election_timer(&raft, &replica);
         let due = idle_until.map_or(now + stall_guard::CHECK_INTERVAL, |until| until.min(now + SLEEP_MAX));
-        replica.stall_guard.record_run(now, due);
+        replica.stall_guard.record_heartbeat_loop_run(now, due);
         // Run the periodic tasks now, while the thread is awake anyway.
         replica.ticker.tick(now);
         tokio::select! {

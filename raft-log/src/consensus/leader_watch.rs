@@ -74,7 +74,7 @@ impl LeaderWatch {
                 tokio::select! {
                     biased;
                     changed = role.changed() => if changed.is_err() { return },
-                    () = self.replica.sleep_until_tick(self.lease) => {}
+                    () = self.replica.sleep_at_least(self.lease) => {}
                 }
                 continue;
             };
@@ -89,7 +89,7 @@ impl LeaderWatch {
                 biased;
                 () = self.replica.leader_disconnected.notified() => self.probe_after_disconnect(leader).await,
                 // This sleep ends by the next heartbeat. Restart then, so that the timer below never fires for a live leader.
-                () = self.replica.sleep_until_tick(Duration::from_millis(1)), if probed_for != Some(last_contact) && idle_time < probe_after => continue,
+                () = self.replica.sleep_at_least(Duration::from_millis(1)), if probed_for != Some(last_contact) && idle_time < probe_after => continue,
                 () = tokio::time::sleep(pause) => {
                     if self.replica.stall_guard.last_leader_contact() != last_contact || probed_for == Some(last_contact) {
                         continue;

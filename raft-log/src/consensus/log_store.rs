@@ -30,7 +30,7 @@ use crate::storage::entry::NewEntry;
 use crate::storage::entry_header::EntryId;
 use crate::storage::log::LocalLog;
 use crate::storage::log::recovery_checkpoints::CHECKPOINT_INTERVAL_BYTES;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 use crate::storage::vote::Vote;
 
 /// How many bytes one request to a follower carries; a single larger entry goes alone.
@@ -47,8 +47,8 @@ pub(crate) struct LogStore {
     log: Arc<LocalLog>,
     callbacks: Arc<FlushCallbacks>,
     repair: Arc<OnlineRepair>,
-    /// openraft requires `Sync`, which a [`Stamper`] is not. The lock is never taken.
-    stamper: Mutex<Box<dyn Stamper>>,
+    /// openraft requires `Sync`, which a [`OffsetStamper`] is not. The lock is never taken.
+    stamper: Mutex<Box<dyn OffsetStamper>>,
     /// The start of the last segment whose successor was requested.
     prepared_segment: Option<u64>,
     /// The end of the log when recovery checkpoints were last requested.
@@ -60,7 +60,7 @@ impl LogStore {
         replica: Arc<ReplicaState>,
         callbacks: Arc<FlushCallbacks>,
         repair: Arc<OnlineRepair>,
-        stamper: Box<dyn Stamper>,
+        stamper: Box<dyn OffsetStamper>,
     ) -> Self {
         let (log, stamper) = (replica.log.clone(), Mutex::new(stamper));
         let checkpointed_to = log.end();
@@ -199,12 +199,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let plan = self.log.plan(entries.map(NewEntry::from), &mut **self.stamper.get_mut());
         let plan = self.stop_on_error(plan)?;
         self.retry_while_disk_full(|| self.log.write(&plan)).await?;
-        self.log.stages.write.record(self.replica.runtime.now() - started_at);
+        self.log.latencies.write.record(self.replica.runtime.now() - started_at);
         let written = |end| self.callbacks.on_written(end, callback);
         // `commit` only makes the entries part of the local log; it is no Raft commit.
         if !is_from_leader {
             self.log.commit(plan, written);
-        } else if self.log.commit_unsynced(plan, written) {
+        } else if self.log.commit_leaving_sync(plan, written) {
             self.sync_when_idle();
         }
         self.prepare_segment();
@@ -346,7 +346,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         let end = if self.replica.is_only_voter() { end.min(self.durable_end().await?) } else { end };
         // A resend: the follower may have rejected these entries as corrupt, and would do so again.
         if start < self.sent_end {
-            self.replica.log.require_verification();
+            self.replica.log.require_checksums_on_read();
         }
         let entries = loop {
             if let Some(entries) = self.read_or_repair(start..end, bytes_max).await? {

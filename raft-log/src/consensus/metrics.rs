@@ -33,7 +33,9 @@ pub(crate) fn to_status(metrics: &RaftMetrics<TypeConfig>, replica: &ReplicaStat
     replica.acked.record_progress(is_leader, metrics.local_committed.map(|id| id.index));
     replica.set_voters(&voters, membership.get_joint_config().len() > 1);
     if !replica.is_member() {
-        replica.join_state.record_not_listed(replica.is_formed() || replica.leader_last_index().is_some());
+        replica
+            .join_state
+            .record_not_in_membership(replica.is_formed() || replica.leader_last_index().is_some());
     } else if metrics.membership_config.log_id().map(|id| id.index) <= replica.applied.index() {
         replica.join_state.record_joined();
     }

@@ -359,7 +359,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             );
             return Err(network_error("this node stalled".to_owned()));
         }
-        if replica.defers_election() {
+        if replica.lease_blocks_election() {
             return Err(network_error("the leader's lease was renewed".to_owned()));
         }
         self.request_vote(ControlRequest::PreVote(to_request_vote(&request)), &option).await

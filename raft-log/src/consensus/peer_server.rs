@@ -36,7 +36,7 @@ use crate::net::handshake::{
 };
 use crate::net::query::write_response;
 use crate::net::snapshot::{RAW_BYTES_MAX, receive_chunked, receive_install, receive_log, send_chunked};
-use crate::repair::source::{RepairSource, serve_successor};
+use crate::repair::source::{RepairSource, serve_take_over_repairs};
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::snapshots::Snapshot;
@@ -113,7 +113,7 @@ async fn serve_connection(
                 serve_control(connection, from_store, replica, raft).await
             }
             // The caller has restarted the group from its own data (a take-over), and repairs that from this log.
-            Channel::Repair { .. } => serve_successor(connection, replica).await,
+            Channel::Repair { .. } => serve_take_over_repairs(connection, replica).await,
             Channel::Handshake | Channel::Retire { .. } => {
                 announce_version(&mut connection, version_max).await
             }
@@ -318,7 +318,7 @@ async fn serve_control(
             ControlRequest::Transfer { from_leader, to, last } => {
                 replica.leader_liveness.record_transfer(from_leader.term);
                 if to != replica.node {
-                    replica.defer_for_transfer();
+                    replica.defer_elections_for_transfer();
                 }
                 transfer(raft, from_leader, to, last).await.map(Some)
             }
@@ -342,7 +342,7 @@ async fn serve_control(
             ControlRequest::Query(_) if has_queried && !are_members(replica, from_store) => return Ok(()),
             ControlRequest::Query(query) => {
                 has_queried = true;
-                query_owner(replica, &mut connection.writer, query).await.map(|()| None)
+                query_broker(replica, &mut connection.writer, query).await.map(|()| None)
             }
         };
         match outcome {
@@ -363,7 +363,7 @@ fn are_members(replica: &ReplicaState, from_store: u128) -> bool {
 }
 
 /// Passes a query to the broker's handler. An immediate ack shows the caller that the connection works.
-async fn query_owner(
+async fn query_broker(
     replica: &ReplicaState,
     writer: &mut FrameWriter,
     query: Vec<u8>,
@@ -399,7 +399,7 @@ async fn vote(
     };
     let missed_leader = !is_binding && replica.may_have_missed_leader();
     let is_transfer = transfer_from.is_some() && transfer_from == replica.log.vote();
-    let has_leader = !is_transfer && replica.defers_votes();
+    let has_leader = !is_transfer && replica.lease_blocks_votes();
     let response = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
         let no_vote = Vote { term: 0, node: replica.node, is_committed: false };
         // A candidate adopts the vote in a refusal, and then waits for that election. So a slow node hides its uncommitted vote

@@ -35,12 +35,13 @@ impl SpaceReservation {
             return Ok(());
         };
         let segments = replica.log.segments();
-        let (known_end, end) = (self.end.max(replica.log.end()), last.position + u64::from(last.total_bytes));
+        let (known_log_end, end) =
+            (self.end.max(replica.log.end()), last.position + u64::from(last.total_bytes));
         // openraft refuses entries that do not continue this log, so they need no space. Entries may skip to the next segment
         // only if the current one has an entry: otherwise an empty log would start in its second segment.
-        let start = segments.segment_start(known_end);
-        if first.position <= known_end
-            || ((known_end > start || planted(Bug::EmptyLogBeginsLate))
+        let start = segments.segment_start(known_log_end);
+        if first.position <= known_log_end
+            || ((known_log_end > start || planted(Bug::EmptyLogBeginsLate))
                 && first.position == start + segments.segment_bytes())
         {
             if end > segments.end() {
@@ -50,7 +51,7 @@ impl SpaceReservation {
                 let reserve = move || segments.reserve(from, end).map_err(LogError::from);
                 match replica.runtime.run_blocking(reserve).await {
                     Err(error) if error.is_full() => {
-                        replica.background.record_disk_full(known_end.saturating_sub(1));
+                        replica.background.record_disk_full(known_log_end.saturating_sub(1));
                         tokio::time::sleep(REFUSAL_DELAY).await;
                         return Err(CallError::Failed("not enough disk space for these entries".to_owned()));
                     }

@@ -109,7 +109,7 @@ impl StateMachine {
         let stored = match &entry.payload {
             Payload::Stored(stored) => {
                 let header = EntryHeader::decode(&stored.bytes).ok_or(LogError::EntryUnreadable)?;
-                self.save_boundary_before(header.position)?;
+                self.snapshot_if_segment_starts(header.position)?;
                 Some((header, AppliedEntry::new(&header, &stored.bytes)))
             }
             Payload::Blank | Payload::Proposed(_) | Payload::Membership(_) => None,
@@ -123,7 +123,7 @@ impl StateMachine {
             self.applied_end = applied.end;
             let started_at = self.replica.runtime.now();
             self.sink.get_mut().apply(applied, completions).map_err(LogError::Sink)?;
-            self.replica.log.stages.apply.record(self.replica.runtime.now() - started_at);
+            self.replica.log.latencies.apply.record(self.replica.runtime.now() - started_at);
             self.publish();
             if header.kind == EntryKind::Blank && id.node == self.replica.node {
                 self.replica.record_blank_applied(id.term);
@@ -133,7 +133,7 @@ impl StateMachine {
     }
 
     /// If the entry at `position` starts a segment, saves a snapshot of everything before it in the background.
-    fn save_boundary_before(&mut self, position: u64) -> Result<(), LogError> {
+    fn snapshot_if_segment_starts(&mut self, position: u64) -> Result<(), LogError> {
         let segments = self.replica.log.segments();
         let start = segments.segment_start(position);
         if self.applied.is_none()
@@ -143,10 +143,10 @@ impl StateMachine {
             return Ok(());
         }
         if !self.replica.is_running.load(Ordering::Relaxed) {
-            disk::record_branch(disk::Rare::ReplayAcrossSegments);
+            disk::record_coverage(disk::RareBranch::ReplayAcrossSegments);
         }
         if let Some(snapshot) = self.snapshot(start, start)? {
-            self.replica.background.save_boundary(snapshot);
+            self.replica.background.save_boundary_snapshot(snapshot);
         }
         Ok(())
     }
@@ -245,7 +245,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let source = match self.replica.take_chosen_snapshot() {
+        let source = match self.replica.take_next_snapshot() {
             Some(chosen) => SnapshotSource::Saved(chosen),
             None => {
                 let first_position = self.replica.log.segments().start().min(self.applied_end);

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use runtime::watch;
 
 use crate::membership::member_progress::is_keeping_up;
-use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::members_with_data::CALLER_HAS_DATA;
 use crate::membership::replica::ReplicaState;
 use crate::net::handshake::{Channel, Dialer};
 use crate::status::{PeerStatus, Role, Status};
@@ -161,7 +161,7 @@ async fn probe_absent_members(
     }
     let probes = absent.iter().map(|(id, member)| async move {
         let response =
-            dialer.connect(*id, member, Channel::Handshake, Some(HAS_DATA), RESPONSE_TIMEOUT).await;
+            dialer.connect(*id, member, Channel::Handshake, Some(CALLER_HAS_DATA), RESPONSE_TIMEOUT).await;
         (*id, member.address.clone(), response)
     });
     let mut found = BTreeMap::new();

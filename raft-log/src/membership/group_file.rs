@@ -64,7 +64,7 @@ impl GroupFile {
         state.superseded_by.unwrap_or(state.identity.generation)
     }
 
-    pub(crate) fn has_former_store(&self, store: u128) -> bool {
+    pub(crate) fn had_store_id(&self, store: u128) -> bool {
         self.state.read().former_stores.contains(&store)
     }
 

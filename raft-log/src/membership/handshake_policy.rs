@@ -52,7 +52,7 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
     // bootstrapping.
     // `acked` is set if the caller has data.
     if hello.acked.is_some() || (hello.to_store != 0 && !knows_own_store) {
-        replica.record_member_data(hello.from, true);
+        replica.record_member_has_data(hello.from, true);
     }
     // The caller expects another store at this address: this disk was wiped or replaced.
     if is_trusted && hello.to_store != 0 && !knows_own_store {
@@ -69,7 +69,7 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
             // Store id 0 means unknown. The caller may have won a bootstrap race, or joined just after it.
             Some(0)
                 if knows_own_store
-                    && log_content(&replica.log).is_some_and(LogContent::accepts_contender) => {}
+                    && log_content(&replica.log).is_some_and(LogContent::accepts_competing_bootstrapper) => {}
             // A member with an unknown store id may come from another group. But while this node holds only its own
             // first entry, its bootstrap may have failed, so it accepts every caller.
             Some(0) if replica.log.last().is_some_and(|last| last.index > 0) => {
@@ -100,11 +100,11 @@ pub(crate) fn check_hello(hello: &Hello, replica: &ReplicaState) -> Result<Welco
         replica.detect_lost_entries(hello.from, hello.acked);
     }
     // Two replicas that copy a leader's store must not bootstrap without it while it is down.
-    let is_copying = replica.copy_source().is_some_and(|leader| leader != hello.from);
+    let is_copying = replica.leader_being_copied().is_some_and(|leader| leader != hello.from);
     Ok(Welcome {
         store: manifest.store,
         is_formed: is_formed || is_copying,
-        has_records: replica.log.has_unadopted_records(),
+        has_records: replica.log.has_only_pre_raft_records(),
         last: replica.log.last(),
         acked,
         can_lead: replica.rank() >= LeaderRank::Healthy,
@@ -131,16 +131,16 @@ fn check_take_over(
     let superseded = || Some(Err(HandshakeRefusal::Superseded { generation: group.latest_generation() }));
     match (hello.channel, group.superseded_by()) {
         (Channel::Retire { generation } | Channel::Repair { generation }, _)
-            if knows_own_store || group.has_former_store(hello.to_store) =>
+            if knows_own_store || group.had_store_id(hello.to_store) =>
         {
             let supplies_repairs = matches!(hello.channel, Channel::Repair { .. })
                 && knows_own_store
                 && group.identity().is_retired_by(generation)
                 && generation >= group.latest_generation();
-            replica.observe_generation(generation);
+            replica.retire_if_superseded_by(generation);
             // Other retired members relay the generation too. Only the node that took over knows whether it needs repairs.
             if !is_known {
-                replica.repair_duty.record_call(supplies_repairs);
+                replica.repair_duty.record_successor_contact(supplies_repairs);
             }
             let welcome = Welcome { store: hello.to_store, is_formed: true, ..Welcome::default() };
             if supplies_repairs { Some(Ok(welcome)) } else { superseded() }

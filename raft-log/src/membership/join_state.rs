@@ -42,7 +42,7 @@ impl JoinState {
     }
 
     /// `is_formed` says whether a group is known to exist.
-    pub(crate) fn record_not_listed(&self, is_formed: bool) {
+    pub(crate) fn record_not_in_membership(&self, is_formed: bool) {
         self.is_in_progress.store(is_formed || self.excluded.lock().is_some(), Relaxed);
     }
 

@@ -23,7 +23,7 @@ pub(crate) async fn run(replica: Arc<ReplicaState>, dialer: Dialer) {
         replica.confirm_log_complete(None);
         if replica.eligibility.may_vote() && !replica.eligibility.is_missing_known_commit(replica.log.last())
         {
-            replica.sleep_until_tick(IDLE_INTERVAL).await;
+            replica.sleep_at_least(IDLE_INTERVAL).await;
         } else {
             poll_voters(&replica, &dialer).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -39,7 +39,7 @@ async fn poll_voters(replica: &ReplicaState, dialer: &Dialer) {
         replica.is_only_voter() || (!voters.is_empty() && responses.iter().all(Option::is_some));
     let latest = responses.into_iter().flatten().flatten().max().max(replica.log.last());
     if let Some(latest) = latest.filter(|_| all_responded)
-        && let Err(error) = replica.eligibility.record_all_reported(latest)
+        && let Err(error) = replica.eligibility.record_latest_entry_of_all_voters(latest)
     {
         replica.fatal.stop(&error.into());
     }

@@ -12,7 +12,7 @@ use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// Set after a take-over until the whole log is verified. Meanwhile no reader skips corruption, and the superseded members supply
 /// repairs. The file holds the position verified so far.
-pub(crate) const LOG_CHECK_MARKER: &str = "log_check";
+pub(crate) const TAKE_OVER_CHECK_MARKER: &str = "log_check";
 /// Set while the store that superseded this one still checks its log.
 pub(crate) const REPAIR_DUTY_MARKER: &str = "repair_duty";
 

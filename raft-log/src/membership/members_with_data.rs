@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// Sent instead of an index in the handshake's `acked` field, if the called node's store id (the random id of its data) is
 /// unknown. Earlier releases ignore the field then.
-pub(crate) const HAS_DATA: u64 = 0;
+pub(crate) const CALLER_HAS_DATA: u64 = 0;
 
 /// Bounds the set, since callers choose their own ids. No group is this large.
 const MEMBERS_MAX: usize = 64;

@@ -15,7 +15,7 @@ use raft_rules::GroupIdentity;
 use crate::config::RaftLogConfig;
 use crate::error::LogError;
 use crate::membership::group_file::{GroupFile, GroupState};
-use crate::membership::marker_file::{LOG_CHECK_MARKER, MarkerFile};
+use crate::membership::marker_file::{MarkerFile, TAKE_OVER_CHECK_MARKER};
 use crate::membership::vote_eligibility::{PreviousRun, VoteEligibility};
 use crate::status::DataLoss;
 use crate::storage::batch::ProposalBatch;
@@ -25,12 +25,12 @@ use crate::storage::log::{LocalLog, LogOptions};
 use crate::storage::members::{Member, Members};
 use crate::storage::slot_file::SlotFile;
 use crate::storage::snapshots::SnapshotStore;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 use crate::storage::vote::Vote;
 
 struct NoopStamper;
 
-impl Stamper for NoopStamper {
+impl OffsetStamper for NoopStamper {
     fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }
@@ -108,15 +108,15 @@ pub fn start_new_group(
             snapshots.current().map(|snapshot| snapshot.members.members.clone()).unwrap_or_default()
         }
     };
-    let log_check = MarkerFile::open(disk.clone(), &config.directory, LOG_CHECK_MARKER);
+    let take_over_check = MarkerFile::open(disk.clone(), &config.directory, TAKE_OVER_CHECK_MARKER);
     if options.is_unchecked && !planted(Bug::TakeOverTrustsLog) {
-        log_check.set()?;
+        take_over_check.set()?;
     } else {
-        log_check.clear()?;
+        take_over_check.clear()?;
     }
     let store = log.renew_store_id()?;
     let file = GroupFile::open(disk.clone(), &config.directory);
-    let is_store_copy = is_store_copy(&old_members, config, options.is_backup);
+    let is_backup_or_moved = is_backup_or_moved(&old_members, config, options.is_backup);
     file.update(|state| {
         if options.is_rescue {
             *state = GroupState {
@@ -124,11 +124,11 @@ pub fn start_new_group(
                 ..GroupState::default()
             };
         } else {
-            take_over(state, old_members, config, options, is_store_copy);
+            take_over(state, old_members, config, options, is_backup_or_moved);
         }
     })?;
     let voted = log.vote().map_or(0, |vote| vote.term);
-    let skipped = if is_store_copy || options.is_rescue { 0 } else { TERMS_SKIPPED };
+    let skipped = if is_backup_or_moved || options.is_rescue { 0 } else { TERMS_SKIPPED };
     let (term, node) = (voted.max(last.term) + 1 + skipped, config.node);
     log.save_vote(Vote { term, node, is_committed: true })?;
     let nodes = BTreeMap::from([(node, Member::new(config.address.clone(), store))]);
@@ -150,7 +150,7 @@ fn take_over(
     members: Members,
     config: &RaftLogConfig,
     options: NewGroupOptions<'_>,
-    is_store_copy: bool,
+    is_backup_or_moved: bool,
 ) {
     let seconds = config.runtime.unix_ms().unsigned_abs() / 1000;
     state.identity =
@@ -159,7 +159,7 @@ fn take_over(
     let retires = |(node, member): (&u64, &Member)| {
         *node != config.node && config.peer_addresses.get(node) == Some(&member.address)
     };
-    if is_store_copy && !options.is_forced && (options.is_backup || !members.nodes.iter().any(retires)) {
+    if is_backup_or_moved && !options.is_forced && (options.is_backup || !members.nodes.iter().any(retires)) {
         // Name servers give such a group the broker name only while the old one is down.
         state.identity = state.identity.restored();
     }
@@ -175,13 +175,13 @@ fn take_over(
     state.superseded.retain(|_, (node, address)| {
         let configured =
             config.peer_addresses.get(&*node).inspect(|configured| address.clone_from(configured));
-        configured.is_some() || !is_store_copy
+        configured.is_some() || !is_backup_or_moved
     });
 }
 
 /// Whether the store is a backup, or has moved to another address. It may be a rehearsal beside the running group, so it
 /// contacts only the peers of its own configuration.
-pub(crate) fn is_store_copy(members: &Members, config: &RaftLogConfig, is_backup: bool) -> bool {
+pub(crate) fn is_backup_or_moved(members: &Members, config: &RaftLogConfig, is_backup: bool) -> bool {
     is_backup
         || members.nodes.get(&config.node).is_some_and(|own_member| own_member.address != config.address)
 }

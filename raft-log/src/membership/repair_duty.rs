@@ -24,12 +24,12 @@ impl RepairDuty {
     }
 
     /// Records that this store has learned of a new successor. An earlier successor's needs no longer count.
-    pub(crate) fn expect_call(&self, now: Instant) {
-        self.record_call(false);
+    pub(crate) fn expect_successor_contact(&self, now: Instant) {
+        self.record_successor_contact(false);
         *self.expected_until.lock() = Some(now + FIRST_CALL_TIMEOUT);
     }
 
-    pub(crate) fn record_call(&self, needs_repairs: bool) {
+    pub(crate) fn record_successor_contact(&self, needs_repairs: bool) {
         let saved = match (needs_repairs, self.marker.is_set()) {
             (true, false) => self.marker.set(),
             (true, true) => Ok(()),

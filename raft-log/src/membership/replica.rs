@@ -73,7 +73,7 @@ pub(crate) struct ReplicaState {
     /// The last term whose first, blank entry this node appended and applied.
     applied_blank_term: AtomicU64,
     /// The snapshot that retention chose and saved: openraft gets it next.
-    chosen_snapshot: Mutex<Option<Arc<Snapshot>>>,
+    next_snapshot: Mutex<Option<Arc<Snapshot>>>,
     pub(crate) eligibility: VoteEligibility,
     /// What the other members have acknowledged to this node.
     pub(crate) acked: AckedIndex,
@@ -93,9 +93,9 @@ pub(crate) struct ReplicaState {
     /// Notified when a *take-over* (an operator's restart of the group from another store) has excluded this node for good.
     pub(crate) retired_signal: Notify,
     /// Set after this store's take-over, until its whole log is verified.
-    pub(crate) log_check: MarkerFile,
-    /// The bytes that `log_check` has yet to read; `u64::MAX` before it starts.
-    pub(crate) log_check_bytes_left: AtomicU64,
+    pub(crate) take_over_check: MarkerFile,
+    /// The bytes that `take_over_check` has yet to read; `u64::MAX` before it starts.
+    pub(crate) take_over_check_bytes_left: AtomicU64,
     /// Whether the store that took over still needs this one for repairs.
     pub(crate) repair_duty: RepairDuty,
     pub(crate) authenticator: Arc<PeerAuthenticator>,
@@ -179,7 +179,7 @@ impl ReplicaState {
             is_changing_voters: AtomicBool::new(false),
             install_lock: tokio::sync::Mutex::default(),
             applied_blank_term: AtomicU64::new(0),
-            chosen_snapshot: Mutex::new(None),
+            next_snapshot: Mutex::new(None),
             eligibility,
             acked: AckedIndex::default(),
             stall_guard,
@@ -191,8 +191,8 @@ impl ReplicaState {
             known_standbys: Mutex::default(),
             group_file: GroupFile::default(),
             retired_signal: Notify::new(),
-            log_check: MarkerFile::default(),
-            log_check_bytes_left: AtomicU64::new(u64::MAX),
+            take_over_check: MarkerFile::default(),
+            take_over_check_bytes_left: AtomicU64::new(u64::MAX),
             repair_duty: RepairDuty::default(),
             authenticator: Arc::default(),
             bulk_budget: Arc::default(),
@@ -219,13 +219,13 @@ impl ReplicaState {
     }
 
     /// Waits for `pause`, and then until the log's thread wakes anyway, as for a heartbeat.
-    pub(crate) async fn sleep_until_tick(&self, pause: Duration) {
+    pub(crate) async fn sleep_at_least(&self, pause: Duration) {
         self.ticker.tick_after(self.runtime.now(), pause).await;
     }
 
     /// Whether this node belongs to a group, as far as it knows.
     pub(crate) fn is_formed(&self) -> bool {
-        !self.members.read().is_empty() || self.copy_source().is_some()
+        !self.members.read().is_empty() || self.leader_being_copied().is_some()
     }
 
     /// Whether this store ran `mqbroker import --join`, and no group has admitted it yet.
@@ -234,7 +234,7 @@ impl ReplicaState {
     }
 
     /// The leader for which this node copies the log: the group counts on it already, although it has no entry yet.
-    pub(crate) fn copy_source(&self) -> Option<u64> {
+    pub(crate) fn leader_being_copied(&self) -> Option<u64> {
         let vote = self.log.vote().filter(|vote| vote.is_committed && vote.term > 0)?;
         self.log.last().is_none().then_some(vote.node)
     }
@@ -276,13 +276,13 @@ impl ReplicaState {
     }
 
     /// Retires this node for good if `generation`, from a take-over, is later than its own.
-    pub(crate) fn observe_generation(&self, generation: u64) {
+    pub(crate) fn retire_if_superseded_by(&self, generation: u64) {
         if !self.group_file.identity().is_retired_by(generation)
             || self.group_file.superseded_by() >= Some(generation)
         {
             return;
         }
-        self.repair_duty.expect_call(self.runtime.now());
+        self.repair_duty.expect_successor_contact(self.runtime.now());
         if let Err(error) = self.group_file.update(|state| state.superseded_by = Some(generation)) {
             tracing::error!(%error, "failed to record that this replica is retired; it learns that again after a restart");
         }
@@ -295,7 +295,7 @@ impl ReplicaState {
         if let Some(generation) = self.group_file.superseded_by() {
             return Some(Exclusion::Retired { generation });
         }
-        let is_copying = || self.leader_last_index().is_some() && !self.log.has_unadopted_records();
+        let is_copying = || self.leader_last_index().is_some() && !self.log.has_only_pre_raft_records();
         self.join_state.exclusion(|| self.is_member() || is_copying(), self.runtime.now())
     }
 
@@ -327,12 +327,12 @@ impl ReplicaState {
         self.applied_blank_term.load(Ordering::Acquire)
     }
 
-    pub(crate) fn choose_snapshot(&self, snapshot: Option<Arc<Snapshot>>) {
-        *self.chosen_snapshot.lock() = snapshot;
+    pub(crate) fn set_next_snapshot(&self, snapshot: Option<Arc<Snapshot>>) {
+        *self.next_snapshot.lock() = snapshot;
     }
 
-    pub(crate) fn take_chosen_snapshot(&self) -> Option<Arc<Snapshot>> {
-        self.chosen_snapshot.lock().take()
+    pub(crate) fn take_next_snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.next_snapshot.lock().take()
     }
 
     pub(crate) fn obstacle(&self) -> Option<LeaderObstacle> {
@@ -385,12 +385,12 @@ impl ReplicaState {
     }
 
     /// Whether this node refuses votes because a leader that it presumed dead has renewed its lease.
-    pub(crate) fn defers_votes(&self) -> bool {
+    pub(crate) fn lease_blocks_votes(&self) -> bool {
         self.is_in_renewed_lease(|timeouts| timeouts.lease)
     }
 
     /// Whether such a renewed lease defers this node's own election.
-    pub(crate) fn defers_election(&self) -> bool {
+    pub(crate) fn lease_blocks_election(&self) -> bool {
         self.is_in_renewed_lease(|timeouts| timeouts.election)
     }
 
@@ -412,7 +412,7 @@ impl ReplicaState {
     }
 
     /// Defers elections, so that the target of a leadership transfer can sync the last entries and its vote: two syncs.
-    pub(crate) fn defer_for_transfer(&self) {
+    pub(crate) fn defer_elections_for_transfer(&self) {
         let term = self.log.vote().map_or(0, |vote| vote.term);
         self.disk_waits.defer_once_per_term(term, self.sync_time() * 2);
     }
@@ -436,7 +436,7 @@ impl ReplicaState {
     }
 
     /// Records whether another member has data, as long as this node could bootstrap a group.
-    pub(crate) fn record_member_data(&self, node: u64, has_data: bool) {
+    pub(crate) fn record_member_has_data(&self, node: u64, has_data: bool) {
         if node != self.node && self.members.read().is_empty() {
             self.members_with_data.record(node, has_data);
         }
@@ -448,7 +448,7 @@ impl ReplicaState {
     }
 
     /// Whether a leader has made contact, and this node lags by few entries.
-    pub(crate) fn is_near_leader(&self) -> bool {
+    pub(crate) fn is_nearly_caught_up(&self) -> bool {
         let next = self.log.last().map_or(0, |last| last.index + 1);
         let leader_next_index = self.leader_next_index.load(Ordering::Relaxed);
         leader_next_index > 0 && next + IN_FLIGHT_ENTRIES_MAX >= leader_next_index

@@ -61,7 +61,7 @@ async fn notify(
     member: &Member,
     generation: u64,
 ) -> bool {
-    let needs_repairs = replica.log_check.is_set() && replica.group_file.superseded_by().is_none();
+    let needs_repairs = replica.take_over_check.is_set() && replica.group_file.superseded_by().is_none();
     if needs_repairs {
         drop(call(replica, dialer, node, member, Channel::Repair { generation }).await);
         return false;
@@ -79,7 +79,7 @@ async fn call(
 ) -> Result<(), CallError> {
     match dialer.connect(node, member, channel, replica.acked.get(member.store), RESPONSE_TIMEOUT).await {
         Err(CallError::Refused(HandshakeRefusal::Superseded { generation })) => {
-            replica.observe_generation(generation);
+            replica.retire_if_superseded_by(generation);
             Ok(())
         }
         Ok(_) | Err(CallError::Refused(_)) => Ok(()),

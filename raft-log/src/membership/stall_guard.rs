@@ -41,7 +41,7 @@ impl StallGuard {
         now.saturating_duration_since(self.started_at).as_millis() as u64
     }
 
-    pub(crate) fn record_run(&self, now: Instant, due: Instant) {
+    pub(crate) fn record_heartbeat_loop_run(&self, now: Instant, due: Instant) {
         self.check(now);
         self.due.store(self.since_start(due), Ordering::Relaxed);
     }
@@ -124,9 +124,9 @@ mod tests {
         let started_at = Instant::now();
         let at = |ms| started_at + Duration::from_millis(ms);
         let guard = StallGuard::new(started_at);
-        guard.record_run(at(0), at(120));
+        guard.record_heartbeat_loop_run(at(0), at(120));
         assert_eq!(guard.stall_duration(at(120)), Duration::ZERO);
-        guard.record_run(at(125), at(245));
+        guard.record_heartbeat_loop_run(at(125), at(245));
         assert!(!guard.may_have_missed_leader(at(130)));
         assert!(guard.may_have_missed_leader(at(320)));
     }

@@ -63,7 +63,7 @@ impl VoteEligibility {
     /// Called when this node grants a vote or is elected. Returns whether the group may have lost entries.
     pub(crate) fn record_vote(&self) -> Result<bool, DiskError> {
         if self.is_missing_entries() {
-            disk::record_branch(disk::Rare::VoteWithoutEntries);
+            disk::record_coverage(disk::RareBranch::VoteWithoutEntries);
             self.record_loss(DataLoss::PowerCut)?;
         }
         Ok(self.loss().is_some())
@@ -104,7 +104,7 @@ impl VoteEligibility {
     }
 
     /// Records that every voter has reported its last entry, and that `latest` is the most recent.
-    pub(crate) fn record_all_reported(&self, latest: EntryId) -> Result<(), DiskError> {
+    pub(crate) fn record_latest_entry_of_all_voters(&self, latest: EntryId) -> Result<(), DiskError> {
         let has_lost = {
             let mut right = self.right.lock();
             let was_refused = right.is_missing_entries() && !right.may_vote_for(Some(latest.into()));

@@ -191,7 +191,7 @@ pub(crate) async fn receive_log(
     next_position: u64,
 ) -> Result<(), CallError> {
     let failed = |error: LogError| CallError::Failed(error.to_string());
-    if log.has_unadopted_records() {
+    if log.has_only_pre_raft_records() {
         let text =
             "this store holds records of its own: the group must be formed on it, or its directory emptied";
         return Err(CallError::Failed(text.to_owned()));
@@ -200,7 +200,7 @@ pub(crate) async fn receive_log(
         if log.last().is_some() {
             return Err(CallError::Failed("raw bytes are only copied into an empty log".to_owned()));
         }
-        log.start_copy().map_err(failed)?;
+        log.start_raw_copy().map_err(failed)?;
     }
     let (mut position, mut synced) = (first_position, first_position);
     while position < next_position {

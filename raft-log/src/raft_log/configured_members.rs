@@ -51,7 +51,7 @@ impl RaftLog {
 
     /// Whether another member could get everything that this log holds: messages stored without Raft are copied only after a
     /// snapshot covers them.
-    pub fn is_replicable(&self) -> bool {
+    pub fn can_be_replicated_in_full(&self) -> bool {
         !self.replica.log.starts_with_classic_store()
     }
 

@@ -54,7 +54,7 @@ impl RaftLog {
     }
 
     /// Records that the group continues without entries that consumers may have read; blocks.
-    pub fn accept_loss(&self) -> Result<(), LogError> {
+    pub fn record_data_loss(&self) -> Result<(), LogError> {
         Ok(self.replica.eligibility.record_loss(DataLoss::Restore)?)
     }
 }

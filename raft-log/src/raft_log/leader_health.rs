@@ -38,7 +38,7 @@ impl RaftLog {
     }
 
     /// Refuses the heartbeats and entries of the leader of this term, so that its lease ends. `None` accepts them again.
-    pub fn set_rejected_term(&self, term: Option<u64>) {
+    pub fn reject_leader_of_term(&self, term: Option<u64>) {
         *self.replica.rejected_term.lock() = term;
     }
 }

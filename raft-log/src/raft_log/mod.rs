@@ -1,4 +1,4 @@
-//! [`RaftLog`], the crate's facade. It reports to the broker through the [`Stamper`], the [`ApplySink`], each proposal's
+//! [`RaftLog`], the crate's facade. It reports to the broker through the [`OffsetStamper`], the [`ApplySink`], each proposal's
 //! callback, and the [`Status`].
 //!
 //! Functions that other crates await return boxed futures: otherwise each of those crates would compile them again, with all of
@@ -38,7 +38,7 @@ use crate::consensus::sink::{AppliedEntry, ApplySink};
 use crate::error::{GroupError, LogError};
 use crate::executor::LogExecutor;
 use crate::membership::bootstrap::{self, ProbedMember};
-use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::members_with_data::CALLER_HAS_DATA;
 use crate::membership::replica::ReplicaState;
 use crate::net::connection_pool::ConnectionPool;
 use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal, Welcome, read_version};
@@ -46,7 +46,7 @@ use crate::repair::online::OnlineRepair;
 use crate::start::{self, RecoveredLog, RunningLog, StartArgs};
 use crate::status::{Exclusion, Status};
 use crate::storage::members::Member;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first member of a new group may take until it leads.
@@ -74,7 +74,7 @@ impl RaftLog {
         listener: Listener,
         disk: Arc<dyn Disk>,
         segments: Arc<Segments>,
-        stamper: Box<dyn Stamper>,
+        stamper: Box<dyn OffsetStamper>,
         sink: Box<dyn ApplySink>,
     ) -> BoxFuture<'static, Result<Self, LogError>> {
         Box::pin(async move {
@@ -86,7 +86,7 @@ impl RaftLog {
     pub fn start_recovered(
         recovered: RecoveredLog,
         listener: Listener,
-        stamper: Box<dyn Stamper>,
+        stamper: Box<dyn OffsetStamper>,
         sink: Box<dyn ApplySink>,
     ) -> BoxFuture<'static, Result<Self, LogError>> {
         Box::pin(async move {
@@ -129,8 +129,8 @@ impl RaftLog {
     }
 
     /// Whether a leader has made contact since the start, and this node lags by no more entries than may be in flight.
-    pub fn is_near_leader(&self) -> bool {
-        self.replica.is_near_leader()
+    pub fn is_nearly_caught_up(&self) -> bool {
+        self.replica.is_nearly_caught_up()
     }
 
     /// The index of the leader's last entry, as its last request named it; `None` before the first request.
@@ -160,13 +160,13 @@ impl RaftLog {
         self.replica.log.flush().map(|_| ())
     }
 
-    /// Why the group may have lost committed entries, until `clear_loss`. A leader knows it before it is `ready`.
+    /// Why the group may have lost committed entries, until `clear_data_loss`. A leader knows it before it is `ready`.
     pub fn loss(&self) -> Option<crate::DataLoss> {
         self.replica.eligibility.loss()
     }
 
     /// Flushes the log, in which the broker must have recorded the loss, then clears it here; blocks.
-    pub fn clear_loss(&self) -> Result<(), LogError> {
+    pub fn clear_data_loss(&self) -> Result<(), LogError> {
         self.flush()?;
         Ok(self.replica.eligibility.set_loss(None)?)
     }
@@ -220,7 +220,7 @@ impl RaftLog {
             let initial_members =
                 bootstrap::initial_members(&probed, &own_member, bootstrap, name_server_report, had_data);
             if matches!(initial_members, Err(GroupError::AlreadyFormed))
-                && self.replica.log.has_unadopted_records()
+                && self.replica.log.has_only_pre_raft_records()
             {
                 self.replica.exclude(Exclusion::HoldsRecords);
             }
@@ -247,7 +247,7 @@ impl RaftLog {
 
     /// Whether this node holds messages stored without Raft, and no entry yet. If so, it must bootstrap the group.
     pub fn holds_classic_store(&self) -> bool {
-        self.replica.log.has_unadopted_records()
+        self.replica.log.has_only_pre_raft_records()
     }
 
     /// Whether this node formed its group alone, and has not added any of these members since.
@@ -272,7 +272,7 @@ impl RaftLog {
         address: &'a str,
     ) -> BoxFuture<'a, Result<u32, GroupError>> {
         let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
-        let has_data = self.replica.has_data().then_some(HAS_DATA);
+        let has_data = self.replica.has_data().then_some(CALLER_HAS_DATA);
         let request = async move {
             let (mut connection, _) =
                 dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await?;
@@ -295,7 +295,7 @@ impl RaftLog {
         Box::pin(async move {
             if to != self.replica.node {
                 self.replica.leader_liveness.record_transfer(self.status.borrow().term);
-                self.replica.defer_for_transfer();
+                self.replica.defer_elections_for_transfer();
                 self.executor.run(self.changes.clone().transfer_leader(to)).await??;
             }
             self.wait_until(timeout, |status| status.leader == Some(to)).await
@@ -382,17 +382,17 @@ impl RaftLog {
         let (dialer, target) = (self.dialer.clone(), Member::new(address.to_owned(), 0));
         let replica = self.replica.clone();
         let handshake = async move {
-            let has_data = replica.has_data().then_some(HAS_DATA);
+            let has_data = replica.has_data().then_some(CALLER_HAS_DATA);
             let handshake_result =
                 dialer.connect(node, &target, Channel::Handshake, has_data, HANDSHAKE_TIMEOUT).await;
             if let Err(CallError::Refused(HandshakeRefusal::AuthFailed { has_data: true })) = handshake_result
             {
-                replica.record_member_data(node, true);
+                replica.record_member_has_data(node, true);
             }
             let (_, welcome) = handshake_result?;
             // A member of a group shows its last entry only to other members.
             let has_entries = welcome.is_formed && welcome.last.is_none_or(|last| last.index > 0);
-            replica.record_member_data(node, welcome.has_records || has_entries);
+            replica.record_member_has_data(node, welcome.has_records || has_entries);
             Ok(welcome)
         };
         self.executor.run(handshake).await

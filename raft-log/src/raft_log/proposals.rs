@@ -34,12 +34,12 @@ impl RaftLog {
 
     /// Proposes one system command.
     pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
-        self.queue_system(None, command, ticket);
+        self.queue_system_command(None, command, ticket);
         self.submit_queued();
     }
 
     /// Like [`queue`](Self::queue), for a system command. With a `term`, the command is valid only in that term.
-    pub fn queue_system(&self, term: Option<u64>, command: &[u8], ticket: Box<dyn Ticket>) {
+    pub fn queue_system_command(&self, term: Option<u64>, command: &[u8], ticket: Box<dyn Ticket>) {
         let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
         match term {
             Some(term) => self.batcher.propose_in_term(term, EntryKind::System, proposal),

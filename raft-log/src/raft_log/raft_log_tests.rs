@@ -71,7 +71,7 @@ const EXPIRY_POSITION: u64 = 2 * SEGMENT_BYTES;
 async fn segmented(test: &TestReplica) -> RaftLog {
     let (log, _) = test.start(FlushMode::Sync).await.unwrap();
     let newest = log.replica.log.segments().segment_start(log.replica.log.end());
-    let boundary = || Some(log.replica.snapshots.boundary_before(newest)?.next_position);
+    let boundary = || Some(log.replica.snapshots.boundary_snapshot_before(newest)?.next_position);
     wait_until("everything is applied", || (log.applied().0 == Some(60)).then_some(())).await;
     wait_until("the boundaries are kept", || boundary().filter(|boundary| *boundary == newest)).await;
     log
@@ -87,7 +87,7 @@ fn written_replica() -> TestReplica {
 async fn retention_hides_what_an_earlier_call_left_visible_before_it_unlinks_segments() {
     let log = segmented(&written_replica()).await;
     // As if that call had ended between the snapshot and the purge.
-    let boundary = log.replica.snapshots.boundary_before(EXPIRY_POSITION).unwrap();
+    let boundary = log.replica.snapshots.boundary_snapshot_before(EXPIRY_POSITION).unwrap();
     log.replica.snapshots.save(&boundary).unwrap();
     log.expire_before(EXPIRY_POSITION).await.unwrap();
     assert_eq!(

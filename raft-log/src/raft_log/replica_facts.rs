@@ -70,8 +70,9 @@ impl RaftLog {
 
     /// The bytes left to verify after a take-over (`--beginNewGroup`). `None` if done; 0 while it waits for a repair.
     pub fn unchecked_bytes(&self) -> Option<u64> {
-        let unread = || self.replica.log_check_bytes_left.load(Ordering::Relaxed).min(self.replica.log.end());
-        self.replica.log_check.is_set().then(unread)
+        let unread =
+            || self.replica.take_over_check_bytes_left.load(Ordering::Relaxed).min(self.replica.log.end());
+        self.replica.take_over_check.is_set().then(unread)
     }
 
     /// Whether the log has corruption that no member has repaired.

@@ -23,7 +23,8 @@ impl RaftLog {
             // What lies before the first entry needs no snapshot: messages stored without Raft, or copied segments.
             let prefix_end = log.segments().segment_start(log.manifest().first_position);
             let (replica, limit) = (self.replica.clone(), position);
-            let boundary = self.run_blocking(move || replica.snapshots.boundary_before(limit)).await?;
+            let boundary =
+                self.run_blocking(move || replica.snapshots.boundary_snapshot_before(limit)).await?;
             let mut drop_to = position.min(prefix_end);
             if let Some(snapshot) = boundary
                 && let Some(last) = snapshot.last
@@ -45,7 +46,7 @@ impl RaftLog {
                     "a deletion up to {drop_to} would pass the applied entries, which end at {applied}"
                 );
                 let dropped = replica.log.segments().drop_before(drop_to).map_err(LogError::from)?;
-                replica.snapshots.drop_boundaries(drop_to)?;
+                replica.snapshots.drop_boundary_snapshots(drop_to)?;
                 Ok::<_, LogError>(dropped)
             })
             .await?
@@ -59,7 +60,7 @@ impl RaftLog {
         let replica = self.replica.clone();
         let advance = move || replica.log.flush().and_then(|_| replica.snapshots.advance(boundary));
         let current = self.run_blocking(advance).await??;
-        self.replica.choose_snapshot(Some(current));
+        self.replica.set_next_snapshot(Some(current));
         let (changes, replica) = (self.changes.clone(), self.replica.clone());
         self.executor.run(async move { changes.snapshot_and_purge(&replica, index).await }).await?
     }

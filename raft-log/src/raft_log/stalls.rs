@@ -27,8 +27,8 @@ impl RaftLog {
     }
 
     /// The latency histogram of each stage of the log, by name.
-    pub fn stages(&self) -> [(&'static str, HistogramSnapshot); 5] {
-        self.replica.log.stages.read()
+    pub fn latencies(&self) -> [(&'static str, HistogramSnapshot); 5] {
+        self.replica.log.latencies.read()
     }
 
     /// Whether this process was stalled for a moment, and may be reading stale requests that arrived meanwhile.

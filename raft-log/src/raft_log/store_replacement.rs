@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use raft_rules::{RecordedMember, RejoinStep};
 
 use crate::error::GroupError;
-use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::members_with_data::CALLER_HAS_DATA;
 use crate::membership::replica::ReplicaState;
 use crate::net::handshake::{Channel, Dialer};
 use crate::raft_log::RaftLog;
@@ -94,7 +94,7 @@ async fn find_replacement_store(
     }
     for dialer in dialers {
         let (_, welcome) = dialer
-            .connect(node, &any_store, Channel::Handshake, Some(HAS_DATA), RESPONSE_TIMEOUT)
+            .connect(node, &any_store, Channel::Handshake, Some(CALLER_HAS_DATA), RESPONSE_TIMEOUT)
             .await
             .ok()?;
         if welcome.store == known.store {

@@ -103,7 +103,7 @@ pub(crate) struct RepairAttempt<'a> {
     /// Where readers found corruption. No checksum covers a classic record's header, so the scan alone may miss it.
     pub(crate) suspects: BTreeSet<u64>,
     /// `None` for a stopped log.
-    pub(crate) running_end: Option<u64>,
+    pub(crate) running_log_end: Option<u64>,
     /// The attempt's number. Where the members' entries differ, it selects which one to try.
     pub(crate) attempt: usize,
 }
@@ -144,11 +144,11 @@ impl RepairAttempt<'_> {
             segments,
             scanned: from.position..to,
             holes: holes.iter().map(|hole| hole.range.clone()).collect(),
-            running_end: self.running_end,
+            running_log_end: self.running_log_end,
         };
         let write = move || patches.into_iter().try_for_each(|(start, patches)| repair.write(start, patches));
         // A stopped log is written in place, so the task that serves its bytes must not read meanwhile.
-        if self.running_end.is_some() { self.runtime.run_blocking(write).await } else { write() }?;
+        if self.running_log_end.is_some() { self.runtime.run_blocking(write).await } else { write() }?;
         Ok((RepairStats { entries, bytes }, holes))
     }
 
@@ -253,7 +253,7 @@ impl RepairAttempt<'_> {
                     FetchFailure::NoCopy
                 }
                 Ok((item, is_applied)) => {
-                    let header = item.header.filter(|_| self.peers[at].is_in_group());
+                    let header = item.header.filter(|_| self.peers[at].is_current_member());
                     let leader = header.map(|header| (header.id.term, header.id.node));
                     let is_same = self.matches_local_remains(&item)?;
                     if leader > Some(self.leader) && !self.is_committed && !is_same {
@@ -304,7 +304,7 @@ pub(crate) struct SegmentRepair {
     pub(crate) segments: Arc<Segments>,
     pub(crate) scanned: Range<u64>,
     pub(crate) holes: Vec<Range<u64>>,
-    pub(crate) running_end: Option<u64>,
+    pub(crate) running_log_end: Option<u64>,
 }
 
 impl SegmentRepair {
@@ -324,7 +324,7 @@ impl SegmentRepair {
         } else {
             Vec::new()
         };
-        if unreadable.is_empty() && self.running_end.is_none() {
+        if unreadable.is_empty() && self.running_log_end.is_none() {
             patches.iter().try_for_each(|(position, bytes)| write_raw(segments, *position, bytes))?;
             if !patches.is_empty() {
                 segments.sync(start, start + 1)?;
@@ -337,19 +337,19 @@ impl SegmentRepair {
         let parts: Vec<(u64, Bytes)> = filled.chain(patches).collect();
         let parts: Vec<(u64, &[u8])> =
             parts.iter().map(|(position, bytes)| (*position, &bytes[..])).collect();
-        Ok(segments.repair_parts(&parts)?)
+        Ok(segments.repair_ranges(&parts)?)
     }
 
     /// The fill for an unreadable part that no patch covers; `None` for entries that may change.
     fn fill_byte(&self, part: &Range<u64>) -> Option<u8> {
-        let end = part.end.min(self.running_end.unwrap_or(u64::MAX));
+        let end = part.end.min(self.running_log_end.unwrap_or(u64::MAX));
         let is_scanned = self.scanned.start <= part.start && end <= self.scanned.end;
         if self.holes.iter().any(|hole| hole.start < part.end && part.start < hole.end) {
             Some(LOST_FILL_BYTE)
         } else if is_scanned || end <= part.start {
             Some(0)
         } else {
-            self.running_end.is_none().then_some(LOST_FILL_BYTE)
+            self.running_log_end.is_none().then_some(LOST_FILL_BYTE)
         }
     }
 }

@@ -21,7 +21,7 @@ pub fn expire_stopped_log(
     let mut file = ManifestFile::open(&config.runtime, &**disk, directory, &spec, segments)?;
     let manifest = file.manifest.clone();
     let snapshots = SnapshotStore::open(Arc::clone(disk), directory.join("snapshots"), false)?;
-    let boundary = snapshots.boundary_before(before);
+    let boundary = snapshots.boundary_snapshot_before(before);
     let Some(boundary) = boundary.filter(|found| found.next_position > manifest.first_position) else {
         return Err(GroupError::Deleted { before });
     };
@@ -32,6 +32,6 @@ pub fn expire_stopped_log(
     let (purged, purged_crc) = (boundary.last, boundary.last_crc);
     file.replace(&**disk, Manifest { purged, purged_crc, first_position, ..manifest })?;
     segments.drop_before(first_position).map_err(LogError::from)?;
-    snapshots.drop_boundaries(first_position)?;
+    snapshots.drop_boundary_snapshots(first_position)?;
     Ok(())
 }

@@ -184,7 +184,8 @@ impl OfflineRepair<'_> {
                 corruption.map(|corruption| corruption.position).or_else(|| segments.unreadable_position());
             let Some(position) = first.or_else(|| reported.first().copied()) else { return Ok(()) };
             if members.nodes.is_empty() {
-                (members, facts) = self.log.facts(corruption.map_or(0, |corruption| corruption.known_end))?;
+                (members, facts) =
+                    self.log.facts(corruption.map_or(0, |corruption| corruption.known_log_end))?;
             }
             facts.corruption.take_if(|_| stuck_at != Some(position));
             self.publish(corruption, &members, &facts);
@@ -203,7 +204,7 @@ impl OfflineRepair<'_> {
                         if self.log.find_corruption()?.is_some_and(|still| still.position == position) =>
                     {
                         // This disk does not return what was written to it a moment ago.
-                        return Err(LogError::Corrupt { position, durable: corruption.known_end }.into());
+                        return Err(LogError::Corrupt { position, durable: corruption.known_log_end }.into());
                     }
                     None if repaired.bytes == 0 => self.log.make_readable(position)?,
                     _ => {}
@@ -221,7 +222,7 @@ impl OfflineRepair<'_> {
                 let may_be_permanent = hole.has_all_responses() || hole.corruption().is_shared;
                 if !std::mem::replace(&mut has_repaired_rest, may_be_permanent) && may_be_permanent {
                     // Repair the rest, so that `--salvage` discards only what no member has.
-                    for start in (end..corruption.known_end).step_by(segments.segment_bytes() as usize) {
+                    for start in (end..corruption.known_log_end).step_by(segments.segment_bytes() as usize) {
                         self.attempt(start, Some(corruption), &members, BTreeSet::new()).await?;
                     }
                 }
@@ -245,7 +246,7 @@ impl OfflineRepair<'_> {
             scanner: self.log.scanner.clone(),
             expired_before: 0,
             applied_end: self.config.applied_end.max(self.log.manifest.first_position),
-            written_end: persisted.map_or(self.log.scanned.end, |corruption| corruption.known_end),
+            written_end: persisted.map_or(self.log.scanned.end, |corruption| corruption.known_log_end),
             end: u64::MAX,
             response_past_end: EntriesResponse::NeverStored { is_certain: false },
         };
@@ -293,11 +294,11 @@ impl OfflineRepair<'_> {
             leader: log.leader,
             is_committed,
             suspects,
-            running_end: None,
+            running_log_end: None,
             attempt: self.attempts,
         };
         let (repaired, holes) = attempt
-            .run(from, end.min(corruption.map_or(log.scanned.end, |corruption| corruption.known_end)))
+            .run(from, end.min(corruption.map_or(log.scanned.end, |corruption| corruption.known_log_end)))
             .await?;
         self.repaired.entries += repaired.entries;
         self.repaired.bytes += repaired.bytes;
@@ -343,7 +344,7 @@ impl OfflineRepair<'_> {
 }
 
 fn decide(hole: &LogHole, corruption: CorruptEntry, members: &Members, own_node: u64) -> RepairDecision {
-    if hole.expired_before().is_some_and(|before| before >= corruption.known_end) {
+    if hole.expired_before().is_some_and(|before| before >= corruption.known_log_end) {
         // The leader's snapshot replaces all of this log.
         return RepairDecision::DropAndCatchUp;
     }
@@ -484,7 +485,7 @@ mod tests {
         };
         decide(
             &hole,
-            CorruptEntry { position: 100, known_end: 200, is_durable: true, is_committed },
+            CorruptEntry { position: 100, known_log_end: 200, is_durable: true, is_committed },
             &members,
             0,
         )

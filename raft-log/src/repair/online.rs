@@ -63,8 +63,8 @@ impl OnlineRepair {
         let segments = replica.log.segments();
         let mut requested: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         loop {
-            advertise_repair(&replica);
-            replica.sleep_until_tick(POLL_INTERVAL).await;
+            tell_readers_if_repairable(&replica);
+            replica.sleep_at_least(POLL_INTERVAL).await;
             for position in segments.take_repair_requests() {
                 requested.entry(segments.segment_start(position)).or_default().insert(position);
             }
@@ -156,14 +156,14 @@ impl OnlineRepair {
             leader: log.vote().map_or((u64::MAX, 0), |vote| vote.leader()),
             is_committed: true,
             suspects: suspects.clone(),
-            running_end: Some(log.end()),
+            running_log_end: Some(log.end()),
             attempt: self.attempts.fetch_add(1, Ordering::Relaxed),
         };
         let from = Some(log.start_cursor()).filter(|first| first.position == from.position).unwrap_or(from);
         let (repaired, holes) =
             attempt.run(from, scanner.segment_end(start).min(committed_end(replica))).await?;
         if repaired.bytes > 0 {
-            disk::record_branch(disk::Rare::OnlineRepair);
+            disk::record_coverage(disk::RareBranch::OnlineRepair);
             // Drop the requests for this segment that readers have repeated meanwhile.
             let mut requests = log.segments().take_repair_requests();
             requests.retain(|position| log.segments().segment_start(*position) != start);
@@ -194,7 +194,7 @@ impl OnlineRepair {
         members
             .into_iter()
             .map(peer)
-            .chain(PeerLog::superseded(&replica.group_file, &replica.log_check))
+            .chain(PeerLog::superseded(&replica.group_file, &replica.take_over_check))
             .collect()
     }
 }
@@ -216,8 +216,8 @@ pub(crate) fn skip_lost_classic_records(
 }
 
 /// The whole log is repairable if there is another member, or one from before a take-over (`--beginNewGroup`).
-pub(crate) fn advertise_repair(replica: &ReplicaState) {
-    let has_other_copy = replica.members.read().len() > 1 || replica.log_check.is_set();
+pub(crate) fn tell_readers_if_repairable(replica: &ReplicaState) {
+    let has_other_copy = replica.members.read().len() > 1 || replica.take_over_check.is_set();
     replica.log.segments().set_repairable(has_other_copy.then_some(0));
 }
 

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use disk::Disk;
 
 use crate::membership::group_file::GroupFile;
-use crate::membership::marker_file::{LOG_CHECK_MARKER, MarkerFile};
+use crate::membership::marker_file::{MarkerFile, TAKE_OVER_CHECK_MARKER};
 use crate::net::connection::PeerConnection;
 use crate::net::frame::{ControlRequest, ControlResponse, EntriesResponse, FrameType};
 use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
@@ -88,15 +88,15 @@ impl PeerLog {
     }
 
     /// The members that this store has superseded, while its log is still being verified.
-    pub(crate) fn superseded(group: &GroupFile, log_check: &MarkerFile) -> Vec<Self> {
+    pub(crate) fn superseded(group: &GroupFile, take_over_check: &MarkerFile) -> Vec<Self> {
         let channel = Channel::Repair { generation: group.identity().generation };
-        let members = if log_check.is_set() { group.superseded() } else { Vec::new() };
+        let members = if take_over_check.is_set() { group.superseded() } else { Vec::new() };
         members.into_iter().map(|(node, member)| Self { channel, ..Self::new(node, member, None) }).collect()
     }
 
     pub(crate) fn superseded_from_disk(disk: &Arc<dyn Disk>, directory: &Path) -> Vec<Self> {
-        let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK_MARKER);
-        Self::superseded(&GroupFile::open(disk.clone(), directory), &log_check)
+        let take_over_check = MarkerFile::open(disk.clone(), directory, TAKE_OVER_CHECK_MARKER);
+        Self::superseded(&GroupFile::open(disk.clone(), directory), &take_over_check)
     }
 
     /// Whether the member runs with the expected store.
@@ -105,7 +105,7 @@ impl PeerLog {
     }
 
     /// Whether the member's log has this group's history. A superseded member's may have diverged.
-    pub(crate) fn is_in_group(&self) -> bool {
+    pub(crate) fn is_current_member(&self) -> bool {
         self.channel == Channel::Control
     }
 
@@ -115,8 +115,8 @@ impl PeerLog {
         scanner: &SegmentScanner,
         cursor: ScanCursor,
     ) -> Result<FetchedItem, FetchFailure> {
-        let fetched = self.fetch_unfiltered(dialer, scanner, cursor).await;
-        if self.is_in_group() {
+        let fetched = self.fetch_item_as_reported(dialer, scanner, cursor).await;
+        if self.is_current_member() {
             return fetched;
         }
         // What a superseded member has applied, replaced or deleted says nothing about this group. But both logs start with the
@@ -132,7 +132,7 @@ impl PeerLog {
         }
     }
 
-    async fn fetch_unfiltered(
+    async fn fetch_item_as_reported(
         &mut self,
         dialer: &Dialer,
         scanner: &SegmentScanner,

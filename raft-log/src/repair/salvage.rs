@@ -55,7 +55,7 @@ impl<'a> Salvage<'a> {
         let corruption = log.find_corruption()?;
         let durable_end = corruption
             .filter(|corruption| corruption.is_durable || corruption.is_committed)
-            .map(|corruption| corruption.known_end);
+            .map(|corruption| corruption.known_log_end);
         let (scanner, first_entry) = (log.scanner.clone(), log.manifest.start_cursor());
         let (mut cursor, mut gaps) = (ScanCursor::at(segments.start().min(first_entry.position)), Vec::new());
         while cursor.position < first_entry.position {
@@ -123,7 +123,7 @@ impl<'a> Salvage<'a> {
     }
 
     /// Whether the log starts with classic records that no snapshot covers, so that a replay cannot rebuild the metadata.
-    pub fn needs_saved_state(&self) -> Result<bool, LogError> {
+    pub fn needs_broker_state_file(&self) -> Result<bool, LogError> {
         Ok(self.log.manifest.prefix_end > 0 && self.log.snapshots()?.current().is_none())
     }
 

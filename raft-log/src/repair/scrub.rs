@@ -58,7 +58,7 @@ pub(crate) async fn run(
     bytes_per_second: u64,
 ) {
     let scrub = Scrubber { replica: &replica, repair: &repair, bytes_per_second };
-    if let Some(opened) = replica.log_check.read() {
+    if let Some(opened) = replica.take_over_check.read() {
         scrub.check_log(ScrubProgress::new(opened)).await;
     }
     loop {
@@ -98,7 +98,7 @@ impl Scrubber<'_> {
         let (mut cursor, mut next_log_time) = (ScanCursor::at(progress.position), started_at);
         while cursor.position < end || !self.repair.has_repaired_all() {
             let bytes_left = end.saturating_sub(cursor.position.max(replica.log.segments().start()));
-            replica.log_check_bytes_left.store(bytes_left, Ordering::Relaxed);
+            replica.take_over_check_bytes_left.store(bytes_left, Ordering::Relaxed);
             if Instant::now() >= next_log_time && bytes_left > 0 {
                 next_log_time = Instant::now() + PROGRESS_LOG_INTERVAL;
                 tracing::info!(
@@ -134,7 +134,7 @@ impl Scrubber<'_> {
             }
         }
         tracing::info!("the log of the take-over is intact; the superseded replicas retire");
-        if let Err(error) = replica.log_check.clear() {
+        if let Err(error) = replica.take_over_check.clear() {
             tracing::warn!(%error, "cannot remove the check's marker file; the next start checks the end of the log again");
         }
     }

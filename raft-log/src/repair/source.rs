@@ -17,7 +17,7 @@ use crate::storage::recovery::ScanCursor;
 use crate::storage::segment_scanner::SegmentScanner;
 
 /// Serves the replica that has taken over, which may only read.
-pub(crate) async fn serve_successor(
+pub(crate) async fn serve_take_over_repairs(
     mut connection: PeerConnection,
     replica: &ReplicaState,
 ) -> Result<(), CallError> {

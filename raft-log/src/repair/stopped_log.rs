@@ -41,7 +41,7 @@ const SEARCH_AFTER_ZEROS_BYTES: u64 = 1024 * 1024;
 pub(crate) struct CorruptEntry {
     pub(crate) position: u64,
     /// The log extended at least to here.
-    pub(crate) known_end: u64,
+    pub(crate) known_log_end: u64,
     /// Whether the whole entry had been synced.
     pub(crate) is_durable: bool,
     /// Whether it is committed. Then it is never dropped.
@@ -104,7 +104,8 @@ impl<'a> StoppedLog<'a> {
 
     /// Skips the scan ahead to the last segment with a snapshot, for a caller that needs only the members.
     pub(crate) fn skip_to_last_boundary(&mut self) -> Result<(), LogError> {
-        let boundary = self.snapshots()?.boundary_before(self.scanner.segments.end().saturating_sub(1));
+        let boundary =
+            self.snapshots()?.boundary_snapshot_before(self.scanner.segments.end().saturating_sub(1));
         if let Some(boundary) = boundary.filter(|boundary| boundary.next_position > self.scanned.end) {
             let Snapshot { last, last_crc, next_position: position, ref members, .. } = *boundary;
             self.scanned = ScanResult::at(ScanCursor { last, last_crc, position });
@@ -135,7 +136,7 @@ impl<'a> StoppedLog<'a> {
         let later_entry = later_entry.map_or(0, |later_entry| ScanCursor::after(&later_entry).position);
         Ok(Some(CorruptEntry {
             position,
-            known_end: self.durable.max(self.config.applied_end).max(later_entry).max(position + 1),
+            known_log_end: self.durable.max(self.config.applied_end).max(later_entry).max(position + 1),
             is_durable,
             is_committed: is_written
                 && (is_applied || (is_in_commit_index && (is_durable || !self.lost_power))),
@@ -146,15 +147,15 @@ impl<'a> StoppedLog<'a> {
         self.durable
     }
 
-    /// The latest membership in the intact entries, including those past corruption up to `known_end`; or else the
+    /// The latest membership in the intact entries, including those past corruption up to `known_log_end`; or else the
     /// snapshot's.
-    pub(crate) fn members(&self, known_end: u64) -> Result<Members, LogError> {
-        Ok(self.scan_remainder(known_end)?.0)
+    pub(crate) fn members(&self, known_log_end: u64) -> Result<Members, LogError> {
+        Ok(self.scan_remainder(known_log_end)?.0)
     }
 
     /// The latest membership, and what this replica would report for a diagnosis if it ran.
-    pub(crate) fn facts(&self, known_end: u64) -> Result<(Members, ReplicaFacts), LogError> {
-        let ((members, last), directory) = (self.scan_remainder(known_end)?, &self.config.directory);
+    pub(crate) fn facts(&self, known_log_end: u64) -> Result<(Members, ReplicaFacts), LogError> {
+        let ((members, last), directory) = (self.scan_remainder(known_log_end)?, &self.config.directory);
         let peer = |(node, member): (&u64, &Member)| PeerFacts {
             node: *node,
             address: member.address.clone(),
@@ -177,10 +178,10 @@ impl<'a> StoppedLog<'a> {
     }
 
     /// The latest membership, and the last intact entry.
-    fn scan_remainder(&self, known_end: u64) -> Result<(Members, Option<EntryId>), LogError> {
+    fn scan_remainder(&self, known_log_end: u64) -> Result<(Members, Option<EntryId>), LogError> {
         let mut last = self.scanned.last;
         let (mut newest, mut position) = (self.scanned.index.membership_at(u64::MAX), self.scanned.end);
-        while let Some(header) = self.scanner.find_entry(position, known_end)? {
+        while let Some(header) = self.scanner.find_entry(position, known_log_end)? {
             let mut cursor = ScanCursor::at(header.position);
             while let Some(item) = self.scanner.item_at(cursor)? {
                 if item.header.is_some_and(|header| header.kind == EntryKind::Membership) {
@@ -241,7 +242,7 @@ impl<'a> StoppedLog<'a> {
     pub(crate) fn make_readable(&self, position: u64) -> Result<(), LogError> {
         let segments = self.scanner.segments.clone();
         let start = segments.segment_start(position);
-        SegmentRepair { segments, scanned: 0..0, holes: Vec::new(), running_end: None }
+        SegmentRepair { segments, scanned: 0..0, holes: Vec::new(), running_log_end: None }
             .write(start, Vec::new())
     }
 

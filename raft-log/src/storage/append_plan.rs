@@ -17,7 +17,7 @@ use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, entry_position, filler,
 };
 use crate::storage::log::LogTail;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 
 #[derive(Debug)]
 pub(crate) struct AppendPlan {
@@ -58,7 +58,7 @@ impl AppendPlan {
     }
 
     /// Adds an entry. A local proposal is encoded and gets its offsets from `stamper`; a leader's entry is checked.
-    pub(crate) fn add(&mut self, entry: NewEntry, stamper: &mut dyn Stamper) -> Result<(), LogError> {
+    pub(crate) fn add(&mut self, entry: NewEntry, stamper: &mut dyn OffsetStamper) -> Result<(), LogError> {
         let id = entry.id;
         self.clock_uncertainty_ms = stamper.clock_uncertainty_ms();
         match entry.content {
@@ -124,7 +124,7 @@ impl AppendPlan {
         (tail.end, tail.last, tail.last_crc) = (self.end, self.last, self.last_crc);
     }
 
-    fn add_proposed(&mut self, id: EntryId, batch: &SharedBatch, stamper: &mut dyn Stamper) {
+    fn add_proposed(&mut self, id: EntryId, batch: &SharedBatch, stamper: &mut dyn OffsetStamper) {
         let (bytes, count) = {
             let cell = batch.state.lock();
             (cell.batch.bytes(), cell.batch.count())

@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 enum BackgroundJob {
     PrepareSegment(u64),
-    SaveBoundary(UnencodedSnapshot),
+    SaveBoundarySnapshot(UnencodedSnapshot),
     SaveCheckpoints,
 }
 
@@ -76,8 +76,8 @@ impl BackgroundIo {
         self.worker.wake();
     }
 
-    pub(crate) fn save_boundary(&self, snapshot: UnencodedSnapshot) {
-        self.add(BackgroundJob::SaveBoundary(snapshot));
+    pub(crate) fn save_boundary_snapshot(&self, snapshot: UnencodedSnapshot) {
+        self.add(BackgroundJob::SaveBoundarySnapshot(snapshot));
     }
 
     pub(crate) fn save_checkpoints(&self) {
@@ -132,8 +132,9 @@ impl JobRunner {
     fn run(&mut self, job: BackgroundJob, now: Instant) {
         match job {
             BackgroundJob::PrepareSegment(position) => self.prepare_segment(position, now),
-            BackgroundJob::SaveBoundary(snapshot) => {
-                let saved = snapshot.encode().and_then(|snapshot| self.snapshots.save_boundary(&snapshot));
+            BackgroundJob::SaveBoundarySnapshot(snapshot) => {
+                let saved =
+                    snapshot.encode().and_then(|snapshot| self.snapshots.save_boundary_snapshot(&snapshot));
                 if let Err(error) = saved {
                     tracing::warn!(%error, "no snapshot was saved at this segment boundary; retention will use the next one");
                 }

@@ -56,7 +56,7 @@ impl Flusher {
         end: u64,
         segments: Arc<Segments>,
         durable_watermark: Arc<Mutex<SlotFile>>,
-        stages: Arc<StageLatencies>,
+        latencies: Arc<StageLatencies>,
         on_flushed: OnFlushed,
     ) -> Result<Self, DiskError> {
         let (mut synced_watermark, clock) = (end, runtime.clone());
@@ -68,7 +68,7 @@ impl Flusher {
             let syncs_watermark = segments.segment_start(to) != segments.segment_start(synced_watermark)
                 || to > synced_watermark + WATERMARK_SYNC_BYTES;
             durable_watermark.lock().write(&to.to_be_bytes(), syncs_watermark)?;
-            stages.sync.record(clock.now() - started_at);
+            latencies.sync.record(clock.now() - started_at);
             synced_watermark = if syncs_watermark { to } else { synced_watermark.min(to) };
             Ok(())
         };

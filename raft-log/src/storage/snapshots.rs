@@ -124,7 +124,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    pub(crate) fn save_boundary(&self, snapshot: &Snapshot) -> Result<(), LogError> {
+    pub(crate) fn save_boundary_snapshot(&self, snapshot: &Snapshot) -> Result<(), LogError> {
         let position = snapshot.next_position;
         let path = self.directory.join(format!("boundary-{position:020}"));
         self.write(&path, snapshot)?;
@@ -133,7 +133,7 @@ impl SnapshotStore {
     }
 
     /// The newest readable snapshot at a boundary up to `position`.
-    pub(crate) fn boundary_before(&self, position: u64) -> Option<Arc<Snapshot>> {
+    pub(crate) fn boundary_snapshot_before(&self, position: u64) -> Option<Arc<Snapshot>> {
         let paths: Vec<PathBuf> =
             self.boundaries.lock().range(..=position).rev().map(|(_, path)| path.clone()).collect();
         let read = |path: &PathBuf| read_or_bak(&*self.disk, path, parse).ok().flatten();
@@ -144,7 +144,7 @@ impl SnapshotStore {
         self.disk.list(&self.directory).iter().flatten().map(|file| file.bytes).max().unwrap_or(0)
     }
 
-    pub(crate) fn drop_boundaries(&self, position: u64) -> Result<(), LogError> {
+    pub(crate) fn drop_boundary_snapshots(&self, position: u64) -> Result<(), LogError> {
         let mut boundaries = self.boundaries.lock();
         let retained = boundaries.split_off(&(position + 1));
         for path in std::mem::replace(&mut *boundaries, retained).into_values() {

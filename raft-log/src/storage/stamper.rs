@@ -3,7 +3,7 @@
 use crate::storage::batch::ProposalBatch;
 
 /// Patches records while the leader appends them: queue offsets, physical offsets, store timestamps.
-pub trait Stamper: Send + 'static {
+pub trait OffsetStamper: Send + 'static {
     /// Patches every record of the batch. The first record will lie at `position`, the others follow it back to back,
     /// proposal after proposal. Called on the thread of the log, inside the append: it must not wait for anything.
     ///

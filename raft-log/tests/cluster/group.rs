@@ -67,7 +67,7 @@ impl ApplySink for RecordingSink {
 /// Writes each record's own position into its first eight bytes.
 struct PositionStamper;
 
-impl Stamper for PositionStamper {
+impl OffsetStamper for PositionStamper {
     fn stamp(&mut self, _term: u64, mut position: u64, _timestamp: u64, batch: &mut ProposalBatch) {
         for proposal in &mut batch.proposals {
             proposal.records[..8].copy_from_slice(&position.to_be_bytes());

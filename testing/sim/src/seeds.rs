@@ -14,7 +14,7 @@ use super::coverage::{BranchCoverage, parse_reached, reached_in_this_process};
 use super::excuses::ExcuseCounts;
 use super::print_line;
 use anyhow::Context;
-use disk::Rare;
+use disk::RareBranch;
 use parking_lot::Mutex;
 use sim::run::{RunOutcome, Scenario, run};
 use sim::world::ClusterShape;
@@ -115,7 +115,7 @@ pub(crate) fn run_all(seeds: &SeedSearch) -> anyhow::Result<bool> {
 struct RunReport {
     /// The output line for the run's first finding.
     line: Option<String>,
-    reached: Vec<Rare>,
+    reached: Vec<RareBranch>,
     excused: ExcuseCounts,
 }
 

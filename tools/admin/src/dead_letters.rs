@@ -214,7 +214,7 @@ impl DeadLetterQueue {
 
     /// Whether the broker shows that a dead letter of this queue was resent before.
     pub async fn was_resent(&self, session: &Session, letter: &LocatedMessage) -> Result<bool, AdminError> {
-        RedeliveryPlan::new(session, letter, &self.group).await?.is_repeat(session, letter).await
+        RedeliveryPlan::new(session, letter, &self.group).await?.is_already_redelivered(session, letter).await
     }
 
     /// Closes the open dead letters before the offset `end` without delivering them, and returns their number.
@@ -249,7 +249,7 @@ impl DeadLetterQueue {
             return Ok(ResendOutcome::AlreadyResent);
         }
         let plan = RedeliveryPlan::new(session, letter, &self.group).await?;
-        let is_duplicate = mode != ResendMode::Force && plan.is_repeat(session, letter).await?;
+        let is_duplicate = mode != ResendMode::Force && plan.is_already_redelivered(session, letter).await?;
         let outcome = match &plan {
             RedeliveryPlan::Send { warning: Some(warning), .. } => ResendOutcome::Uncertain(warning.clone()),
             _ if is_duplicate => ResendOutcome::AlreadyResent,
@@ -319,7 +319,7 @@ fn send_request(copy: &Message) -> RemotingCommand {
     let header = SendMessageRequestHeader {
         producer_group: DEAD_LETTERS_GROUP.into(),
         topic: copy.topic.as_str().into(),
-        default_topic: topic::AUTO_CREATE.into(),
+        default_topic: topic::AUTO_CREATE_TEMPLATE.into(),
         default_topic_queue_nums: 1,
         sys_flag: if is_large { sys_flag::COMPRESSED } else { 0 },
         born_timestamp: now_millis(),

@@ -27,7 +27,7 @@ pub async fn brokers(
     match session.route(&topic::retry_topic(group)).await {
         Err(error) if error.has_code(ResponseCode::TopicNotExist) => match fallback {
             Some(topic) => session.brokers_of_topic(topic).await,
-            None => match lite::parents_of_groups(session).await.get(group) {
+            None => match lite::parent_topics_by_lite_group(session).await.get(group) {
                 Some(parent) => session.brokers_of_topic(parent).await,
                 None => brokers_with_config(session, group).await,
             },

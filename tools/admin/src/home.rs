@@ -49,7 +49,7 @@ impl AdminHome {
         let bytes = if path.exists() { read(&path)? } else { Vec::new() };
         let malformed = || format!("{} is malformed", path.display());
         let settings = Properties::parse_bytes(&bytes).with_context(malformed)?;
-        settings.check_decoded(|key| key.is_ascii()).with_context(malformed)?;
+        settings.check_utf8(|key| key.is_ascii()).with_context(malformed)?;
         Ok(Self { conf, settings })
     }
 
@@ -106,7 +106,7 @@ impl AdminHome {
 fn tls_origin() -> String {
     let mut settings = Properties::new();
     // Ignore a failure: the caller's error already names an unreadable file.
-    let _ = daemon::tls::add_external_settings(&mut settings);
+    let _ = daemon::tls::add_file_and_java_settings(&mut settings);
     let file = settings.get("tls.config.file").map_or_else(|| TlsKeys::default().config_file, str::to_owned);
     if Path::new(&file).exists() { file } else { "JAVA_OPT or JAVA_OPT_EXT".to_owned() }
 }

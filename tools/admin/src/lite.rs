@@ -60,7 +60,7 @@ pub async fn fetch_group_info(
 }
 
 /// The parent topic of each lite group, from the brokers that respond.
-pub(crate) async fn parents_of_groups(session: &Session) -> BTreeMap<String, String> {
+pub(crate) async fn parent_topics_by_lite_group(session: &Session) -> BTreeMap<String, String> {
     let brokers = session.registered_brokers().await.unwrap_or_default();
     let addresses: Vec<String> = brokers.values().filter_map(preferred_address).collect();
     let responses = join_all(addresses.iter().map(|address| fetch_broker_info(session, address))).await;
@@ -84,6 +84,6 @@ pub(crate) fn offset_in_topic(topic: &str, message: &MessageExt) -> Option<i64> 
 
 /// The topic under which a broker has stored and indexed the messages of `topic`. For a light queue, that is
 /// the parent topic, which the user passes with `-c` in place of a `cluster`.
-pub(crate) fn stored_topic<'a>(topic: &'a str, cluster: Option<&'a str>) -> &'a str {
+pub(crate) fn indexed_topic<'a>(topic: &'a str, cluster: Option<&'a str>) -> &'a str {
     cluster.filter(|_| light_queue::is_light(topic)).unwrap_or(topic)
 }

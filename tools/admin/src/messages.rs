@@ -44,7 +44,7 @@ pub async fn by_id(
     id: &str,
 ) -> Result<LocatedMessage, AdminError> {
     let by_offset = match OffsetMessageId::parse(id) {
-        Ok(offset_id) => by_offset_id(session, Some(lite::stored_topic(topic, cluster)), offset_id).await,
+        Ok(offset_id) => by_offset_id(session, Some(lite::indexed_topic(topic, cluster)), offset_id).await,
         Err(_) => Err(AdminError::MessageUnknown { id: id.to_owned() }),
     };
     let offset_error = match by_offset {
@@ -97,7 +97,7 @@ pub async fn by_unique_key(
     key: &str,
 ) -> Result<Vec<LocatedMessage>, AdminError> {
     let header = QueryMessageRequestHeader {
-        topic: lite::stored_topic(topic, cluster).into(),
+        topic: lite::indexed_topic(topic, cluster).into(),
         key: key.into(),
         max_num: UNIQUE_KEY_RESULTS_MAX,
         begin_timestamp: 0,
@@ -125,7 +125,7 @@ pub(crate) async fn latest_by_unique_key(
     key: &str,
 ) -> Result<Vec<LocatedMessage>, AdminError> {
     let brokers = session.brokers_of_topic(cluster.unwrap_or(topic)).await?;
-    let topic = lite::stored_topic(topic, cluster);
+    let topic = lite::indexed_topic(topic, cluster);
     let mut search = KeySearch::new(session);
     let latest =
         search.search_backwards(new_cursors(&brokers, &[topic], key), |found| !found.is_empty()).await;
@@ -160,21 +160,22 @@ pub async fn query_each(
     is_unique: bool,
     on_message: impl FnMut(MessageExt),
 ) -> Result<(), AdminError> {
-    if let Some(reason) = search_each(session, address, header, is_unique, on_message).await? {
+    if let Some(reason) = query_each_returning_remark(session, address, header, is_unique, on_message).await?
+    {
         crate::warn(&format!("{address}: {reason}"));
     }
     Ok(())
 }
 
 /// Like [`query_each`], but returns the broker's reason for a partial result instead of printing it.
-pub async fn search_each(
+pub async fn query_each_returning_remark(
     session: &Session,
     address: &str,
     header: &QueryMessageRequestHeader,
     is_unique: bool,
     on_message: impl FnMut(MessageExt),
 ) -> Result<Option<String>, AdminError> {
-    Ok(read_query(session, address, query_request(header, is_unique), on_message).await?.partial)
+    Ok(run_key_query(session, address, query_request(header, is_unique), on_message).await?.partial)
 }
 
 #[derive(Debug, Default)]
@@ -191,7 +192,7 @@ pub(crate) fn query_request(header: &QueryMessageRequestHeader, is_unique: bool)
 }
 
 /// Sends a request from [`query_request`], and calls `on_message` with each message that has its key.
-pub(crate) async fn read_query(
+pub(crate) async fn run_key_query(
     session: &Session,
     address: &str,
     request: RemotingCommand,

@@ -225,7 +225,7 @@ pub async fn pull_each(
         ..pull_header(queue, expression, offset)
     };
     let response = session
-        .call_unchecked(address, RemotingCommand::request_with(RequestCode::PullMessage, &header))
+        .call_allowing_error_code(address, RemotingCommand::request_with(RequestCode::PullMessage, &header))
         .await?;
     let status = match ResponseCode::try_from(response.code) {
         Ok(ResponseCode::Success) => PullStatus::Found,

@@ -90,12 +90,12 @@ impl Opt {
         Self { requirement: Requirement::Required, ..self }
     }
 
-    pub const fn one_of(self) -> Self {
+    pub const fn required_unless_alternative(self) -> Self {
         Self { requirement: Requirement::OneOf, ..self }
     }
 
     /// Defaults to the only cluster. Not for deletions or other irreversible commands.
-    pub const fn or_only_cluster(self) -> Self {
+    pub const fn default_to_only_cluster(self) -> Self {
         Self { defaults_to_only_cluster: true, ..self }
     }
 
@@ -332,8 +332,8 @@ mod tests {
     use super::*;
 
     const OPTIONS: &[Opt] = &[
-        Opt::value("b", "brokerAddr", "").one_of(),
-        Opt::value("c", "clusterName", "").one_of(),
+        Opt::value("b", "brokerAddr", "").required_unless_alternative(),
+        Opt::value("c", "clusterName", "").required_unless_alternative(),
         Opt::value("t", "topic", "").required(),
         Opt::value("", "attributes", ""),
         Opt::flag("m", "moreStats", ""),

@@ -105,7 +105,7 @@ impl Session {
         self.client.stop().await;
     }
 
-    pub(crate) fn is_signed(&self) -> bool {
+    pub(crate) fn has_credentials(&self) -> bool {
         self.credentials.is_some()
     }
 
@@ -146,11 +146,11 @@ impl Session {
 
     /// Sends a request. Any response code but success is an error.
     pub async fn call(&self, address: &str, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
-        ensure_success(address, self.call_unchecked(address, command).await?)
+        ensure_success(address, self.call_allowing_error_code(address, command).await?)
     }
 
     /// Sends a request, and returns the response whatever its code.
-    pub async fn call_unchecked(
+    pub async fn call_allowing_error_code(
         &self,
         address: &str,
         command: RemotingCommand,
@@ -215,7 +215,7 @@ impl Session {
 
     /// A suffix for a denial message that says which credentials were used.
     pub(crate) fn denial_advice(&self) -> String {
-        if !self.is_signed() {
+        if !self.has_credentials() {
             return " (mqadmin found no credentials in conf/tools.yml under ROCKETMQ_HOME)".to_owned();
         }
         let origin = |file: &PathBuf| format!(" (mqadmin took its credentials from {})", file.display());
@@ -243,17 +243,17 @@ impl Session {
 
     /// Tries the name servers in order until one responds.
     pub async fn call_name_server(&self, command: RemotingCommand) -> Result<RemotingCommand, AdminError> {
-        let (address, response) = self.call_name_server_unchecked(command).await?;
+        let (address, response) = self.call_name_server_allowing_error_code(command).await?;
         ensure_success(address, response)
     }
 
-    async fn call_name_server_unchecked(
+    async fn call_name_server_allowing_error_code(
         &self,
         command: RemotingCommand,
     ) -> Result<(&str, RemotingCommand), AdminError> {
         let mut last = AdminError::NoNameServer;
         for address in self.name_servers()? {
-            match self.call_unchecked(address, command.clone()).await {
+            match self.call_allowing_error_code(address, command.clone()).await {
                 Ok(response) => return Ok((address, response)),
                 Err(error) => last = error,
             }
@@ -276,7 +276,7 @@ impl Session {
     }
 
     /// Like [`Self::route`], but records no absent names: the caller retries until its brokers respond.
-    pub(crate) async fn refresh_route(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
+    pub(crate) async fn route_ignoring_absent(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let route: TopicRouteData = self.fetch_name_server_body(route_request(topic)).await?;
         self.absent_brokers.record_addresses(&route.broker_datas);
         Ok(route)
@@ -291,12 +291,12 @@ impl Session {
     }
 
     async fn route_response(&self, topic: &str) -> Result<(&str, RemotingCommand), AdminError> {
-        self.call_name_server_unchecked(route_request(topic).with_ext(LOST_BROKERS, "true")).await
+        self.call_name_server_allowing_error_code(route_request(topic).with_ext(LOST_BROKERS, "true")).await
     }
 
     /// The route for mapping keys to queues. For an ordered topic, it includes the write queues of broker names that
     /// are down.
-    pub async fn route_for_keys(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
+    pub async fn route_with_down_queues(&self, topic: &str) -> Result<TopicRouteData, AdminError> {
         let response = self.call_name_server(route_request(topic).with_ext(DOWN_BROKERS, "true")).await?;
         let mut route: TopicRouteData = read_body("the name server", &response)?;
         let down = response.ext_fields.get(DOWN_BROKERS).unwrap_or_default();
@@ -319,11 +319,11 @@ impl Session {
 
     /// All clusters and brokers. Records the absent broker names.
     pub async fn cluster_info(&self) -> Result<ClusterInfo, AdminError> {
-        Ok(self.cluster_members(None).await?.0)
+        Ok(self.cluster_info_with_lost_names(None).await?.0)
     }
 
     /// The brokers of one cluster or of all, and the broker names that are down.
-    pub(crate) async fn cluster_members(
+    pub(crate) async fn cluster_info_with_lost_names(
         &self,
         cluster: Option<&str>,
     ) -> Result<(ClusterInfo, Vec<String>), AdminError> {
@@ -360,12 +360,18 @@ impl Session {
 
     /// The brokers of a cluster, by name.
     pub async fn cluster(&self, cluster: &str) -> Result<Vec<BrokerData>, AdminError> {
-        Ok(self.cluster_members(Some(cluster)).await?.0.broker_addr_table.into_values().collect())
+        Ok(self
+            .cluster_info_with_lost_names(Some(cluster))
+            .await?
+            .0
+            .broker_addr_table
+            .into_values()
+            .collect())
     }
 
     /// The masters of one cluster, or of all.
     pub async fn masters<'a>(&self, cluster: impl Into<Option<&'a str>>) -> Result<Vec<String>, AdminError> {
-        let brokers = self.cluster_members(cluster.into()).await?.0.broker_addr_table;
+        let brokers = self.cluster_info_with_lost_names(cluster.into()).await?.0.broker_addr_table;
         Ok(brokers.values().filter_map(|broker| self.master_address(broker)).collect())
     }
 
@@ -378,7 +384,7 @@ impl Session {
 
     /// Every broker process of one cluster or of all, masters before their slaves.
     pub async fn replicas<'a>(&self, cluster: impl Into<Option<&'a str>>) -> Result<Vec<String>, AdminError> {
-        let brokers = self.cluster_members(cluster.into()).await?.0.broker_addr_table;
+        let brokers = self.cluster_info_with_lost_names(cluster.into()).await?.0.broker_addr_table;
         Ok(brokers.into_values().flat_map(|broker| broker.broker_addrs.into_values()).collect())
     }
 

@@ -26,7 +26,7 @@ pub(crate) enum Revocation {
 
 /// Why the revoked credentials may still be in use at these masters; `None` if they are not. The broker names in `down`
 /// have no master, but their slaves or followers may still serve the user.
-pub(crate) async fn in_use_reason(
+pub(crate) async fn credentials_in_use_reason(
     session: &Session,
     masters: &[String],
     down: &[String],

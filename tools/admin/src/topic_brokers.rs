@@ -64,7 +64,7 @@ impl<'a> TopicBrokers<'a> {
             return Self::new(session, topic, args, route);
         }
         let hint = topics::hint(session, topic).await;
-        let Some(mut route) = route(session, topic::AUTO_CREATE).await? else {
+        let Some(mut route) = route(session, topic::AUTO_CREATE_TEMPLATE).await? else {
             bail!("topic {topic} does not exist (mqadmin updateTopic creates it){hint}");
         };
         warn(&format!("topic {topic} does not exist, and the first message creates it{hint}"));
@@ -104,8 +104,10 @@ impl<'a> TopicBrokers<'a> {
             return;
         }
         self.refreshed_at.set(Instant::now());
-        if let Ok(route) =
-            self.session.refresh_route(if self.is_new { topic::AUTO_CREATE } else { self.topic }).await
+        if let Ok(route) = self
+            .session
+            .route_ignoring_absent(if self.is_new { topic::AUTO_CREATE_TEMPLATE } else { self.topic })
+            .await
         {
             self.route.replace(route);
         }

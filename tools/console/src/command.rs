@@ -144,9 +144,9 @@ fn load(arguments: &Arguments) -> Result<(Config, BindReport), ConsoleError> {
     if let Some(addresses) = from_option.or_else(from_file).or_else(from_environment) {
         properties.insert("namesrvAddr", addresses);
     }
-    let ignored = daemon::tls::add_external_settings(&mut properties)?;
+    let ignored = daemon::tls::add_file_and_java_settings(&mut properties)?;
     let (config, mut bound) = Config::parse(&properties)?;
-    bound.replaced.extend(ignored);
+    bound.ignored_with_advice.extend(ignored);
     Ok((config, bound))
 }
 

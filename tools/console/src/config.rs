@@ -84,7 +84,7 @@ impl Config {
             "an IP address of this machine, or nothing",
         );
         let servers = &console.namesrv_addr;
-        let is_list = servers.split([';', ',']).all(daemon::is_one_item);
+        let is_list = servers.split([';', ',']).all(daemon::is_single_list_item);
         let bound = bound.check(is_list, "namesrvAddr", servers, "host:port;host:port");
         let grpc_address = console.probe_grpc_address.trim();
         let has_host_and_port = |address: Authority| {

@@ -35,7 +35,7 @@ pub(crate) struct Console {
     /// The cached responses of each broker.
     pub responses: ResponseCaches,
     /// Limits concurrent responses that contain messages.
-    pub read_permits: ReadPermits,
+    pub message_read_permits: ReadPermits,
     /// The dead letters that this console has resent to their consumer groups.
     pub resent: ResentDeadLetters,
     hang_prober: Arc<HangProber>,
@@ -59,7 +59,7 @@ impl Console {
             probe_results: Mutex::default(),
             metadata: MetadataCache::default(),
             responses: ResponseCaches::default(),
-            read_permits: ReadPermits::default(),
+            message_read_permits: ReadPermits::default(),
             resent: ResentDeadLetters::default(),
             hang_prober,
             sender: OnceCell::new(),

@@ -86,8 +86,9 @@ async fn probe(session: Arc<Session>, address: String, is_hung: watch::Sender<bo
 async fn await_response(session: &Session, address: &str) {
     loop {
         let started = Instant::now();
-        let outcome =
-            session.call_unchecked(address, RemotingCommand::request(RequestCode::RaftStatus)).await;
+        let outcome = session
+            .call_allowing_error_code(address, RemotingCommand::request(RequestCode::RaftStatus))
+            .await;
         if outcome.is_ok() || started.elapsed() < PROBE_DELAY {
             return;
         }

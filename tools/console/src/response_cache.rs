@@ -20,7 +20,7 @@ use crate::pages::BrokerSettings;
 /// How long a page waits for a broker whose last response is cached.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum age of a cached response that is still shown. It is longer than an election.
-pub(crate) const AGE_MAX_MS: i64 = 30_000;
+pub(crate) const CACHED_AGE_MAX_MS: i64 = 30_000;
 /// The most queues, groups, members or keys in one cache: about 20 MiB.
 const WEIGHT_MAX: usize = 100_000;
 
@@ -124,7 +124,7 @@ pub(crate) struct ResponseCaches {
 /// The cache limits of one kind of response.
 pub(crate) trait Cacheable {
     /// The maximum age at which a cached response replaces a missing one.
-    const AGE_MAX_MS: i64 = AGE_MAX_MS;
+    const CACHED_AGE_MAX_MS: i64 = CACHED_AGE_MAX_MS;
 
     /// The number of queues, groups, members or keys in the response.
     fn weight(&self) -> usize;
@@ -162,7 +162,7 @@ impl Cacheable for ProducerTableInfo {
 
 impl Cacheable for TopicRouteData {
     /// A route never expires: it only selects the brokers to query, and no page shows it.
-    const AGE_MAX_MS: i64 = i64::MAX;
+    const CACHED_AGE_MAX_MS: i64 = i64::MAX;
 
     fn weight(&self) -> usize {
         self.queue_datas.len() + self.broker_datas.len()
@@ -247,7 +247,7 @@ impl<T: Cacheable> ResponseCache<T> {
             // Do not renew a recent entry, or skipped requests would keep the broker from being retried.
             self.0.lock().unresponsive_since.insert(broker.to_owned(), Instant::now());
         }
-        match (response, cached.filter(|(since, _)| now_ms() - since <= T::AGE_MAX_MS)) {
+        match (response, cached.filter(|(since, _)| now_ms() - since <= T::CACHED_AGE_MAX_MS)) {
             (Some(Ok(response)), _) => {
                 let response = Arc::new(response);
                 self.0.lock().put(key, Arc::clone(&response));
@@ -350,7 +350,7 @@ mod tests {
     async fn a_response_that_is_too_old_counts_as_missing() {
         let (cache, mut late) = (ResponseCache::<TopicStatsTable>::default(), BrokerDataGaps::default());
         cache.fetch("b", "T", Some(async { Ok(stats(4)) }), &mut late).await.unwrap();
-        cache.0.lock().responses.values_mut().for_each(|(at, _)| *at -= AGE_MAX_MS + 1);
+        cache.0.lock().responses.values_mut().for_each(|(at, _)| *at -= CACHED_AGE_MAX_MS + 1);
         assert!(cache.fetch("b", "T", None::<std::future::Ready<_>>, &mut late).await.is_err());
         assert!(late.is_incomplete());
     }

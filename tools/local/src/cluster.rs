@@ -116,7 +116,7 @@ impl LocalCluster {
                 bail!("{exited}");
             }
             if matches!(self.access, BrokerAccess::Unknown) {
-                self.check_unsigned().await?;
+                self.check_unsigned_access().await?;
             }
             if start.elapsed() > READY_TIMEOUT {
                 bail!(
@@ -139,7 +139,7 @@ impl LocalCluster {
     }
 
     /// Fails if the first broker refuses an unsigned request. A whitelist may let it in.
-    async fn check_unsigned(&self) -> anyhow::Result<()> {
+    async fn check_unsigned_access(&self) -> anyhow::Result<()> {
         let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
         let Err(error) = self.admin.ask_raw(&self.layout.brokers[0].address, request).await else {
             return Ok(());

@@ -138,7 +138,7 @@ fn serve(role: ServerRole, arguments: impl Iterator<Item = OsString>) -> ExitCod
 }
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    daemon::output::detach().context("starting threads")?;
+    daemon::output::start_writer_threads().context("starting threads")?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     // The future given to `block_on` stays on this thread, the main one, to which the servers are tied.
     runtime.context("starting threads")?.block_on(async {

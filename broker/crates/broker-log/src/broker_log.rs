@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use runtime::Runtime;
 use runtime::watch;
-use store::{AdmissionClass, ConsumeQueue, PutResult};
+use store::{ConsumeQueue, DiskAdmissionClass, PutResult};
 use tokio::sync::oneshot;
 
 use super::error::{LogError, OperationError, UnknownCause};
@@ -90,9 +90,9 @@ pub struct MessageAppend {
     /// Whether the ack waits for the flush and the slave, if so configured (`waitStoreMsgOK`).
     pub wait: bool,
     /// Whether a producer waits for the outcome. The log then sheds messages that it cannot acknowledge in time.
-    pub is_awaited: bool,
+    pub has_waiting_producer: bool,
     /// Selects the disk usage at which the append is rejected.
-    pub admission: AdmissionClass,
+    pub admission: DiskAdmissionClass,
     /// Receives the outcome.
     pub done: OnAppended,
 }
@@ -205,16 +205,16 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
 
 impl dyn BrokerLog {
     /// Whether another broker can take over as leader.
-    pub fn has_peers(&self) -> bool {
+    pub fn is_raft_replica(&self) -> bool {
         self.replica().is_some()
     }
 
     /// Returns a guard to hold until a request reaches the log. A planned leadership transfer waits for it.
-    pub fn admit_request(&self) -> Option<RequestGuard<'_>> {
-        self.replica().map(RaftReplica::admit_request)
+    pub fn delay_leader_transfer(&self) -> Option<RequestGuard<'_>> {
+        self.replica().map(RaftReplica::delay_leader_transfer)
     }
 
-    /// Like `admit_request`, for multi-step work that no other broker may repeat. The work must finish within
+    /// Like `delay_leader_transfer`, for multi-step work that no other broker may repeat. The work must finish within
     /// milliseconds, or is abandoned.
     pub fn defer_leader_transfer(&self) -> Option<TransferGuard> {
         self.replica().map(RaftReplica::defer_leader_transfer)

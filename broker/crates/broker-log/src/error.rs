@@ -128,7 +128,7 @@ pub enum UnknownCause {
 
 impl LogError {
     /// Whether the error is permanent, so that a retry would fail too.
-    pub fn is_final(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::TooLarge { .. } | Self::TooLargeForSegment { .. } => true,
             Self::Store(error) => matches!(

@@ -38,7 +38,7 @@ pub trait LogOwner: Send + Sync + 'static {
     fn bootstrap_changes(&self, stamp: ChangeStamp) -> Vec<Change>;
 
     /// The state of a classic store outside its table files, for a Raft group converted from it.
-    fn inherited_changes(&self, _classic: &MessageStore) -> Vec<Change> {
+    fn changes_from_classic_store(&self, _classic: &MessageStore) -> Vec<Change> {
         Vec::new()
     }
 
@@ -72,7 +72,7 @@ pub trait LogOwner: Send + Sync + 'static {
     }
 
     /// Called when the topics or the role change, or a slave needs its master's address.
-    fn topics_changed(&self);
+    fn request_name_server_registration(&self);
 
     /// Whether the user who signed this challenge may replicate as a slave. False for a correct password without the permission.
     fn admits_slave(&self, _name: &str, _proof: Proof<'_>, _host: IpAddr) -> Result<bool, AuthError> {

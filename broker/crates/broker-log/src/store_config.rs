@@ -66,9 +66,9 @@ pub fn retention(config: &Config) -> RetentionConfig {
         delete_when: config::parse_hours(&keys.delete_when).unwrap_or_else(|| vec![4]),
         reserved_hours: keys.file_reserved.0,
         retains_unread: config.keeps_unread(),
-        used_percent_max: percent(config.disk_used_max()),
-        used_percent_forced: percent(keys.disk_clean_forcibly),
-        used_percent_refused: percent(keys.disk_warning),
+        delete_expired_above_percent: percent(config.disk_used_max()),
+        delete_early_above_percent: percent(keys.disk_clean_forcibly),
+        reject_sends_above_percent: percent(keys.disk_warning),
         is_forced_cleaning_enabled: keys.clean_forcibly,
         ..RetentionConfig::default()
     }

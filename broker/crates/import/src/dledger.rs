@@ -22,7 +22,7 @@ use crate::source::{numbered_files, read_at};
 
 pub(crate) const HEADER_BYTES: usize = 48;
 const _: () = assert!(
-    HEADER_BYTES == store::SPACER.len(),
+    HEADER_BYTES == store::PADDING_RECORD.len(),
     "a padding record of the same size replaces each entry header"
 );
 /// The first word of an entry.

@@ -23,9 +23,11 @@ use crate::settings::ImportSettings;
 use crate::source::{SourceMode, SourceStore};
 use crate::source_reader::{SourceCursor, SourceReader};
 use crate::state::{ImportStage, SourceEnd};
-use crate::tables::{FetchedTables, check_tables, has_proxy_users, read_tables, write_tables};
+use crate::tables::{
+    FetchedTables, check_tables, has_users_checked_only_by_proxy, read_tables, write_tables,
+};
 use crate::tally::{ByQueue, QueueTally};
-use crate::target::{TargetStore, fill_empty_log};
+use crate::target::{TargetStore, pad_empty_log};
 use crate::{controller, dledger, progress, startup};
 
 const LOSSES_SHOWN_MAX: usize = 50;
@@ -123,7 +125,7 @@ impl Import<'_> {
             return Err(ImportError::JoinOfImported { path: target.path });
         }
         target.clear()?;
-        target.state.has_users_of_proxy = has_proxy_users(disk, self.settings, None);
+        target.state.has_users_of_proxy = has_users_checked_only_by_proxy(disk, self.settings, None);
         target.set_stage(ImportStage::Joined(SourceEnd::capture(disk, &source, reader.cursor.position)?))?;
         self.host
             .print(&format!("This replica's log ({own}) is not newer than the imported one ({imported})."));
@@ -250,7 +252,7 @@ impl Import<'_> {
         let disk = &*self.disk;
         let fetched = FetchedTables::load(disk, &self.target, self.settings)?;
         let (mut target, store) = self.open_target(source)?;
-        let (cursor, leftover) =
+        let (cursor, trailing_bytes_at) =
             target.copy(&store, source, self.host, self.used_percent_max(), &mut |_| Ok(()))?;
         let position = cursor.log_position(disk, source, self.settings)?;
         let last_ms = cursor.last.map_or(0, |last| last.stored_ms);
@@ -274,7 +276,8 @@ impl Import<'_> {
         self.compare_queues(&target, &store, &completed.queues, &completed.topics)?;
         store.close()?;
         self.compare_deliveries(self.overlay(), &target.path, &completed)?;
-        target.state.has_users_of_proxy = has_proxy_users(disk, self.settings, fetched.as_ref());
+        target.state.has_users_of_proxy =
+            has_users_checked_only_by_proxy(disk, self.settings, fetched.as_ref());
         target.set_stage(ImportStage::Finished(SourceEnd::capture(disk, source, cursor.position)?))?;
 
         if !completed.deleted.is_empty() {
@@ -283,7 +286,7 @@ impl Import<'_> {
                 completed.deleted.join(", ")
             ));
         }
-        if let Some(at) = leftover {
+        if let Some(at) = trailing_bytes_at {
             self.host.print(&format!("The bytes from offset {at} on are not part of the log: a truncation or a torn write left them."));
         }
         if source.mode == SourceMode::Controller && (1..position.offset).contains(&source.confirmed_offset) {
@@ -319,7 +322,8 @@ impl Import<'_> {
         let log_end_min = if source.mode == SourceMode::Classic { log_end } else { 0 };
         let queried = BrokerFacts::fetch(self.host, self.settings, log_end_min)
             .map(|running| target.state.running = running);
-        target.state.has_users_of_proxy = has_proxy_users(&*self.disk, self.settings, fetched.as_ref());
+        target.state.has_users_of_proxy =
+            has_users_checked_only_by_proxy(&*self.disk, self.settings, fetched.as_ref());
         target.set_stage(ImportStage::Copying)?;
         let store = target.open_on_overlay(&overlay, &self.runtime)?;
         let mut totals = target.state.queues.clone();
@@ -344,7 +348,7 @@ impl Import<'_> {
 
     /// RocketMQ deletes unread messages at the lower of its two limits.
     fn used_percent_max(&self) -> u8 {
-        self.store.retention.used_percent_forced.min(self.store.retention.used_percent_refused)
+        self.store.retention.delete_early_above_percent.min(self.store.retention.reject_sends_above_percent)
     }
 
     fn overlay(&self) -> Arc<dyn Disk> {
@@ -370,7 +374,7 @@ impl Import<'_> {
         let broker_queues = fetched.and_then(|fetched| fetched.queues.clone());
         let queues =
             broker_queues.filter(|_| file_queues.ends.is_empty() || is_in_rocksdb).unwrap_or(file_queues);
-        fill_empty_log(store)?;
+        pad_empty_log(store)?;
         let deleted = queues.apply(store, &topics, totals, |text| self.warn(text))?;
         let reads_timers = totals.iter().any(|(topic, tallies)| {
             let is_shorter =

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use disk::{Disk, OpenMode, check_link};
+use disk::{Disk, OpenMode, reject_dangling_link};
 use protocol::message::MessageView;
 use protocol::topic;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use store::{ConsumeQueueUnit, MessageStore, UNIT_BYTES};
 
 use crate::error::{ImportError, io_error};
 use crate::source::{SourceStore, numbered_files, read_at};
-use crate::tally::{ByQueue, QueueTally, is_queued};
+use crate::tally::{ByQueue, QueueTally, has_consume_queue_entry};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SourceQueues {
@@ -101,7 +101,7 @@ pub(crate) fn repeats_offset_zero(
     source: &SourceStore,
     message: &MessageView<'_>,
 ) -> Result<bool, ImportError> {
-    if message.queue_offset != 0 || !is_queued(message) {
+    if message.queue_offset != 0 || !has_consume_queue_entry(message) {
         return Ok(false);
     }
     let directory = source.root.join(format!("consumequeue/{}/{}", message.topic, message.queue_id));
@@ -117,7 +117,7 @@ fn directories(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, ImportError>
         if disk.exists(path) { disk.list(path).map_err(io_error("list", path))? } else { Vec::new() };
     // A queue on an unmounted disk would look deleted.
     for entry in entries.iter().filter(|entry| !entry.is_directory) {
-        check_link(disk, &path.join(&entry.name))?;
+        reject_dangling_link(disk, &path.join(&entry.name))?;
     }
     Ok(entries.into_iter().filter(|entry| entry.is_directory).map(|entry| entry.name).collect())
 }

@@ -150,7 +150,8 @@ impl<'a> RocketMqState<'a> {
             at - file.start,
             UNIT_BYTES as usize,
         )?);
-        let unit = unit.ok().map(|bytes| ConsumeQueueUnit::decode(&bytes)).filter(|unit| !unit.is_unwritten());
+        let unit =
+            unit.ok().map(|bytes| ConsumeQueueUnit::decode(&bytes)).filter(|unit| !unit.is_unwritten());
         Ok(unit.map(|unit| unit.physical_offset))
     }
 }

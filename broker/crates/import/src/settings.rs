@@ -16,9 +16,9 @@ pub struct ImportSettings {
     /// All keys as the file has them, including those that Trireme ignores.
     pub(crate) keys: Properties,
     /// The directories of the non-DLedger commit log.
-    pub(crate) classic_data: Vec<PathBuf>,
-    pub(crate) dledger_data: Vec<PathBuf>,
-    pub(crate) read_only_data: Vec<PathBuf>,
+    pub(crate) classic_log_directories: Vec<PathBuf>,
+    pub(crate) dledger_directories: Vec<PathBuf>,
+    pub(crate) read_only_directories: Vec<PathBuf>,
     /// Whether RocketMQ uses the users and ACLs in its store, even if only its gRPC proxy checks them.
     pub(crate) has_users: bool,
     pub(crate) has_acls: bool,
@@ -40,7 +40,7 @@ impl ImportSettings {
         let has_second_version = take("configManagerVersion").is_some_and(|version| version == "v2");
         let has_pops_in_rocksdb =
             take("popConsumerKVServiceEnable").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let [mut classic_data, dledger_data, read_only_data] =
+        let [mut classic_log_directories, dledger_directories, read_only_directories] =
             ["storePathCommitLog", "storePathDLedgerCommitLog", "readOnlyCommitLogStorePaths"]
                 .map(|key| directories(&take(key).unwrap_or_default()));
         let (epoch_file, identity_file) = (take("storePathEpochFile"), take("storePathBrokerIdentity"));
@@ -52,17 +52,17 @@ impl ImportSettings {
             take("allAckInSyncStateSet");
         }
         let (config, _) = Config::parse(&properties)?;
-        if classic_data.is_empty() {
-            classic_data.push(config.commit_log_dir());
+        if classic_log_directories.is_empty() {
+            classic_log_directories.push(config.commit_log_dir());
         }
         let is_set = |key| properties.get(key).is_some_and(|value| !value.trim().is_empty());
         let path =
             |given: Option<String>, name| given.map_or_else(|| config.root_dir().join(name), PathBuf::from);
         let controllers = controllers.split(';').map(str::trim).filter(|address| !address.is_empty());
         Ok(Self {
-            classic_data,
-            dledger_data,
-            read_only_data,
+            classic_log_directories,
+            dledger_directories,
+            read_only_directories,
             has_users: config.auth.authentication_enabled || is_set("authenticationMetadataProvider"),
             has_acls: config.auth.authorization_enabled || is_set("authorizationMetadataProvider"),
             epoch_file: path(epoch_file, "epochFileCheckpoint"),

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use config::BrokerRole;
-use disk::{Disk, DiskLock, OpenMode, check_link, read_file};
+use disk::{Disk, DiskLock, OpenMode, read_file, reject_dangling_link};
 use store_dir::marker;
 
 use crate::dledger::{self, u64_at};
@@ -90,16 +90,20 @@ impl SourceStore {
         crate::refuse_tiered_data(disk, config)?;
         let (is_running, lock) = lock(disk, &root)?;
         let checkpoint = read_file(disk, &root.join(marker::CHECKPOINT))?.unwrap_or_default();
-        let (mode, dledger_data) = mode(disk, settings)?;
+        let (mode, dledger_directories) = mode(disk, settings)?;
         check_directories(
             disk,
-            if dledger_data.is_empty() { &settings.classic_data } else { &dledger_data },
+            if dledger_directories.is_empty() {
+                &settings.classic_log_directories
+            } else {
+                &dledger_directories
+            },
             settings,
         )?;
-        let mut segments = log_files(disk, &settings.classic_data)?;
-        let mut dledger_files = log_files(disk, &dledger_data)?;
-        let in_use = if dledger_data.is_empty() { &mut segments } else { &mut dledger_files };
-        in_use.extend(log_files(disk, &settings.read_only_data)?);
+        let mut segments = log_files(disk, &settings.classic_log_directories)?;
+        let mut dledger_files = log_files(disk, &dledger_directories)?;
+        let in_use = if dledger_directories.is_empty() { &mut segments } else { &mut dledger_files };
+        in_use.extend(log_files(disk, &settings.read_only_directories)?);
         // A directory may be named as read-only too.
         in_use.sort_by(|one, other| (one.start, &one.path).cmp(&(other.start, &other.path)));
         in_use.dedup_by(|one, other| one.path == other.path);
@@ -113,7 +117,7 @@ impl SourceStore {
         segments.extend(dledger_files);
         let segment_bytes = config.store.commit_log_segment.0;
         for file in segments.iter().filter(|file| file.bytes != segment_bytes) {
-            check_link(disk, &file.path)?;
+            reject_dangling_link(disk, &file.path)?;
         }
         // RocketMQ allocates files ahead.
         while segments.last().map(|last| is_written(disk, last)).transpose()? == Some(false) {
@@ -125,10 +129,10 @@ impl SourceStore {
             segment_bytes,
             segments,
             dledger_from,
-            log_directories: if dledger_data.is_empty() {
-                settings.classic_data.clone()
+            log_directories: if dledger_directories.is_empty() {
+                settings.classic_log_directories.clone()
             } else {
-                dledger_data
+                dledger_directories
             },
             is_running,
             is_clean: !disk.exists(&root.join(marker::ABORT)),
@@ -191,7 +195,7 @@ fn mode(disk: &dyn Disk, settings: &ImportSettings) -> Result<(SourceMode, Vec<P
     let (root, keys) = (settings.config.root_dir(), &settings.config.raft);
     let directory = root.join(format!("dledger-{}", keys.self_id));
     if keys.enabled && disk.exists(&directory) {
-        let mut data = settings.dledger_data.clone();
+        let mut data = settings.dledger_directories.clone();
         if data.is_empty() {
             data.push(directory.join("data"));
         } else if !data.iter().any(|path| disk.exists(path)) {
@@ -220,7 +224,7 @@ fn check_directories(
 ) -> Result<(), ImportError> {
     let missing = written.iter().find(|path| written.len() > 1 && !disk.exists(path));
     let is_empty = |path: &&PathBuf| numbered_files(disk, path).is_ok_and(|files| files.is_empty());
-    missing.or_else(|| settings.read_only_data.iter().find(is_empty)).map_or(Ok(()), |path| {
+    missing.or_else(|| settings.read_only_directories.iter().find(is_empty)).map_or(Ok(()), |path| {
         let what = "it has no commit log files. Mount it; if they have all expired, remove it from storePathCommitLog and \
                     readOnlyCommitLogStorePaths";
         Err(ImportError::Unsupported { path: path.clone(), what })

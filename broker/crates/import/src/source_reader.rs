@@ -102,12 +102,12 @@ pub(crate) struct SourceReader<'a> {
     /// The end of the last filler, the padding at the end of a file. A cursor before this is inside it.
     filled_to: u64,
     /// Where a stopped broker left bytes after the end of its log.
-    pub(crate) leftover: Option<u64>,
+    pub(crate) trailing_bytes_at: Option<u64>,
 }
 
 impl<'a> SourceReader<'a> {
     pub(crate) fn new(disk: &'a dyn Disk, source: &'a SourceStore, cursor: SourceCursor) -> Self {
-        Self { disk, source, cursor, filled_to: 0, leftover: None }
+        Self { disk, source, cursor, filled_to: 0, trailing_bytes_at: None }
     }
 
     /// Whether a later scan can resume at the cursor.
@@ -137,7 +137,7 @@ impl<'a> SourceReader<'a> {
                     message.iter().for_each(&mut *on_message);
                     // Padding of the same size replaces a DLedger header, so that the message keeps its offset.
                     if entry.index.is_some() {
-                        bytes[at..at + HEADER_BYTES].copy_from_slice(&store::SPACER);
+                        bytes[at..at + HEADER_BYTES].copy_from_slice(&store::PADDING_RECORD);
                     }
                     at += entry.bytes;
                     self.cursor = SourceCursor { position: start + at as u64, last: Some(entry) };
@@ -263,7 +263,7 @@ impl<'a> SourceReader<'a> {
                 Err(self.source.corruption_error(position, format!("{fault}, and {proof}")))
             }
             None => {
-                self.leftover = fault.map(|_| position).filter(|_| !self.source.is_running);
+                self.trailing_bytes_at = fault.map(|_| position).filter(|_| !self.source.is_running);
                 Ok(())
             }
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use config::json_file;
 use config::queue_mapping::{QueueMapping, members};
-use disk::{Bug, Disk, OpenMode, bak_path, check_link, planted, read_file};
+use disk::{Bug, Disk, OpenMode, bak_path, planted, read_file, reject_dangling_link};
 use protocol::body::{
     Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, SubscriptionGroupWrapper,
     TopicConfigSerializeWrapper, TopicStatsTable,
@@ -93,7 +93,7 @@ fn auth_tables(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
         .collect()
 }
 
-pub(crate) fn has_proxy_users(
+pub(crate) fn has_users_checked_only_by_proxy(
     disk: &dyn Disk,
     settings: &ImportSettings,
     fetched: Option<&FetchedTables>,
@@ -281,13 +281,13 @@ pub(crate) fn check_tables(
     source: &SourceStore,
 ) -> Result<(), ImportError> {
     let (directory, fetched) = (settings.config.root_dir().join("config"), in_rocksdb(disk, settings));
-    check_link(disk, &directory)?;
+    reject_dangling_link(disk, &directory)?;
     let entries = if disk.exists(&directory) {
         disk.list(&directory).map_err(io_error("list", &directory))?
     } else {
         Vec::new()
     };
-    entries.iter().try_for_each(|entry| check_link(disk, &directory.join(&entry.name)))?;
+    entries.iter().try_for_each(|entry| reject_dangling_link(disk, &directory.join(&entry.name)))?;
     // RocketMQ writes its topics before it stores a message.
     if entries.is_empty() && fetched.is_empty() && !source.segments.is_empty() {
         let what = "it is missing or empty, although the log has messages. Mount it, or restore its files";

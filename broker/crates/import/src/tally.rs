@@ -64,7 +64,7 @@ impl CopyRound {
     }
 
     pub(crate) fn add(&mut self, message: &MessageView<'_>) {
-        if !is_queued(message) {
+        if !has_consume_queue_entry(message) {
             return;
         }
         let queues = match self.0.get_mut(message.topic) {
@@ -122,7 +122,7 @@ pub(crate) fn has_queue_of(tallies: &ByQueue<QueueTally>, message: &MessageView<
     tallies.get(message.topic).is_some_and(|queues| queues.contains_key(&message.queue_id.cast_unsigned()))
 }
 
-pub(crate) fn is_queued(message: &MessageView<'_>) -> bool {
+pub(crate) fn has_consume_queue_entry(message: &MessageView<'_>) -> bool {
     let transaction = sys_flag::transaction(message.sys_flag);
     transaction != sys_flag::TRANSACTION_PREPARED && transaction != sys_flag::TRANSACTION_ROLLBACK
 }

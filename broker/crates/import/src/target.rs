@@ -11,7 +11,7 @@ use daemon::byte_size;
 use disk::{Disk, DiskError, create_and_sync_dir};
 use protocol::message::MessageView;
 use runtime::Runtime;
-use store::{FlushDiskType, MessageStore, NoopListener, SPACER, StoreConfig, StoreError, StoreHooks};
+use store::{FlushDiskType, MessageStore, NoopListener, PADDING_RECORD, StoreConfig, StoreError, StoreHooks};
 use store_dir::{LockedStoreDir, OpenPurpose, StoreRefusal, WritableStoreDir};
 
 use crate::error::ImportError;
@@ -148,11 +148,13 @@ impl TargetStore {
             let (done, all) = (reader.cursor.position - source.start(), source.files_end() - source.start());
             host.print(&format!("Copied and compared {} of at most {}.", byte_size(done), byte_size(all)));
         }
-        // An empty log has a padding record: see `fill_empty_log`.
-        if !source.is_running && store.commit_log_max() > reader.cursor.position.max(SPACER.len() as u64) {
+        // An empty log has a padding record: see `pad_empty_log`.
+        if !source.is_running
+            && store.commit_log_max() > reader.cursor.position.max(PADDING_RECORD.len() as u64)
+        {
             return Err(self.diverged(store.commit_log_max()));
         }
-        Ok((reader.cursor, reader.leftover))
+        Ok((reader.cursor, reader.trailing_bytes_at))
     }
 
     fn copy_round(
@@ -225,10 +227,10 @@ fn renumber(message: &mut [u8]) {
 }
 
 /// Appends a padding record to an empty log: a replica would otherwise treat the store as new, and ignore its metadata.
-pub(crate) fn fill_empty_log(store: &MessageStore) -> Result<(), ImportError> {
+pub(crate) fn pad_empty_log(store: &MessageStore) -> Result<(), ImportError> {
     let mut appends = AppendPipeline::new(store);
     if store.commit_log_max() == 0 {
-        appends.push(0, Bytes::from_static(&SPACER))?;
+        appends.push(0, Bytes::from_static(&PADDING_RECORD))?;
     }
     Ok(appends.wait(0)?)
 }

@@ -22,7 +22,7 @@ pub struct StorePlan {
     /// Whether `to_remove` is a store, rather than empty or the leftovers of an interrupted run.
     pub replaces_store: bool,
     /// Whether the Raft log has the legacy on-disk format and must be converted.
-    pub converts_log: bool,
+    pub converts_legacy_log: bool,
     /// Warnings for the operator.
     pub warnings: Vec<&'static str>,
 }
@@ -48,27 +48,29 @@ fn decide_serve(facts: &StoreFacts, mode: &ServeMode) -> Result<StorePlan, Store
         ServeMode::Slave => StoreRole::Slave,
         ServeMode::Replica(_) => StoreRole::Replica,
     };
-    let (label, mut plan) = (facts.label.clone()?, StorePlan::default());
-    match (&label, mode) {
+    let (raft_log_info, mut plan) = (facts.raft_log_info.clone()?, StorePlan::default());
+    match (&raft_log_info, mode) {
         (None, _) => plan.warnings = check_foreign_files(facts, role)?,
-        (Some(label), ServeMode::Replica(replica))
-            if label.has_voted && has_legacy_format(label, replica) =>
+        (Some(raft_log_info), ServeMode::Replica(replica))
+            if raft_log_info.has_voted && has_legacy_format(raft_log_info, replica) =>
         {
             return Err(UnservableStore::EarlierRelease { path: facts.root.join(marker::RAFT) }.into());
         }
-        (Some(label), ServeMode::Replica(replica)) => check_label(facts, label, replica)?,
+        (Some(raft_log_info), ServeMode::Replica(replica)) => {
+            check_raft_log_owner(facts, raft_log_info, replica)?
+        }
         (Some(_), ServeMode::Master | ServeMode::Slave) => {}
     }
-    check_log(facts, label.as_ref(), role)?;
+    check_log(facts, raft_log_info.as_ref(), role)?;
     Ok(plan)
 }
 
 fn decide_new_group(facts: &StoreFacts, replica: &ReplicaIdentity) -> Result<StorePlan, StoreRefusal> {
-    let label = facts.label.clone()?;
-    check_log(facts, label.as_ref(), StoreRole::Replica)?;
-    let label = label.ok_or_else(|| StoreRefusal::NoGroup { path: facts.root.clone() })?;
-    check_label(facts, &label, replica)?;
-    Ok(StorePlan { converts_log: has_legacy_format(&label, replica), ..StorePlan::default() })
+    let raft_log_info = facts.raft_log_info.clone()?;
+    check_log(facts, raft_log_info.as_ref(), StoreRole::Replica)?;
+    let raft_log_info = raft_log_info.ok_or_else(|| StoreRefusal::NoGroup { path: facts.root.clone() })?;
+    check_raft_log_owner(facts, &raft_log_info, replica)?;
+    Ok(StorePlan { converts_legacy_log: has_legacy_format(&raft_log_info, replica), ..StorePlan::default() })
 }
 
 /// Accepts a directory that is empty, or holds an import of `source` that no broker has used.
@@ -96,7 +98,9 @@ fn decide_bucket_restore(facts: &StoreFacts) -> Result<StorePlan, StoreRefusal> 
             key: ROOT_KEY,
         });
     }
-    if let Some(entry) = log_entries.first().filter(|_| facts.restoring != Some(RestoringLog::Configured)) {
+    if let Some(entry) =
+        log_entries.first().filter(|_| facts.restoring != Some(RestoringLog::ConfiguredDirectory))
+    {
         let key = if facts.log.starts_with(&facts.root) { ROOT_KEY } else { "storePathCommitLog" };
         return Err(StoreRefusal::NotEmpty { path: facts.log.clone(), name: entry.name.clone(), key });
     }
@@ -111,7 +115,7 @@ fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan,
         return Err(StoreRefusal::NoStore { path });
     }
     to_remove.extend(facts.log_entries.clone()?.into_iter().filter(StoreEntry::is_segment));
-    let replaces_store = !to_remove.is_empty() && facts.restoring != Some(RestoringLog::Configured);
+    let replaces_store = !to_remove.is_empty() && facts.restoring != Some(RestoringLog::ConfiguredDirectory);
     if replaces_store && !replace {
         return Err(StoreRefusal::HasStore { path });
     }
@@ -120,13 +124,13 @@ fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan,
 
 /// Refuses a RocketMQ store whose messages or metadata this broker cannot read. Returns warnings.
 fn check_foreign_files(facts: &StoreFacts, role: StoreRole) -> Result<Vec<&'static str>, UnservableStore> {
-    let (foreign, mut warnings) = (&facts.foreign, Vec::new());
+    let (rocketmq_files, mut warnings) = (&facts.rocketmq_files, Vec::new());
     // Only until Trireme has imported or served the store.
     if facts.usage <= StoreUsage::Foreign {
-        if let Some(path) = foreign.dledger.clone() {
+        if let Some(path) = rocketmq_files.dledger.clone() {
             return Err(UnservableStore::DLedger { path });
         }
-        if foreign.has_controller {
+        if rocketmq_files.has_controller_files {
             if role == StoreRole::Replica {
                 return Err(UnservableStore::Controller { path: facts.root.clone() });
             }
@@ -136,34 +140,41 @@ fn check_foreign_files(facts: &StoreFacts, role: StoreRole) -> Result<Vec<&'stat
                  missing committed messages (docs/deploy/move-in.md)",
             );
         }
-        if foreign.has_users_in_rocksdb {
+        if rocketmq_files.has_users_in_rocksdb {
             warnings.push(
                 "RocketMQ's users and ACLs are in RocksDB, which this broker does not read: create them again, or migrate this store \
                  with mqbroker import (docs/deploy/move-in.md)",
             );
         }
     }
-    foreign.table_in_rocksdb.clone().map_or(Ok(warnings), Err)
+    rocketmq_files.table_in_rocksdb.clone().map_or(Ok(warnings), Err)
 }
 
 /// Only logs in the legacy format record the group's name alone, without the broker name.
-fn has_legacy_format(label: &LogInfo, replica: &ReplicaIdentity) -> bool {
-    label.group == replica.group
+fn has_legacy_format(raft_log_info: &LogInfo, replica: &ReplicaIdentity) -> bool {
+    raft_log_info.group == replica.group
 }
 
-fn check_label(facts: &StoreFacts, label: &LogInfo, replica: &ReplicaIdentity) -> Result<(), StoreRefusal> {
+fn check_raft_log_owner(
+    facts: &StoreFacts,
+    raft_log_info: &LogInfo,
+    replica: &ReplicaIdentity,
+) -> Result<(), StoreRefusal> {
     let path = facts.root.join(marker::RAFT);
     // A replica that has not voted yet has nothing to lose, and a mistyped name may still be corrected.
-    if label.has_voted && label.node != replica.node {
+    if raft_log_info.has_voted && raft_log_info.node != replica.node {
         return Err(UnservableStore::OtherReplica {
             path,
-            found: label.node,
+            found: raft_log_info.node,
             self_id: replica.self_id.clone(),
         }
         .into());
     }
-    if label.has_voted && label.group != replica.log_name && !has_legacy_format(label, replica) {
-        let (found, expected) = (label.group.clone(), replica.log_name.clone());
+    if raft_log_info.has_voted
+        && raft_log_info.group != replica.log_name
+        && !has_legacy_format(raft_log_info, replica)
+    {
+        let (found, expected) = (raft_log_info.group.clone(), replica.log_name.clone());
         return Err(StoreRefusal::OtherLog {
             path,
             what: "group",
@@ -172,8 +183,8 @@ fn check_label(facts: &StoreFacts, label: &LogInfo, replica: &ReplicaIdentity) -
             keys: "dLegerGroup and brokerName",
         });
     }
-    if label.segment_bytes != replica.segment_bytes {
-        let (found, expected) = (label.segment_bytes.to_string(), replica.segment_bytes.to_string());
+    if raft_log_info.segment_bytes != replica.segment_bytes {
+        let (found, expected) = (raft_log_info.segment_bytes.to_string(), replica.segment_bytes.to_string());
         return Err(StoreRefusal::OtherLog {
             path,
             what: "segment size",
@@ -186,9 +197,13 @@ fn check_label(facts: &StoreFacts, label: &LogInfo, replica: &ReplicaIdentity) -
 }
 
 /// Checks that the commit log belongs to the root directory, and that a broker in this role can read it.
-fn check_log(facts: &StoreFacts, label: Option<&LogInfo>, role: StoreRole) -> Result<(), StoreRefusal> {
-    facts.links.clone()?;
-    if facts.accepts_log || planted(Bug::HalfStoreStarts) {
+fn check_log(
+    facts: &StoreFacts,
+    raft_log_info: Option<&LogInfo>,
+    role: StoreRole,
+) -> Result<(), StoreRefusal> {
+    facts.dangling_link_check.clone()?;
+    if facts.has_accept_log_marker || planted(Bug::HalfStoreStarts) {
         return Ok(());
     }
     let (log_facts, root, log) = (facts.log_facts.clone()?, facts.root.clone(), facts.log.clone());
@@ -197,18 +212,20 @@ fn check_log(facts: &StoreFacts, label: Option<&LogInfo>, role: StoreRole) -> Re
     if facts.usage == StoreUsage::Unused && log_facts.extent.is_some() && !is_seeded {
         return Err(UnservableStore::PartialStore(PartialStore::Root { log, root, role }).into());
     }
-    if let Some(mismatch) = log_facts.mismatch(label) {
+    if let Some(mismatch) = log_facts.mismatch(raft_log_info) {
         return Err(UnservableStore::PartialStore(PartialStore::Log { log, root, mismatch, role }).into());
     }
     let position = log_facts.checkpoint_position;
     // A replica may have been killed before its first checkpoint that covers Raft entries.
-    let is_after_checkpoint = |label: &LogInfo| {
-        facts.has_own_checkpoint && !label.durable.is_empty() && position == label.durable.start
+    let is_after_checkpoint = |raft_log_info: &LogInfo| {
+        facts.has_trireme_checkpoint
+            && !raft_log_info.durable.is_empty()
+            && position == raft_log_info.durable.start
     };
     match role {
-        _ if !log_facts.is_raft_log && !label.is_some_and(is_after_checkpoint) => Ok(()),
+        _ if !log_facts.is_raft_log && !raft_log_info.is_some_and(is_after_checkpoint) => Ok(()),
         StoreRole::Master | StoreRole::Slave => Err(StoreError::RaftOwnedLog { position }.into()),
-        StoreRole::Replica if label.is_none() && log_facts.extent.is_some() => {
+        StoreRole::Replica if raft_log_info.is_none() && log_facts.extent.is_some() => {
             Err(StoreRefusal::RaftFilesLost { path: root.join(marker::RAFT), position })
         }
         StoreRole::Replica => Ok(()),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use disk::{DirectoryEntry, Disk, DiskError, bak_path, check_link, read_file};
+use disk::{DirectoryEntry, Disk, DiskError, bak_path, read_file, reject_dangling_link};
 use raft_log::LogInfo;
 use serde::Deserialize;
 use store::StoreConfig;
@@ -52,19 +52,19 @@ pub struct StoreFacts {
     /// The generation of the store's last Raft group, which each `--beginNewGroup` raises; 0 for a master or slave.
     pub generation: u64,
     /// The group and node that own the Raft log, if there is one.
-    pub label: Result<Option<LogInfo>, StoreRefusal>,
+    pub raft_log_info: Result<Option<LogInfo>, StoreRefusal>,
     pub(crate) import_source: Option<PathBuf>,
     /// Set if a restore is unfinished: which log directory its marker names.
     pub(crate) restoring: Option<RestoringLog>,
     /// With it, an operator accepts a mismatched commit log.
-    pub(crate) accepts_log: bool,
-    pub(crate) has_own_checkpoint: bool,
+    pub(crate) has_accept_log_marker: bool,
+    pub(crate) has_trireme_checkpoint: bool,
     /// Whether the store has a lock file or a log directory, which a broker creates first.
     pub(crate) was_opened: bool,
-    pub(crate) foreign: ForeignFiles,
+    pub(crate) rocketmq_files: ForeignFiles,
     pub(crate) log_facts: Result<LogFacts, StoreRefusal>,
     /// An error if a segment is a symlink to an unmounted disk. Recovery would treat it as truncated.
-    pub(crate) links: Result<(), StoreRefusal>,
+    pub(crate) dangling_link_check: Result<(), StoreRefusal>,
     /// What the root directory holds besides the log.
     pub(crate) root_entries: Result<Vec<StoreEntry>, StoreRefusal>,
     pub(crate) log_entries: Result<Vec<StoreEntry>, StoreRefusal>,
@@ -88,7 +88,7 @@ pub enum StoreUsage {
 /// Whether an interrupted restore used the log directory that is configured now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoringLog {
-    Configured,
+    ConfiguredDirectory,
     Other,
 }
 
@@ -117,9 +117,10 @@ impl StoreFacts {
         // Read through an overlay, because the readers of Raft's files rename a corrupt one.
         let overlay: Arc<dyn Disk> = Arc::new(OverlayDisk::new(shared_disk, UNIX_EPOCH));
         let raft = root.join(marker::RAFT);
-        let label = LogInfo::read(&*overlay, &raft).map_err(|error| StoreRefusal::Label(Arc::new(error)));
+        let raft_log_info =
+            LogInfo::read(&*overlay, &raft).map_err(|error| StoreRefusal::Label(Arc::new(error)));
         let (is_import, has_raft_directory) = (has(marker::IMPORT), has(marker::RAFT));
-        let has_own_checkpoint = has_signature(disk, &root);
+        let has_trireme_checkpoint = has_signature(disk, &root);
         let is_store = has_raft_directory || has(marker::CHECKPOINT);
         let usage = if !is_store
             && ![marker::ABORT, "checkpoint.bak", "config", "consumequeue"].into_iter().any(has)
@@ -128,7 +129,7 @@ impl StoreFacts {
         } else if is_import || disk.exists(&bak_path(&root.join(marker::IMPORT))) {
             // At startup a replica creates the Raft directory, and a master or slave the `origin` marker.
             if has_raft_directory || has(marker::ORIGIN) { StoreUsage::Served } else { StoreUsage::Imported }
-        } else if !matches!(label, Ok(None)) || has_own_checkpoint {
+        } else if !matches!(raft_log_info, Ok(None)) || has_trireme_checkpoint {
             StoreUsage::Served
         } else if is_store {
             StoreUsage::Foreign
@@ -144,15 +145,18 @@ impl StoreFacts {
             is_rescue: has(marker::RESCUE),
             has_raft_directory,
             generation: raft_log::persisted_identity(&overlay, &raft).generation,
-            label,
+            raft_log_info,
             import_source: import_source(disk, &root),
             restoring: restoring(disk, &root, &log),
-            accepts_log: has(marker::ACCEPT_LOG),
-            has_own_checkpoint,
+            has_accept_log_marker: has(marker::ACCEPT_LOG),
+            has_trireme_checkpoint,
             was_opened: has(marker::LOCK) || has("commitlog"),
-            foreign: ForeignFiles::read(disk, &root),
+            rocketmq_files: ForeignFiles::read(disk, &root),
             log_facts: LogFacts::read(shared_disk, config).map_err(StoreRefusal::from),
-            links: log_entries.iter().flatten().try_for_each(|file| Ok(check_link(disk, &file.path)?)),
+            dangling_link_check: log_entries
+                .iter()
+                .flatten()
+                .try_for_each(|file| Ok(reject_dangling_link(disk, &file.path)?)),
             root_entries: list_entries(disk, &root, &log),
             log_entries,
             root,
@@ -180,7 +184,7 @@ fn import_source(disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
 fn restoring(disk: &dyn Disk, root: &Path, log: &Path) -> Option<RestoringLog> {
     let named = read_file(disk, &root.join(marker::RESTORING)).transpose()?.unwrap_or_default();
     let is_same = absolute(Path::new(OsStr::from_bytes(&named))) == absolute(log);
-    Some(if is_same { RestoringLog::Configured } else { RestoringLog::Other })
+    Some(if is_same { RestoringLog::ConfiguredDirectory } else { RestoringLog::Other })
 }
 
 /// The entries of a directory, except the one that is or contains the log directory.

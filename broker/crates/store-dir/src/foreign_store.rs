@@ -20,7 +20,7 @@ const TABLES: [(&str, &str); 3] = [
 #[derive(Debug, Clone)]
 pub(crate) struct ForeignFiles {
     pub(crate) dledger: Option<PathBuf>,
-    pub(crate) has_controller: bool,
+    pub(crate) has_controller_files: bool,
     pub(crate) has_users_in_rocksdb: bool,
     /// The first table that exists in RocksDB but not as a JSON file.
     pub(crate) table_in_rocksdb: Option<UnservableStore>,
@@ -30,7 +30,7 @@ impl ForeignFiles {
     pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Self {
         Self {
             dledger: dledger(disk, root),
-            has_controller: CONTROLLER_FILES.iter().all(|name| disk.exists(&root.join(name))),
+            has_controller_files: CONTROLLER_FILES.iter().all(|name| disk.exists(&root.join(name))),
             has_users_in_rocksdb: disk.exists(&root.join("config/users").join(ROCKSDB)),
             table_in_rocksdb: table_in_rocksdb(disk, root),
         }

@@ -98,13 +98,15 @@ impl LogFacts {
     }
 
     /// How the log differs from the one that the checkpoint and Raft's files describe.
-    pub(crate) fn mismatch(&self, label: Option<&LogInfo>) -> Option<LogMismatch> {
-        let Some(label) = label.filter(|label| label.has_voted) else { return self.mismatch };
+    pub(crate) fn mismatch(&self, raft_log_info: Option<&LogInfo>) -> Option<LogMismatch> {
+        let Some(raft_log_info) = raft_log_info.filter(|raft_log_info| raft_log_info.has_voted) else {
+            return self.mismatch;
+        };
         // A power failure can lose the durable watermark while the checkpoint survives.
-        let durable = label.durable.start..label.durable.end.max(self.checkpoint_position);
+        let durable = raft_log_info.durable.start..raft_log_info.durable.end.max(self.checkpoint_position);
         match &self.extent {
             // A snapshot has replaced the log, or is about to: the checkpoint may still describe the old log.
-            _ if label.is_resetting || durable.is_empty() => None,
+            _ if raft_log_info.is_resetting || durable.is_empty() => None,
             None => Some(LogMismatch::Empty),
             Some(extent) if extent.end <= durable.start => {
                 Some(LogMismatch::Truncated { position: durable.start })

@@ -185,8 +185,8 @@ impl Disk for OverlayDisk {
         self.lower.space(path.ancestors().find(|ancestor| self.lower.exists(ancestor)).unwrap_or(path))
     }
 
-    fn mount_epoch(&self, path: &Path) -> Option<u128> {
-        self.lower.mount_epoch(path)
+    fn boot_and_mount_id(&self, path: &Path) -> Option<u128> {
+        self.lower.boot_and_mount_id(path)
     }
 
     /// A no-op: the caller holds the lock on the lower disk.

@@ -41,7 +41,9 @@ pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
     let problems = if let Some(replica) = parts.log.replica() {
         let sync_latency = replica.raft_log().recent_sync_latency();
         waited = waited.max(sync_latency.current).max(sync_latency.slow_streak);
-        for (reason, count) in replica.transfers_by_reason().into_iter().filter(|(_, count)| *count > 0) {
+        for (reason, count) in
+            replica.health_transfers_by_reason().into_iter().filter(|(_, count)| *count > 0)
+        {
             if history.health_transfers.get(reason).is_none_or(|(recorded, _)| *recorded < count) {
                 history.health_transfers.insert(reason, (count, now_ms));
             }
@@ -54,7 +56,7 @@ pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
         if flushes_often && parts.store.flushed() < history.log_end {
             waited = waited.max(Duration::from_secs(1) - FLUSH_INTERVAL_MAX);
         }
-        classic_problems(parts, &mut history)
+        master_slave_problems(parts, &mut history)
     };
     let since = |condition: ReplicationProblem| {
         let since_ms = history.problems.get(&condition).copied().unwrap_or(now_ms);
@@ -73,7 +75,7 @@ fn sample_tasks(parts: &BrokerParts, history: &mut MachineHistory, now_ms: i64) 
     let tasks = [
         (
             "cannot copy its master's metadata, so topics, consumer groups or offsets would be missing after a promotion",
-            parts.log.slave().and_then(SlaveRole::table_error),
+            parts.log.slave().and_then(SlaveRole::metadata_copy_error),
         ),
         (
             "cannot reload its accounts, so the previous ones stay in effect and a restart would fail",
@@ -111,7 +113,7 @@ fn raft_problems(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec<R
     problems
 }
 
-fn classic_problems(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
+fn master_slave_problems(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
     let status = parts.log.ha_status();
     if !status.master {
         let failure = parts.log.slave().and_then(SlaveRole::last_failure);
@@ -189,7 +191,7 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
         full_in_ms: time_until_full(&parts.stats.disk, &stats, &parts.config.get()).map(to_ms),
         slow_seconds: waits_ms.iter().map(|waited_ms| u32::from(*waited_ms >= SLOW_MS)).sum(),
         slowest_ms: waits_ms.iter().copied().max().unwrap_or(0),
-        median_put_ms: parts.stats.put_latency.percentile(0.5, &stats.put_times_fine) as i64,
+        median_put_ms: parts.stats.put_latency.percentile(0.5, &stats.put_time_histogram) as i64,
     })
 }
 

@@ -80,7 +80,7 @@ fn report(parts: &Arc<BrokerParts>, unreachable_leader: Option<UnreachableLeader
         consumers: consumers(parts, machine_ms),
         messages: parts.log.is_leader().then(|| messages(parts)),
         tiered: parts.tiered_status(),
-        slowed_groups: parts.consume.backlog_reads.slowed_groups(),
+        slowed_groups: parts.consume.backlog_read_throttle.slowed_groups(),
     };
     Ok(success().with_body(serde_json::to_vec(&diagnostics).expect("all map keys are strings")))
 }
@@ -96,7 +96,7 @@ fn consumers(parts: &BrokerParts, now_ms: i64) -> BTreeMap<String, Vec<ConsumerF
             is_broadcasting: member.settings.message_model == MessageModel::Broadcasting,
             joined_ms: Some(now_ms - member.joined_ms),
             silent_ms: now_ms - client.last_heartbeat_ms,
-            subscriptions: member.filters.user_filters(),
+            subscriptions: member.filters.application_filters(),
         });
         (name.to_owned(), members.collect())
     });

@@ -11,7 +11,7 @@ use super::retries;
 use crate::error::BrokerError;
 use crate::parts::BrokerParts;
 use crate::request::signed;
-use crate::transaction::{is_java_copy, start_time_ms};
+use crate::transaction::{is_rocketmq_check_copy, start_time_ms};
 
 /// The most half messages, and the most bytes, that are read for one response.
 const LISTED_MAX: usize = 256;
@@ -40,7 +40,8 @@ fn rocketmq_summary(
     now_ms: i64,
 ) -> Option<ParkedMessages> {
     let last = parts.store.max_offset(TRANSACTION_CHECK_MAX_TIME, 0).checked_sub(1)?;
-    let is_from_rocketmq = reader.read(TRANSACTION_CHECK_MAX_TIME, 0, signed(last), is_java_copy)?;
+    let is_from_rocketmq =
+        reader.read(TRANSACTION_CHECK_MAX_TIME, 0, signed(last), is_rocketmq_check_copy)?;
     is_from_rocketmq.then(|| retries::parked_summary(parts, reader, TRANSACTION_CHECK_MAX_TIME, now_ms))?
 }
 

@@ -223,9 +223,9 @@ impl<'a> SubscriptionView<'a> {
         let queues = topic.queues().max(last.map_or(0, |last| last.saturating_add(1)));
         let position = |queue: u32| {
             let (GroupQueueOffsets { min, max, committed, .. }, lag) = subscriber.position_and_lag(queue);
-            let may_be_open =
+            let may_have_unacked =
                 committed != Some(max) && parts.metadata.offsets.pending_reset(group, name, queue).is_none();
-            let popped = may_be_open.then(|| parts.consume.pop.inspect(group, name, queue)).flatten();
+            let popped = may_have_unacked.then(|| parts.consume.pop.inspect(group, name, queue)).flatten();
             let stored_offset = popped.as_ref().map(|popped| popped.first_unacked.min(max)).max(committed);
             QueueCursor {
                 queue,
@@ -308,7 +308,7 @@ impl<'a> SubscriptionView<'a> {
         GroupProgress {
             group: self.group.to_owned(),
             topic: self.topic.name().to_owned(),
-            is_pop: self.parts.consume.pop.table.is_popped(self.group, self.topic.name()),
+            is_pop: self.parts.consume.pop.table.has_group_popped(self.group, self.topic.name()),
             lag,
             idle_ms: history.queues.iter().map(|(_, moved_ms)| now_ms - moved_ms).min().unwrap_or(0),
             minute,
@@ -333,9 +333,9 @@ impl<'a> SubscriptionView<'a> {
         // A message that awaits a retry outlives its segment. The later messages that the group has acked were not lost.
         let after_retry = || parts.consume.pop.table.position_if_pinned(self.group, name, queue, now_ms);
         let offset = if offset < min { after_retry().map_or(offset, |next| next.min(min)) } else { offset };
-        let open = popped.as_ref().and_then(|popped| popped.first.as_ref());
+        let unacked = popped.as_ref().and_then(|popped| popped.first.as_ref());
         let first_pending =
-            open.map(|open| open.offset).or_else(|| self.first_match(queue, start, max, reader));
+            unacked.map(|unacked| unacked.offset).or_else(|| self.first_match(queue, start, max, reader));
         let stored =
             first_pending.map_or(Ok(None), |offset| parts.store.store_time(name, queue, unsigned(offset)));
         let stored = match stored {
@@ -346,13 +346,14 @@ impl<'a> SubscriptionView<'a> {
         let read_error = stored.as_ref().err().map(ToString::to_string);
         let stored_ms = stored.ok().flatten();
         let age_ms = stored_ms.map(|stored_ms| (now_ms - stored_ms).max(0));
-        let held_ms = open.and_then(|open| open.leased_since_ms).map_or(0, |since_ms| now_ms - since_ms);
+        let held_ms =
+            unacked.and_then(|unacked| unacked.leased_since_ms).map_or(0, |since_ms| now_ms - since_ms);
         let lock = LockQueue {
             topic: name.into(),
             broker: (*parts.identity.broker).into(),
             queue: signed_id(queue),
         };
-        let owner = parts.consume.locks.owner(self.group, &lock, parts.env.lock_runtime.unix_ms());
+        let owner = parts.consume.locks.owner(self.group, &lock, parts.env.queue_lock_runtime.unix_ms());
         QueueLag {
             queue,
             offset,
@@ -373,8 +374,8 @@ impl<'a> SubscriptionView<'a> {
             reached_limit: popped.as_ref().filter(|popped| popped.is_full).map(|_| UNACKED_MAX as u64),
             // The group's unacked messages, if they exhaust its share of the broker's memory for them.
             used_share: popped.as_ref().and_then(|popped| popped.used_share).map(|count| count as u64),
-            holder: owner.or_else(|| open?.owner_client_id(&parts.clients.connected, self.group)),
-            attempt: open.map(|open| open.attempts),
+            holder: owner.or_else(|| unacked?.owner_client_id(&parts.clients.connected, self.group)),
+            attempt: unacked.map(|unacked| unacked.attempts),
         }
     }
 
@@ -387,7 +388,7 @@ impl<'a> SubscriptionView<'a> {
             return (from < to).then_some(from);
         }
         let end = to.min(from + probe_limit(matcher));
-        let found = if matcher.reads_messages() {
+        let found = if matcher.needs_whole_message() {
             let name = self.topic.name();
             (from..end).find(|offset| {
                 reader.read(name, queue, *offset, |message| matcher.matches_message(message.bytes))
@@ -443,19 +444,19 @@ impl<'a> SubscriptionView<'a> {
             .positions
             .iter()
             .filter_map(|cursor| Some((cursor.queue, cursor.popped.as_ref()?.worst.as_ref()?)));
-        let mut worst: Vec<_> = worst.filter(|(_, open)| open.failures >= FAILURES_MIN).collect();
-        retain_worst(&mut worst, |(_, open)| open.failures);
-        retries.extend(worst.into_iter().filter_map(|(queue, open)| {
+        let mut worst: Vec<_> = worst.filter(|(_, unacked)| unacked.failures >= FAILURES_MIN).collect();
+        retain_worst(&mut worst, |(_, unacked)| unacked.failures);
+        retries.extend(worst.into_iter().filter_map(|(queue, unacked)| {
             Some(RetriedMessage {
                 group: self.group.to_owned(),
-                message: reader.message(self.topic.name(), queue, open.offset)?,
-                failures: open.failures,
-                holder: open.owner_client_id(&self.parts.clients.connected, self.group),
+                message: reader.message(self.topic.name(), queue, unacked.offset)?,
+                failures: unacked.failures,
+                holder: unacked.owner_client_id(&self.parts.clients.connected, self.group),
             })
         }));
     }
 }
 
 fn probe_limit(matcher: &SubscriptionFilter) -> i64 {
-    if matcher.reads_messages() { READ_PROBES_MAX } else { TAG_PROBES_MAX }
+    if matcher.needs_whole_message() { READ_PROBES_MAX } else { TAG_PROBES_MAX }
 }

@@ -27,7 +27,7 @@ const TIMERS_READ_MAX: u64 = 10_000;
 /// The request lists each topic's groups on other broker names, because an offline group may have no offsets here.
 pub(super) async fn respond(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let remote_groups = groups_by_topic(&request)?;
-    let timers_loaded_until = parts.scheduled.timer_progress.scanned_end_offset();
+    let timers_loaded_until = parts.scheduled.timer_progress.loaded_end_offset();
     let timers = parts.scheduled.timer_progress.snapshot().await?;
     let task_parts = Arc::clone(&parts);
     let count = move || count(&task_parts, &remote_groups, timers, timers_loaded_until);

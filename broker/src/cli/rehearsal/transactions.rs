@@ -11,7 +11,9 @@ use store::TimeBoundary;
 use super::compared_brokers::ComparedBrokers;
 use crate::error::BrokerError;
 use crate::request::unsigned;
-use crate::transaction::{JAVA_CHECK_WINDOW_MS, JAVA_GROUP, identity, is_java_copy, listed_offsets};
+use crate::transaction::{
+    ROCKETMQ_CHECK_GROUP, ROCKETMQ_CHECK_WINDOW_MS, identity, is_rocketmq_check_copy, listed_offsets,
+};
 
 /// Half messages that this broker considers ended, until the log confirms it. A half message and RocketMQ's copies of
 /// it share a key.
@@ -53,7 +55,7 @@ pub(super) fn compare(
     let offset = brokers
         .rocketmq
         .offsets
-        .get(&format!("{TRANSACTION_HALF}@{JAVA_GROUP}"))
+        .get(&format!("{TRANSACTION_HALF}@{ROCKETMQ_CHECK_GROUP}"))
         .and_then(|queues| queues.get(&0));
     let first = brokers.first_logical_offset(TRANSACTION_HALF, 0, offset.copied().map_or(0, unsigned))?;
     let first = first.unwrap_or_else(|| store.min_offset(TRANSACTION_HALF, 0));
@@ -73,8 +75,8 @@ pub(super) fn compare(
             since.entry(key_of(&half)).or_insert_with(|| {
                 (
                     queue_offset,
-                    is_java_copy(&half)
-                        .then_some(half.born_timestamp.min(half.store_timestamp - JAVA_CHECK_WINDOW_MS)),
+                    is_rocketmq_check_copy(&half)
+                        .then_some(half.born_timestamp.min(half.store_timestamp - ROCKETMQ_CHECK_WINDOW_MS)),
                 )
             });
         }

@@ -35,7 +35,7 @@ impl LogCopy {
         start: &StartParams,
         backup: &Backup,
         target: &RestoreTarget,
-        owned: &mut WritableStoreDir,
+        writable_dir: &mut WritableStoreDir,
     ) -> Result<Self, BackupError> {
         let mut copy = Self { segments: Vec::new(), check: start_check(start, backup) };
         let Self { segments, check } = &mut copy;
@@ -47,9 +47,9 @@ impl LogCopy {
                 let path = target.path_of(&name);
                 // An interrupted restore may have left this file.
                 drop(fs::remove_file(&path));
-                owned.exclude_from_clear(&path);
+                writable_dir.exclude_from_clear(&path);
                 segments.push(path);
-                target.create(owned, &name).map(Some)
+                target.create(writable_dir, &name).map(Some)
             },
             &mut |positions| check.iter_mut().for_each(|check| check.advance(positions.clone())),
         )?;
@@ -57,13 +57,13 @@ impl LogCopy {
     }
 
     /// Makes the copy the log of a store that has the backup's other files. Returns whether the copy is known to be intact.
-    pub(super) fn install(mut self, owned: &WritableStoreDir) -> Result<bool, BackupError> {
-        check_not_moved(owned)?;
+    pub(super) fn install(mut self, writable_dir: &WritableStoreDir) -> Result<bool, BackupError> {
+        check_not_moved(writable_dir)?;
         while let Some(path) = self.segments.pop() {
             fs::rename(&path, path.with_extension("")).map_err(io_error("rename", &path))?;
         }
         let Some(check) = self.check.take() else { return Ok(false) };
-        let finished = check.finish(owned.disk(), &owned.facts().root.join(marker::RAFT));
+        let finished = check.finish(writable_dir.disk(), &writable_dir.facts().root.join(marker::RAFT));
         Ok(finished.map_err(OperationError::from).map_err(BrokerError::from)?)
     }
 }

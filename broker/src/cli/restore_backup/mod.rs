@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use daemon::command::print_line;
-use raft_rules::TakeOverRefused;
+use raft_rules::TakeOverRefusalReason;
 use store_dir::{LockedStoreDir, OpenPurpose, OverlayDisk, RestoreSource, WritableStoreDir, decide, marker};
 
 pub(crate) use self::backup::PROGRESS_INTERVAL;
@@ -71,24 +71,26 @@ pub(crate) fn run(starts: &[StartParams], options: RestoreOptions<'_>) -> Result
         print_line("All checks have passed. Nothing was changed.");
         return Ok(());
     }
-    let owned = all
+    let writable_dir = all
         .iter()
         .zip(stores)
         .map(|(restore, store)| restore.target.take_ownership(store, purpose(restore.replaces_store)));
-    let mut owned: Vec<WritableStoreDir> = owned.collect::<Result<_, _>>()?;
+    let mut writable_dir: Vec<WritableStoreDir> = writable_dir.collect::<Result<_, _>>()?;
     let mut copies = Vec::from_iter(all.iter().map(|_| None));
     if protects_store {
         let bytes = all.iter().flat_map(|restore| &restore.backup).map(Backup::bytes).sum();
-        for ((restore, owned), copy) in all.iter().zip(&mut owned).zip(&mut copies) {
-            *copy = restore.verify_log(owned, bytes)?;
+        for ((restore, writable_dir), copy) in all.iter().zip(&mut writable_dir).zip(&mut copies) {
+            *copy = restore.verify_log(writable_dir, bytes)?;
         }
         // Check again: the verification may have taken hours.
         all.iter().try_for_each(BrokerRestore::check_members)?;
     }
-    for ((restore, owned), copy) in all.iter().zip(&mut owned).zip(copies) {
-        restore.write(owned, copy, options)?;
+    for ((restore, writable_dir), copy) in all.iter().zip(&mut writable_dir).zip(copies) {
+        restore.write(writable_dir, copy, options)?;
     }
-    all.iter().zip(&owned).try_for_each(|(restore, owned)| restore.target.finish(owned))?;
+    all.iter()
+        .zip(&writable_dir)
+        .try_for_each(|(restore, writable_dir)| restore.target.finish(writable_dir))?;
     print_line(match options.backup {
         Some(_) => {
             "Done. Start this broker. When it serves, run mqbroker restore --rejoin for its other replicas or its slaves."
@@ -210,7 +212,8 @@ impl BrokerRestore<'_> {
         start.config.store.commit_log_dir = directory.join(LOG_DIR).display().to_string();
         let member = match check_blocking(&start) {
             Err(RecoveryError::Refused {
-                reason: TakeOverRefused::BackupWithLiveMember { node }, ..
+                reason: TakeOverRefusalReason::BackupWithLiveMember { node },
+                ..
             }) => {
                 format!("n{node}")
             }
@@ -226,10 +229,14 @@ impl BrokerRestore<'_> {
 
     /// Verifies the backup's log while the store is intact. The same pass copies it, if the disk has free space for all
     /// backups' `bytes`.
-    fn verify_log(&self, owned: &mut WritableStoreDir, bytes: u64) -> Result<Option<LogCopy>, BackupError> {
+    fn verify_log(
+        &self,
+        writable_dir: &mut WritableStoreDir,
+        bytes: u64,
+    ) -> Result<Option<LogCopy>, BackupError> {
         let Self { start, name, target, backup: Some(backup), .. } = self else { return Ok(None) };
         if target.has_space_for_copy(&start.config, bytes) {
-            match LogCopy::create(start, backup, target, owned) {
+            match LogCopy::create(start, backup, target, writable_dir) {
                 // A quota does not show in the free space.
                 Err(BackupError::Disk(error)) if error.is_full() => {}
                 copy => return copy.map(Some),
@@ -244,30 +251,30 @@ impl BrokerRestore<'_> {
     /// Replaces the store. `copy` is the backup's log, if that is copied already.
     fn write(
         &self,
-        owned: &mut WritableStoreDir,
+        writable_dir: &mut WritableStoreDir,
         copy: Option<LogCopy>,
         options: RestoreOptions<'_>,
     ) -> Result<(), BackupError> {
         let Self { start, name, target, backup, .. } = self;
         print_line(&format!("{name}: emptying {}", target.directories()));
-        owned.start_restore()?;
+        writable_dir.start_restore()?;
         let Some(backup) = backup else { return Ok(()) };
         let step = format!("{name}: copying");
         backup.read(
             &step,
             BackupPart::SmallFiles,
-            &mut |file| target.create(owned, file).map(Some),
+            &mut |file| target.create(writable_dir, file).map(Some),
             &mut |_| {},
         )?;
-        let copy = copy.map_or_else(|| LogCopy::create(start, backup, target, owned), Ok)?;
-        let is_copy_checked = copy.install(owned)?;
+        let copy = copy.map_or_else(|| LogCopy::create(start, backup, target, writable_dir), Ok)?;
+        let is_copy_checked = copy.install(writable_dir)?;
         if start.config.tiered.is_configured() {
             // Without this marker, tiered storage would treat the store as a copy from an unknown site.
-            owned.add_marker(marker::TIERED_ORIGIN, b"restored\n")?;
+            writable_dir.add_marker(marker::TIERED_ORIGIN, b"restored\n")?;
         }
         if start.config.raft.enabled {
             let recovery_options = RecoveryOptions { salvage: options.salvage, ..RecoveryOptions::default() };
-            let report = match recover_blocking(start, owned, recovery_options, is_copy_checked) {
+            let report = match recover_blocking(start, writable_dir, recovery_options, is_copy_checked) {
                 Err(RecoveryError::Refused { .. } | RecoveryError::LeaderAlive { .. }) => {
                     return Err(BackupError::OtherReplicasRunning { name: name.clone() });
                 }

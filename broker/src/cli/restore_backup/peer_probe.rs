@@ -11,7 +11,7 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::{ClientConfig, DiscardingHandler, RemotingClient};
 
 use super::error::BackupError;
-use crate::admin::RESTORED;
+use crate::admin::LAST_RESTORE;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::server::broker::StartParams;
@@ -83,11 +83,14 @@ impl<'a> PeerProbe<'a> {
             .registered()?
             .remove(&MASTER_ID)
             .ok_or_else(|| no_leader("no name server lists one".to_owned()))?;
-        let request = RemotingCommand::request(RequestCode::Ready).with_ext(RESTORED, "1");
+        let request = RemotingCommand::request(RequestCode::Ready).with_ext(LAST_RESTORE, "1");
         let response = self.call(&address, request).map_err(no_leader)?;
         if response.ext_fields.get(trireme_fields::ROLE) == Some(trireme_fields::FOLLOWER) {
             return Err(no_leader(format!("{address} is not the leader")));
         }
-        Ok((address, response.ext_fields.get(RESTORED).and_then(|number| number.parse().ok()).unwrap_or(0)))
+        Ok((
+            address,
+            response.ext_fields.get(LAST_RESTORE).and_then(|number| number.parse().ok()).unwrap_or(0),
+        ))
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-use disk::{Disk, RealDisk, check_link};
+use disk::{Disk, RealDisk, reject_dangling_link};
 use store_dir::{LockedStoreDir, OpenPurpose, StoreEntry, StorePlan, WritableStoreDir, marker};
 
 use super::backup::{DESCRIPTION_FILE, LOG_DIR};
@@ -37,7 +37,7 @@ impl RestoreTarget {
         let target = Self { root, log, uid: owner.uid(), gid: owner.gid() };
         // The owner of a log outside the store cannot be determined while its broker is stopped: a restore drill that
         // changes only `storePathRootDir` still points to the real broker's log.
-        check_link(&RealDisk, &target.log)?;
+        reject_dangling_link(&RealDisk, &target.log)?;
         let (root, log) = (canonical(&target.root), canonical(&target.log));
         let may_delete = log.starts_with(&root) || deleted_logs.iter().any(|named| canonical(named) == log);
         if !may_delete && plan.replaces_store && plan.to_remove.iter().any(StoreEntry::is_segment) {
@@ -103,10 +103,10 @@ impl RestoreTarget {
 
     pub(super) fn create(
         &self,
-        owned: &WritableStoreDir,
+        writable_dir: &WritableStoreDir,
         name: &Path,
     ) -> Result<(PathBuf, File), BackupError> {
-        check_not_moved(owned)?;
+        check_not_moved(writable_dir)?;
         let path = self.path_of(name);
         self.create_directory(path.parent().unwrap_or(&self.root))?;
         // The metadata files contain passwords.
@@ -132,12 +132,12 @@ impl RestoreTarget {
     }
 
     /// Hands the files to the broker's user, syncs the directories, and removes the restore marker.
-    pub(super) fn finish(&self, owned: &WritableStoreDir) -> Result<(), BackupError> {
-        check_not_moved(owned)?;
+    pub(super) fn finish(&self, writable_dir: &WritableStoreDir) -> Result<(), BackupError> {
+        check_not_moved(writable_dir)?;
         for directory in [&self.log, &self.root].into_iter().filter(|directory| directory.exists()) {
             self.chown_and_sync(directory)?;
         }
-        Ok(owned.remove_marker(marker::RESTORING)?)
+        Ok(writable_dir.remove_marker(marker::RESTORING)?)
     }
 
     fn chown_and_sync(&self, directory: &Path) -> Result<(), BackupError> {
@@ -161,8 +161,11 @@ impl RestoreTarget {
 
 /// Fails if the store's directory was moved. The restore writes by path instead of through the locked directory's handle,
 /// in order to set owners and modes.
-pub(super) fn check_not_moved(owned: &WritableStoreDir) -> Result<(), BackupError> {
-    owned.disk().displaced_path().map_or(Ok(()), |path| Err(BackupError::Displaced { path: path.to_owned() }))
+pub(super) fn check_not_moved(writable_dir: &WritableStoreDir) -> Result<(), BackupError> {
+    writable_dir
+        .disk()
+        .displaced_path()
+        .map_or(Ok(()), |path| Err(BackupError::Displaced { path: path.to_owned() }))
 }
 
 /// The absolute path, without symbolic links if it exists.

@@ -59,7 +59,7 @@ impl FilterRecorder {
             let was_paused =
                 std::mem::replace(&mut last_round, Instant::now()).elapsed() >= PROCESS_PAUSE_MIN;
             let recorded =
-                || if self.log.has_peers() { self.shared_config.filters() } else { file_text.clone() };
+                || if self.log.is_raft_replica() { self.shared_config.filters() } else { file_text.clone() };
             if had_lease && (was_paused || !has_lease) {
                 self.clients.inherit_filters(&recorded());
             }
@@ -94,7 +94,7 @@ impl FilterRecorder {
     }
 
     fn read_file(&self) -> String {
-        if self.log.has_peers() || !self.log.is_leader() {
+        if self.log.is_raft_replica() || !self.log.is_leader() {
             return String::new();
         }
         let bytes = read_file(&*self.disk, &self.path).unwrap_or_else(|error| {
@@ -105,7 +105,7 @@ impl FilterRecorder {
     }
 
     async fn write(&self, text: &str) -> Result<(), String> {
-        if self.log.has_peers() {
+        if self.log.is_raft_replica() {
             let changes = [SharedConfig::filters_change(text)];
             return commit_changes(&*self.log, &changes).await.map_err(|error| error.to_string());
         }

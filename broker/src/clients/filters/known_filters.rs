@@ -32,7 +32,7 @@ impl KnownFilters {
     }
 
     /// A group's filters, without that of its retry topic, which differs whenever the members have different topics.
-    pub(in crate::clients) fn user_filters(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
+    pub(in crate::clients) fn application_filters(&self, group: &str) -> impl Iterator<Item = &TopicFilters> {
         self.group_filters(group).filter(|(name, _)| !topic::is_retry(name)).map(|(_, filters)| filters)
     }
 

@@ -16,7 +16,7 @@ use super::subscription_filter::SubscriptionFilter;
 
 /// The filters that decide one read.
 #[derive(Debug)]
-pub(crate) struct MixedRead {
+pub(crate) struct MixedFilterRead {
     /// The requester's filter, or every candidate if that is not known.
     own_filters: Vec<MemberFilter>,
     /// The filters of all members.
@@ -44,7 +44,7 @@ pub(in crate::clients) struct MemberFilter {
 
 /// What a read did with the messages that are for other members.
 #[derive(Debug, Default)]
-pub(in crate::clients) struct MixedReadResult {
+pub(in crate::clients) struct MixedFilterReadResult {
     /// The message at which the read stopped, because it is for another member.
     pub(in crate::clients) stopped_at: Option<Bytes>,
     pub(in crate::clients) skipped: Option<SkippedMessages>,
@@ -68,7 +68,7 @@ impl SkippedMessages {
     }
 }
 
-impl MixedRead {
+impl MixedFilterRead {
     pub(in crate::clients) fn new(
         own: Vec<MemberFilter>,
         in_effect: Vec<MemberFilter>,
@@ -109,7 +109,7 @@ impl MixedRead {
     }
 
     /// Whether the requester must leave this message to another member.
-    pub(crate) fn stops_at(&self, record: &[u8]) -> bool {
+    pub(crate) fn must_leave_to_other_member(&self, record: &[u8]) -> bool {
         self.waits && self.is_for_others(record)
     }
 
@@ -120,8 +120,8 @@ impl MixedRead {
     }
 
     /// Reduces the store's result to the requester's messages.
-    pub(in crate::clients) fn apply(&self, read: &mut ReadResult) -> MixedReadResult {
-        let mut result = MixedReadResult::default();
+    pub(in crate::clients) fn apply(&self, read: &mut ReadResult) -> MixedFilterReadResult {
+        let mut result = MixedFilterReadResult::default();
         for record in split_records(&std::mem::take(&mut read.slices)) {
             let is_own =
                 self.own_filters.iter().any(|filter| filter.is_retry_filter || filter.matches(&record));

@@ -150,12 +150,12 @@ impl SubscriptionFilter {
     }
 
     /// Whether the filter has to read the message itself.
-    pub fn reads_messages(&self) -> bool {
+    pub fn needs_whole_message(&self) -> bool {
         matches!(self, Self::Sql(_) | Self::Retried(_) | Self::AnySql(_))
     }
 
     /// Whether the filter is small enough to be cached for every queue of a group.
-    pub(crate) fn is_small(&self) -> bool {
+    pub(crate) fn is_small_enough_to_cache(&self) -> bool {
         const BYTES_MAX: usize = 512;
         match self {
             Self::All => true,
@@ -175,7 +175,7 @@ impl SubscriptionFilter {
 
     /// Whether a stored message matches, given that its tag hash does.
     pub fn matches_message(&self, record: &[u8]) -> bool {
-        if !self.reads_messages() {
+        if !self.needs_whole_message() {
             return true;
         }
         MessageView::parse(record).is_ok_and(|message| self.matches_text(&message.all_properties()))

@@ -15,7 +15,7 @@ use protocol::tags::SUBSCRIBE_ALL;
 use protocol::topic;
 use serde::{Deserialize, Serialize};
 
-use super::mixed_read::{MemberFilter, MixedRead};
+use super::mixed_read::{MemberFilter, MixedFilterRead};
 use super::subscription::Subscription;
 use super::subscription_filter::SubscriptionFilter;
 use crate::clients::members::filter_text_of;
@@ -96,12 +96,12 @@ pub(in crate::clients) struct SeenMember<'a> {
 }
 
 impl TopicFilters {
-    pub(in crate::clients) fn is_live(&self, text: &str) -> bool {
-        self.live_subscription(text).is_some()
+    pub(in crate::clients) fn is_used_by_connected_member(&self, text: &str) -> bool {
+        self.connected_subscription(text).is_some()
     }
 
     /// The subscription with this filter, while a connected member has it.
-    pub(in crate::clients) fn live_subscription(&self, text: &str) -> Option<&Arc<Subscription>> {
+    pub(in crate::clients) fn connected_subscription(&self, text: &str) -> Option<&Arc<Subscription>> {
         self.live().find(|known| *known.text == *text).map(|known| &known.subscription)
     }
 
@@ -130,7 +130,7 @@ impl TopicFilters {
         (self.additions, self.in_effect().count())
     }
 
-    pub(in crate::clients) fn differs_locally(&self) -> bool {
+    pub(in crate::clients) fn connected_members_differ(&self) -> bool {
         self.live().count() > 1
     }
 
@@ -242,7 +242,7 @@ impl TopicFilters {
     }
 
     /// The connected members' subscription with the highest version. It replaces a group subscription that no member uses.
-    pub(in crate::clients) fn successor(&self) -> Option<SubscriptionData> {
+    pub(in crate::clients) fn newest_connected_subscription(&self) -> Option<SubscriptionData> {
         let known = self.live().max_by_key(|known| known.version)?;
         Some(SubscriptionData { sub_version: known.version, ..known.subscription.data.clone() })
     }
@@ -258,7 +258,7 @@ impl TopicFilters {
         own: RequesterFilter<'_>,
         wait: Duration,
         now: Instant,
-    ) -> Option<MixedRead> {
+    ) -> Option<MixedFilterRead> {
         let waits = now.saturating_duration_since(self.changed_at?) < wait;
         let is_recent = |at: Instant| now < at + HISTORY_TTL;
         let may_be_own = |known: &KnownFilter| match own {
@@ -292,7 +292,7 @@ impl TopicFilters {
             };
             filters.push(MemberFilter { matcher: Arc::clone(matcher), text: None, is_retry_filter: false });
         }
-        let mut read = MixedRead::new(filters, in_effect, ended, waits);
+        let mut read = MixedFilterRead::new(filters, in_effect, ended, waits);
         read.relies_on_inherited =
             self.in_effect().any(|known| known.members == 0 && known.last_seen.is_empty());
         Some(read)
@@ -331,7 +331,7 @@ impl TopicFilters {
             self.agreed_at = None;
             // The old members of a previous deployment may have vanished without unregistering, so a new filter
             // restarts the wait unless connected members disagree.
-            if !self.has_filter_change() || (found.is_none() && !self.differs_locally()) {
+            if !self.has_filter_change() || (found.is_none() && !self.connected_members_differ()) {
                 self.changed_at = Some(now);
             }
         }

@@ -1,5 +1,5 @@
 //! Handles *filter changes*: periods in which the members of a consumer group have different filters, as in a rolling
-//! deployment. A [`MixedRead`] then waits at other members' messages (docs/design/consumers.md#filters).
+//! deployment. A [`MixedFilterRead`] then waits at other members' messages (docs/design/consumers.md#filters).
 //! An *inherited* filter is known only from the *filter record* that the previous leader persisted.
 //!
 //! Invariant: while no group has a filter change, a read costs only three atomic loads here.
@@ -19,7 +19,7 @@ use store::ReadResult;
 
 use super::Clients;
 use crate::clients::consumers::ConsumerSettings;
-use crate::clients::filters::mixed_read::{MixedRead, MixedReadResult, SkippedMessages};
+use crate::clients::filters::mixed_read::{MixedFilterRead, MixedFilterReadResult, SkippedMessages};
 use crate::clients::filters::subscription::Subscription;
 use crate::clients::filters::subscription_filter::SubscriptionFilter;
 use crate::clients::filters::topic_filters::{ANY_CLIENT, RequesterFilter, TopicFilters};
@@ -105,7 +105,12 @@ impl Clients {
     }
 
     /// How a request reads while its group's filter changes; `None` if it reads as usual.
-    pub(crate) fn mixed_read(&self, group: &str, topic: &str, source: FilterSource<'_>) -> Option<MixedRead> {
+    pub(crate) fn mixed_read(
+        &self,
+        group: &str,
+        topic: &str,
+        source: FilterSource<'_>,
+    ) -> Option<MixedFilterRead> {
         // A stored record does not contain its offset in a light queue.
         if !self.has_filter_changes() || light_queue::is_light(topic) || topic::is_retry(topic) {
             return None;
@@ -114,7 +119,7 @@ impl Clients {
         let registry = self.read();
         // Another replica reports a change that the leader has not persisted: the write may lag, or omit this group for its size.
         if registry.copied.get(group).is_some_and(|copied| copied.is_changing_filter)
-            && !registry.filters.user_filters(group).any(TopicFilters::is_inherited)
+            && !registry.filters.application_filters(group).any(TopicFilters::is_inherited)
         {
             let carried = match source {
                 FilterSource::Pop(request_filter) | FilterSource::Pull(request_filter, _) => {
@@ -122,7 +127,7 @@ impl Clients {
                 }
                 FilterSource::Connection(_) => None,
             };
-            return Some(MixedRead::skipping_nothing(carried));
+            return Some(MixedFilterRead::skipping_nothing(carried));
         }
         if registry.broadcasts(group) {
             return None;
@@ -151,7 +156,7 @@ impl Clients {
         topic: &str,
         connection_id: u64,
         request_filter: &Arc<SubscriptionFilter>,
-    ) -> Option<MixedRead> {
+    ) -> Option<MixedFilterRead> {
         if !self.has_filter_changes() || !topic::is_retry(topic) {
             return None;
         }
@@ -167,7 +172,7 @@ impl Clients {
     }
 
     /// The settings and topics of the member on this connection, while other members of its group have other topics.
-    pub(in crate::clients) fn differing_topics(
+    pub(in crate::clients) fn member_topics_if_group_differs(
         &self,
         group: &str,
         connection_id: u64,
@@ -188,7 +193,7 @@ impl Clients {
         self.mixed_read(group, topic, FilterSource::Connection(connection_id))?;
         let registry = self.read();
         let text = registry.member_filter_text(group, topic, connection_id)?;
-        registry.filters.get(group, topic)?.live_subscription(text).cloned()
+        registry.filters.get(group, topic)?.connected_subscription(text).cloned()
     }
 
     /// The group's current filter, if no connected member uses the filter of `data` any more.
@@ -201,7 +206,7 @@ impl Clients {
         if registry
             .filters
             .get(group, &data.topic)
-            .is_some_and(|filters| filters.is_live(&filter_text_of(data)))
+            .is_some_and(|filters| filters.is_used_by_connected_member(&filter_text_of(data)))
         {
             return None;
         }
@@ -209,14 +214,14 @@ impl Clients {
     }
 
     /// Applies a mixed read, and records its skips. Returns the message at which it stopped.
-    pub(crate) fn apply_mixed_read(
+    pub(crate) fn apply_mixed_filter_read(
         &self,
         group: &str,
         topic: &str,
-        mixed: &MixedRead,
+        mixed: &MixedFilterRead,
         read: &mut ReadResult,
     ) -> Option<Bytes> {
-        let MixedReadResult { stopped_at, skipped } = mixed.apply(read);
+        let MixedFilterReadResult { stopped_at, skipped } = mixed.apply(read);
         if let Some(skipped) = skipped {
             self.filter_changes.record_skip(group, topic, skipped, self.runtime.now());
         }
@@ -224,7 +229,7 @@ impl Clients {
     }
 
     /// Called when an operator has reset a group's offsets in a whole topic.
-    pub(crate) fn clear_skips(&self, group: &str, topic: &str) {
+    pub(crate) fn clear_filter_skips(&self, group: &str, topic: &str) {
         self.filter_changes.skips.lock().remove(&(group.to_owned(), topic.to_owned()));
     }
 
@@ -249,10 +254,11 @@ impl Clients {
     /// list this one copied at startup.
     pub(in crate::clients) fn is_waiting_for_filter_agreement(&self, name: &str) -> bool {
         let registry = self.read();
-        let waits =
-            |filters: &TopicFilters| filters.differs_locally() && self.remaining_wait(filters).is_some();
+        let waits = |filters: &TopicFilters| {
+            filters.connected_members_differ() && self.remaining_wait(filters).is_some()
+        };
         registry.copied.get(name).is_some_and(|copied| copied.is_changing_filter)
-            || (!registry.broadcasts(name) && registry.filters.user_filters(name).any(waits))
+            || (!registry.broadcasts(name) && registry.filters.application_filters(name).any(waits))
     }
 
     /// The groups that have skipped messages which a member's filter matched.
@@ -304,7 +310,7 @@ impl Clients {
         let received_at = known.and_then(|filters| filters.received_at(&text, id));
         // Recording an anonymous receive would keep a connected member's filter in effect after it unregisters.
         let is_unchanged = received_at.is_some_and(|at| now < at + RECEIVE_RECORD_INTERVAL)
-            || (client.is_none() && known.is_some_and(|filters| filters.is_live(&text)));
+            || (client.is_none() && known.is_some_and(|filters| filters.is_used_by_connected_member(&text)));
         if is_unchanged || !registry.has_capacity_for_filters(std::slice::from_ref(&data)) {
             return;
         }

@@ -127,7 +127,7 @@ impl Clients {
     /// Keeps one connection per client id, if the Raft group has a shared (load balancer) address: a client may then connect
     /// both through it and directly. Otherwise a duplicate id means two clients, and operators need to see both.
     pub(crate) fn dedup_by_client_id<T>(&self, connections: &mut Vec<T>, id: impl Fn(&T) -> &str) {
-        if self.config.get().has_group_address() {
+        if self.config.get().has_shared_client_address() {
             let mut seen = BTreeSet::new();
             connections.retain(|connection| seen.insert(id(connection).to_owned()));
         }
@@ -140,7 +140,7 @@ impl Clients {
     }
 
     /// Like [`Self::check_peer_members_copied`], but first waits up to [`COPY_TIMEOUT`].
-    pub(crate) async fn wait_for_peer_members(&self) -> Result<(), BrokerError> {
+    pub(crate) async fn wait_for_consumers_of_peers(&self) -> Result<(), BrokerError> {
         let mut has_copied = self.has_copied.subscribe();
         drop(tokio::time::timeout(COPY_TIMEOUT, has_copied.wait_for(|has| *has)).await);
         self.check_peer_members_copied()
@@ -168,7 +168,10 @@ impl Clients {
                     .get(topic.as_str())
                     .is_some_and(|known| filter_text_of(&known.data) != text);
                 !(replaces
-                    && registry.filters.get(group, topic).is_some_and(|filters| filters.is_live(&text)))
+                    && registry
+                        .filters
+                        .get(group, topic)
+                        .is_some_and(|filters| filters.is_used_by_connected_member(&text)))
             });
         }
         let has_left = registry.copied.apply(group, peer, peer_list, connected, self.runtime.now());
@@ -183,7 +186,7 @@ impl Clients {
 
     /// Removes the copy of a member that unregistered. The peers may only have copies too, and would keep confirming
     /// each other's.
-    pub(super) fn drop_copy(&self, group: &str, client_id: &str) {
+    pub(super) fn remove_copied_member(&self, group: &str, client_id: &str) {
         let was_copied = self.registry.write().copied.remove(group, client_id);
         if was_copied {
             self.notify_members(group);
@@ -203,7 +206,7 @@ impl Clients {
     }
 
     /// Removes the copies of members that were killed, or whose clients never unregister.
-    pub(super) fn drop_idle_copies(&self) {
+    pub(super) fn remove_idle_copied_members(&self) {
         let changed = self.registry.write().copied.remove_idle(self.runtime.now());
         for group in &changed {
             tracing::info!(
@@ -215,7 +218,7 @@ impl Clients {
     }
 
     /// Removes all copies, leaving the clients that send heartbeats here.
-    pub(super) fn drop_copies(&self) {
+    pub(super) fn remove_all_copied_members(&self) {
         self.mark_peer_members_copied();
         let copied = std::mem::take(&mut self.registry.write().copied);
         copied.names().iter().for_each(|group| self.notify_members(group));

@@ -120,6 +120,6 @@ impl<'a, R: Fn() -> Option<Bytes>> NewMessage<'a, R> {
     pub(crate) fn matches(&self, filter: &SubscriptionFilter) -> bool {
         let record = || self.record.get_or_init(&self.read).as_ref();
         filter.matches_tags(self.arrival.tags_code)
-            && (!filter.reads_messages() || record().is_none_or(|record| filter.matches_message(record)))
+            && (!filter.needs_whole_message() || record().is_none_or(|record| filter.matches_message(record)))
     }
 }

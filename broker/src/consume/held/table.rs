@@ -149,7 +149,7 @@ impl<K: Clone + Eq + Hash, T> HeldTable<K, T> {
         let mut results = BTreeMap::new();
         let mut selects_once = |filter: &Arc<SubscriptionFilter>| {
             // Comparing tags costs less than looking up the result.
-            if has_many_keys && filter.reads_messages() {
+            if has_many_keys && filter.needs_whole_message() {
                 *results.entry(Arc::clone(filter)).or_insert_with(|| selects(filter))
             } else {
                 selects(filter)

@@ -151,7 +151,7 @@ impl SessionClaimer<'_> {
         while seen < SCANNED_SESSIONS_MAX
             && let Some(shard) = ready.unscanned_shards.next()
         {
-            self.queues.with_ends(|ends| {
+            self.queues.with_queue_ends(|ends| {
                 let names = ends
                     .shard(shard)
                     .inspect(|_| seen += 1)

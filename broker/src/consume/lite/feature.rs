@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use progress::{AckAction, GroupQueue};
 use protocol::light_queue;
 use runtime::Runtime;
-use store::{AdmissionClass, LightArrival, LightQueue, MessageStore, QueuePositions, SPACER};
+use store::{DiskAdmissionClass, LightArrival, LightQueue, MessageStore, PADDING_RECORD, QueuePositions};
 
 use super::change::{BoundGroup, LiteOperation};
 use super::dispatch::RetentionPause;
@@ -45,9 +45,9 @@ impl LiteFeature {
     /// The changes that rewind the groups after the store lost the end of its log. A rewound group has consumed
     /// everything that remains.
     fn truncation_changes(&self, store: &MessageStore) -> Vec<Change> {
-        // A log restored from the object store is only a `SPACER` (filler) at the position of the first lost message.
+        // A log restored from the object store is only a `PADDING_RECORD` (filler) at the position of the first lost message.
         let (start, end) = (store.commit_log_min(), store.applied());
-        let is_restored = end == start + SPACER.len() as u64;
+        let is_restored = end == start + PADDING_RECORD.len() as u64;
         let end = if is_restored { start } else { end };
         let is_beyond = |session: &LiteSession| {
             let mut delivered = session.delivery.iter().flat_map(|delivery| &delivery.messages);
@@ -191,7 +191,7 @@ async fn dead_letter(service: &Arc<LiteService>, retries: Vec<PendingRetry>) -> 
             service
                 .parts
                 .dead_letters
-                .store_in_dead_letter_queue(&group, &record, AdmissionClass::Move)
+                .store_in_dead_letter_queue(&group, &record, DiskAdmissionClass::Move)
                 .await?;
         }
         pop::ack_and_wait(service, message.to_ack_target(&group), AckAction::Done).await?;

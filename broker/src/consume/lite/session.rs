@@ -3,7 +3,7 @@
 pub(super) use progress::session::{
     ExpectedState, LiteDelivery, LiteProgress, LiteSession, LoggedAck, ReceiveAttempt, StoredLiteMessage,
 };
-use runtime::mix;
+use runtime::hash_u64;
 use store::LightQueue;
 
 use crate::state::Digest;
@@ -20,7 +20,7 @@ pub(super) fn digest(session: &LiteSession, name: &str) -> Digest {
     }
     let text = |text: &str| Digest::from_bytes(text.as_bytes()).hash;
     let mut hash = text(name);
-    let mut add = |number: u64| hash = mix(hash.wrapping_add(number));
+    let mut add = |number: u64| hash = hash_u64(hash.wrapping_add(number));
     [session.progress.offset, session.progress.position].into_iter().for_each(&mut add);
     session.subscribers().iter().for_each(|client| add(text(client)));
     if let Some(delivery) = &session.delivery {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use progress::{AckAction, AckResult, DeliveryId, revive_queue};
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeResponseHeader};
 use protocol::{light_queue, trireme_fields};
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 use tokio::sync::oneshot;
 
 use super::claimed::with_reconsume_times;
@@ -22,9 +22,9 @@ use crate::request::{self, Reply, Request, read_in_pool, signed, success};
 /// `ChangeInvisibleTimeRequestHeader`.
 pub(crate) const SUSPEND_FIELD: &str = "suspend";
 /// A field next to [`SUSPEND_FIELD`]: this message never reached the consumer, and only it becomes visible again.
-pub(crate) const UNWRITTEN_FIELD: &str = "unwritten";
-/// A value of [`UNWRITTEN_FIELD`]: the message does not fit into the response, even if the receive is retried.
-pub(crate) const UNWRITTEN_LEFT_OUT: &str = "leftOut";
+pub(crate) const UNDELIVERED_FIELD: &str = "unwritten";
+/// A value of [`UNDELIVERED_FIELD`]: the message does not fit into the response, even if the receive is retried.
+pub(crate) const UNDELIVERED_TOO_LARGE: &str = "leftOut";
 /// How long a message stays invisible while its dead letter is stored. If that fails, it is redelivered afterwards.
 const DEAD_LETTER_TIMEOUT_MS: i64 = 30_000;
 
@@ -38,9 +38,9 @@ fn ack_target<'a>(
     header: &'a AckMessageRequestHeader,
     id: DeliveryId,
 ) -> AckTarget<'a> {
-    let (lite_topic, expires) =
+    let (lite_topic, ignore_if_expired) =
         (lite_topic_of(request), request.command.ext_fields.contains(trireme_fields::IGNORE_IF_EXPIRED));
-    AckTarget { group: &header.consumer_group, topic: &header.topic, lite_topic, id, expires }
+    AckTarget { group: &header.consumer_group, topic: &header.topic, lite_topic, id, ignore_if_expired }
 }
 
 fn parse_request(
@@ -73,7 +73,7 @@ pub(crate) fn change_invisible<O: DeliveryTracker>(tracker: &Arc<O>, request: Re
     };
     let fields = &request.command.ext_fields;
     let action = match fields.get(SUSPEND_FIELD) {
-        Some("true") if fields.contains(UNWRITTEN_FIELD) => AckAction::Return,
+        Some("true") if fields.contains(UNDELIVERED_FIELD) => AckAction::Return,
         Some("true") => AckAction::Suspend(ms),
         _ => AckAction::RetryAfter(ms),
     };
@@ -85,8 +85,8 @@ pub(crate) fn change_invisible<O: DeliveryTracker>(tracker: &Arc<O>, request: Re
     };
     // A repeated receive may have brought the message to the consumer after all.
     if action == AckAction::Return
-        && fields.get(UNWRITTEN_FIELD) != Some(UNWRITTEN_LEFT_OUT)
-        && tracker.in_flight().attempts.lock().is_repeated(&header.consumer_group, id.popped_ms)
+        && fields.get(UNDELIVERED_FIELD) != Some(UNDELIVERED_TOO_LARGE)
+        && tracker.in_flight().attempts.lock().was_replayed(&header.consumer_group, id.popped_ms)
     {
         return respond(Ok(AckResult::Expired));
     }
@@ -102,7 +102,7 @@ pub(crate) async fn forward_to_dead_letters<O: DeliveryTracker>(
     // A leadership transfer between the dead letter and the ack would duplicate the dead letter.
     let _guard = dead_letters.writer.log.defer_leader_transfer();
     let (header, id) = parse_request(&*tracker, &request)?;
-    let target = AckTarget { expires: false, ..ack_target(&request, &header, id) };
+    let target = AckTarget { ignore_if_expired: false, ..ack_target(&request, &header, id) };
     let leadership = dead_letters.writer.log.leadership();
     let initial_leadership = leadership.borrow().clone();
     let _forward_guard = tracker.in_flight().forwards.lock(target).await;
@@ -139,7 +139,7 @@ pub(crate) async fn store_dead_letter(
     attempts: u32,
 ) -> Result<(), BrokerError> {
     let record = with_reconsume_times(record, attempts.saturating_sub(1));
-    dead_letters.store_in_dead_letter_queue(group, &record, AdmissionClass::Delivery).await
+    dead_letters.store_in_dead_letter_queue(group, &record, DiskAdmissionClass::Delivery).await
 }
 
 pub(crate) async fn ack_and_wait<O: DeliveryTracker>(

@@ -38,7 +38,7 @@ pub(crate) struct AssignmentRequests {
 pub(super) fn handlers(assignments: &Arc<AssignmentRequests>) -> Vec<HandlerSpec> {
     vec![
         HandlerSpec::new(RequestCode::QueryAssignment, Access::Read, Runner::task(assignments, query))
-            .unfenced(),
+            .without_read_barrier(),
         HandlerSpec::new(
             RequestCode::SetMessageRequestMode,
             Access::Change,
@@ -100,7 +100,7 @@ impl AssignmentRequests {
         {
             return Ok(Some(queues));
         }
-        self.clients.wait_for_peer_members().await?;
+        self.clients.wait_for_consumers_of_peers().await?;
         let members = self.clients.read().member_ids(&body.consumer_group);
         if members.is_empty() {
             return Ok(None);

@@ -15,7 +15,7 @@ use store::{PendingDownload, StoreError};
 use super::pop_result::PopDelivery;
 use super::queue::{LiveQueueState, PopQueue};
 use super::service::PopService;
-use super::table::fifo_change;
+use super::table::ordered_delivery_change;
 use crate::consume::pull::QueueRead;
 use crate::error::BrokerError;
 use crate::request::pending_download;
@@ -92,7 +92,7 @@ impl QueueClaim {
     fn is_backlog(&self) -> bool {
         let (Some(first), Some((from, to))) = (self.fresh.first(), self.read_range) else { return false };
         let parts = &self.pop_service.parts;
-        parts.backlog_reads.is_backlog(QueueRead {
+        parts.backlog_read_throttle.is_backlog(QueueRead {
             first: &first.record,
             bytes: self.fresh.iter().map(|fresh| fresh.record.len()).sum(),
             offsets: to.saturating_sub(from),
@@ -133,12 +133,12 @@ impl QueueClaim {
         let has_progress = self.has_progress();
         let end = parts.store.max_offset(&queue.name.topic, queue.name.queue);
         let mut state = queue.lock();
-        if state.is_detached {
+        if state.is_obsolete {
             return;
         }
         debug_assert!(!self.is_ordered || state.is_claimed, "an ordered queue stays claimed during a read");
         change(self, &mut state);
-        let end = parts.table.budget.visible_end(&queue, &mut state, end);
+        let end = parts.table.budget.end_within_budget(&queue, &mut state, end);
         let has_more = state.pop_state.has_available(None, parts.runtime.unix_ms(), end);
         parts.table.mark_dirty(&queue, &mut state);
         drop(state);
@@ -154,13 +154,18 @@ impl QueueClaim {
             if claim.is_ordered {
                 change = claim.deliver_in_order(state, attempt, visible_ms, delivered);
             } else {
-                claim.deliver_ordinary(state, visible_ms, delivered);
+                claim.deliver_unordered(state, visible_ms, delivered);
             }
         });
         change
     }
 
-    fn deliver_ordinary(&mut self, state: &mut LiveQueueState, visible_ms: i64, delivered: &mut PopDelivery) {
+    fn deliver_unordered(
+        &mut self,
+        state: &mut LiveQueueState,
+        visible_ms: i64,
+        delivered: &mut PopDelivery,
+    ) {
         let PopQueueState::Ordinary(deliveries) = &mut state.pop_state else { return };
         let popped_ms = delivered.popped_ms;
         let mut offsets = Vec::with_capacity(self.count());
@@ -219,7 +224,7 @@ impl QueueClaim {
             delivered.add(if count == 0 { record } else { with_reconsume_times(&record, count) }, count);
         }
         delivered.offsets.push((self.queue.name.queue, offsets));
-        Some(fifo_change(&self.queue.name, fifo))
+        Some(ordered_delivery_change(&self.queue.name, fifo))
     }
 
     /// Acks the first `done` messages, which are dead-lettered. The others become visible after `retry_ms`.
@@ -321,7 +326,7 @@ impl FetchResult {
         let delays = self.claims.iter().filter(|claim| claim.is_backlog()).filter_map(|claim| {
             let (from, to) = claim.read_range?;
             let parts = &claim.pop_service.parts;
-            parts.backlog_reads.delay_max(
+            parts.backlog_read_throttle.delay_max(
                 &parts.store,
                 &claim.queue.name.topic,
                 claim.queue.name.queue,

@@ -2,7 +2,7 @@
 //! (docs/design/retention.md#what-pins-the-log).
 //!
 //! A copy's body is the whole original record, so a redelivery has the same offset, id and receipt handle. The index is derived
-//! from the `POP_COPIES` queue, and catches up on each use.
+//! from the `POPPED_MESSAGE_COPIES` queue, and catches up on each use.
 //!
 //! Invariant: an unreadable copy may belong to any deleted message. It blocks only messages that have no other copy.
 
@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::message::MessageView;
-use protocol::topic::POP_COPIES;
+use protocol::topic::POPPED_MESSAGE_COPIES;
 use store::{QueuePositions, StoreError};
 
 /// Maps the offsets of one queue's messages to those of their newest copies.
@@ -24,7 +24,7 @@ pub(super) struct CopyIndex(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The indexed offsets of the `POP_COPIES` queue.
+    /// The indexed offsets of the `POPPED_MESSAGE_COPIES` queue.
     covered: Range<u64>,
     /// Copies in `covered` that could not be read.
     unread: BTreeSet<u64>,
@@ -81,7 +81,7 @@ impl CopyIndex {
 
     /// Updates and locks the index; `None` if the log has no copy.
     fn current(&self, queues: &dyn QueuePositions) -> Option<MutexGuard<'_, Inner>> {
-        if queues.offsets(POP_COPIES, 0).is_empty() {
+        if queues.offsets(POPPED_MESSAGE_COPIES, 0).is_empty() {
             return None;
         }
         let mut index = self.0.lock();
@@ -92,7 +92,7 @@ impl CopyIndex {
 
 impl Inner {
     fn catch_up(&mut self, queues: &dyn QueuePositions) {
-        let Range { start, end } = queues.offsets(POP_COPIES, 0);
+        let Range { start, end } = queues.offsets(POPPED_MESSAGE_COPIES, 0);
         if start < self.covered.start || end < self.covered.end {
             // The queue was rebuilt.
             *self = Self::default();
@@ -125,7 +125,7 @@ impl Inner {
 }
 
 fn read_original_record(queues: &dyn QueuePositions, copy: u64) -> Result<Option<Bytes>, StoreError> {
-    let record = queues.message(POP_COPIES, 0, copy)?;
+    let record = queues.message(POPPED_MESSAGE_COPIES, 0, copy)?;
     Ok(record.and_then(|record| Some(record.slice_ref(MessageView::parse(&record).ok()?.body))))
 }
 
@@ -166,7 +166,7 @@ mod tests {
             if self.corrupt == Some(offset) {
                 return Err(StoreError::RepairPending { position: offset });
             }
-            Ok(Some(record(POP_COPIES, offset, &record("TopicA", 10 + offset, b"x"))))
+            Ok(Some(record(POPPED_MESSAGE_COPIES, offset, &record("TopicA", 10 + offset, b"x"))))
         }
 
         fn segment_start(&self, position: u64) -> u64 {

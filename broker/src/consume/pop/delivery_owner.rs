@@ -13,7 +13,7 @@ use progress::{
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader};
 use protocol::{RemotingCommand, RequestCode, Text, light_queue};
 
-use super::ack_requests::{SUSPEND_FIELD, UNWRITTEN_FIELD};
+use super::ack_requests::{SUSPEND_FIELD, UNDELIVERED_FIELD};
 use super::forwards::DeadLetterForwards;
 use super::shutdown_returns::ShutdownReturns;
 use crate::error::BrokerError;
@@ -27,8 +27,8 @@ pub(crate) struct InFlightState {
     pub(crate) leases: Mutex<Leases<DeliveredMessage>>,
     /// What each recent attempt id received, for a client that repeats it.
     pub(crate) attempts: Mutex<AttemptCache>,
-    pub(crate) receives: Mutex<LatestReceives>,
-    pub(super) returns: Mutex<ShutdownReturns>,
+    pub(crate) proxied_receives: Mutex<LatestReceives>,
+    pub(super) restart_counts: Mutex<ShutdownReturns>,
     pub(super) forwards: DeadLetterForwards,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct AckTarget<'a> {
     pub(crate) lite_topic: &'a str,
     pub(crate) id: DeliveryId,
     /// Whether the receipt handle expires with the invisible time, rather than at the next delivery.
-    pub(crate) expires: bool,
+    pub(crate) ignore_if_expired: bool,
 }
 
 impl AckTarget<'_> {
@@ -64,7 +64,13 @@ pub(crate) struct DeliveredMessage {
 
 impl DeliveredMessage {
     pub(crate) fn to_ack_target<'a>(&'a self, group: &'a Text) -> AckTarget<'a> {
-        AckTarget { group, topic: &self.topic, lite_topic: &self.lite_topic, id: self.id, expires: false }
+        AckTarget {
+            group,
+            topic: &self.topic,
+            lite_topic: &self.lite_topic,
+            id: self.id,
+            ignore_if_expired: false,
+        }
     }
 
     pub(crate) fn from_handle(topic: &str, handle: &str) -> Option<Self> {
@@ -106,7 +112,7 @@ impl DeliveredMessage {
         };
         let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header)
             .with_ext(SUSPEND_FIELD, "true")
-            .with_ext(UNWRITTEN_FIELD, "true");
+            .with_ext(UNDELIVERED_FIELD, "true");
         if self.lite_topic.is_empty() {
             request
         } else {

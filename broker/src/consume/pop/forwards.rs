@@ -54,7 +54,7 @@ mod tests {
         let name = Text::from("name");
         let target = |offset| {
             let id = DeliveryId { popped_ms: 1, is_ordered: false, queue: 0, offset };
-            AckTarget { group: &name, topic: &name, lite_topic: "", id, expires: false }
+            AckTarget { group: &name, topic: &name, lite_topic: "", id, ignore_if_expired: false }
         };
         let first = forwards.lock(target(0)).await;
         let mut repeated = pin!(forwards.lock(target(0)));

@@ -91,7 +91,7 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
             in_flight.leases.lock().add(group, lease_owner, via, messages, runtime.now());
         };
         let ack = |message: DeliveredMessage, ack| tracker.apply_ack(message.to_ack_target(group), ack, drop);
-        let started_at = in_flight.returns.lock().touch(group, lease_owner, runtime.now());
+        let started_at = in_flight.restart_counts.lock().touch(group, lease_owner, runtime.now());
         match action {
             LeaseAction::Confirm if planted(Bug::LeaseWithoutHeartbeat) => {
                 lease(listed.collect(), RENEW_MS_MAX, via)
@@ -116,11 +116,12 @@ impl<I: Iterator<Item = DeliveredMessage>> LeaseRequest<'_, I> {
             }
             LeaseAction::Release => {
                 let leased = tracker.leased_messages(group, client)?;
-                let actions = in_flight.returns.lock().release(group, &leased, started_at, runtime.now());
+                let actions =
+                    in_flight.restart_counts.lock().release(group, &leased, started_at, runtime.now());
                 leased.into_iter().zip(actions).for_each(|(message, returned)| ack(message, returned));
             }
             LeaseAction::Return => listed
-                .filter(|message| !in_flight.attempts.lock().is_repeated(group, message.id.popped_ms))
+                .filter(|message| !in_flight.attempts.lock().was_replayed(group, message.id.popped_ms))
                 .for_each(|message| ack(message, AckAction::Suspend(RETURN_DELAY_MS))),
         }
         Ok(success())

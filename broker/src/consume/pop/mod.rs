@@ -30,7 +30,7 @@ mod table;
 mod tag_set;
 
 pub(crate) use ack_requests::{
-    SUSPEND_FIELD, UNWRITTEN_FIELD, UNWRITTEN_LEFT_OUT, ack_and_wait, acknowledge, change_invisible,
+    SUSPEND_FIELD, UNDELIVERED_FIELD, UNDELIVERED_TOO_LARGE, ack_and_wait, acknowledge, change_invisible,
     forward_to_dead_letters, lite_topic_of, store_dead_letter,
 };
 pub(crate) use assignment::AssignmentRequests;

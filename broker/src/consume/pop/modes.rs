@@ -124,7 +124,7 @@ impl Table for RequestModes {
         self.replace(snapshot).map(drop)
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::default()))
     }
 

@@ -88,7 +88,7 @@ impl PendingPops {
         let selects = |filter: &SubscriptionFilter| filter.matches_tags(arrival.tags_code);
         let interest = |pop: &PopRequest| match wake_interest(pop) {
             // Its filter may reject the message, so wake the next pop as well.
-            WakeInterest::Take if pop.filter.reads_messages() => WakeInterest::Read,
+            WakeInterest::Take if pop.filter.needs_whole_message() => WakeInterest::Read,
             interest => interest,
         };
         let mut woken = Vec::new();

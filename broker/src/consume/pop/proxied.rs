@@ -56,12 +56,12 @@ impl ProxiedReceive {
     ) -> Option<Self> {
         let ProxiedCall { assignment, number, started_at } = ProxiedCall::from_request(pop, now)?;
         let id = ReceiveId::new(group, topic, LeaseOwner::from_client_id(Some(client)), assignment, number);
-        in_flight.receives.lock().add(id, started_at);
+        in_flight.proxied_receives.lock().add(id, started_at);
         Some(Self { in_flight: Arc::clone(in_flight), id })
     }
 
     /// Whether the consumer has started its next receive.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.in_flight.receives.lock().is_superseded(self.id)
+        self.in_flight.proxied_receives.lock().is_superseded(self.id)
     }
 }

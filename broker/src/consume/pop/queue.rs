@@ -15,7 +15,7 @@ pub(super) struct LiveQueueState {
     /// Deliveries up to this time were made by an earlier leader, or before a restart.
     pub(super) inherited_until_ms: i64,
     /// Whether this state is obsolete, as after a deletion, a reset or a leader change. Changes to it then have no effect.
-    pub(super) is_detached: bool,
+    pub(super) is_obsolete: bool,
     /// Whether pops may not claim messages: one is reading an ordered group's next messages, or the offset is being reset.
     pub(super) is_claimed: bool,
     /// Whether a reset of the group's offset is in flight.
@@ -59,7 +59,7 @@ impl PopQueue {
         let state = LiveQueueState {
             inherited_until_ms: pop_state.all_unacked().map(|(_, last)| last.popped_ms).max().unwrap_or(0),
             pop_state,
-            is_detached: false,
+            is_obsolete: false,
             is_claimed: false,
             is_resetting: false,
             alarm_ms: i64::MAX,

@@ -56,11 +56,11 @@ pub(super) fn handlers(pop_service: &Arc<PopService>) -> Vec<HandlerSpec> {
         ),
         HandlerSpec::new(RequestCode::Notification, Access::Read, Runner::deferred(pop_service, notify))
             .held(long_poll_field)
-            .unfenced(),
+            .without_read_barrier(),
         HandlerSpec::new(RequestCode::HeldMessages, Access::Read, Runner::worker(pop_service, held_messages))
-            .unfenced(),
+            .without_read_barrier(),
         HandlerSpec::new(RequestCode::PollingInfo, Access::Read, Runner::inline(pop_service, polling_info))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 
@@ -209,8 +209,10 @@ fn apply_batch(pop_service: &Arc<PopService>, acks: &[BatchAck], reply: Reply) {
     for ack in acks {
         let (group, topic) = (&Text::from(ack.consumer_group.as_str()), &Text::from(ack.topic.as_str()));
         for id in batch_ack::delivery_ids(ack) {
-            let (target, batch) =
-                (AckTarget { group, topic, lite_topic: "", id, expires: false }, Arc::clone(&batch));
+            let (target, batch) = (
+                AckTarget { group, topic, lite_topic: "", id, ignore_if_expired: false },
+                Arc::clone(&batch),
+            );
             pop_service.apply_ack(target, AckAction::Done, move |ack_result| {
                 if let Err(error) = ack_result {
                     tracing::debug!(?id, %error, "failed to ack a message of a batch");

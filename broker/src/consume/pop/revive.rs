@@ -365,12 +365,12 @@ impl Reviver {
             return Ok(Vec::new());
         };
         let mut state = queue.lock();
-        if state.is_detached || state.is_claimed {
+        if state.is_obsolete || state.is_claimed {
             return Err(LogError::Busy.into());
         }
         parts.table.reconcile_offset(&queue, &mut state);
         state.offset_before_rewind = state.offset_before_rewind.max(state.pop_state.first_unacked());
-        let deliveries = state.pop_state.make_ordinary();
+        let deliveries = state.pop_state.make_unordered();
         let count = stored.filter(|offset| deliveries.reopen(**offset, now_ms)).count();
         let (mut batch, first_unacked) = (PopChangeBatch::new(0), signed(deliveries.first_unacked()));
         batch.add_deliveries(name, deliveries, parts.table.persisted_queue(name).as_ref(), now_ms);

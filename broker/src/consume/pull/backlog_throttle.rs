@@ -85,7 +85,7 @@ impl BacklogReadThrottle {
     /// Applies `raftBulkReadBytesPerSecond` to the process.
     pub(crate) fn set_limit(&self, config: &Config) {
         self.budget.set_limit(match u64::try_from(config.raft.bulk_read_bytes_per_second) {
-            Ok(0) => BulkLimit::Adaptive,
+            Ok(0) => BulkLimit::FollowsCommitLatency,
             Ok(bytes) => BulkLimit::Fixed(bytes),
             Err(_) => BulkLimit::Off,
         });
@@ -114,7 +114,7 @@ impl BacklogReadThrottle {
         queue: u32,
         offsets: u64,
     ) -> Option<Duration> {
-        if !self.budget.is_adaptive() {
+        if !self.budget.follows_commit_latency() {
             return None;
         }
         let stored_ms = store

@@ -12,7 +12,7 @@ use super::filter_memory::FilterMemoryPermit;
 use super::response::PullResult;
 use super::{PullRequest, PullService};
 use crate::clients::{
-    EXPRESSION_BYTES_MAX, FilterError, FilterSource, MixedRead, Subscription, SubscriptionFilter,
+    EXPRESSION_BYTES_MAX, FilterError, FilterSource, MixedFilterRead, Subscription, SubscriptionFilter,
 };
 use crate::config::Config;
 use crate::error::BrokerError;
@@ -65,8 +65,8 @@ impl PullService {
             subscription,
             commit: offset_to_commit(header),
             hold_until: self.hold_until(header.sys_flag, header.suspend_timeout_millis),
-            is_fenced: false,
-            is_blocked: false,
+            has_passed_read_barrier: false,
+            is_blocked_by_other_filter: false,
         })
     }
 
@@ -115,7 +115,7 @@ impl PullService {
 
     /// Updates a pull's filter before each read, because members may have joined or left while it waited. If the members' filters
     /// differ, returns how to read without skipping another member's messages.
-    pub(crate) fn update_filter(&self, pull: &mut PullRequest) -> Option<MixedRead> {
+    pub(crate) fn update_filter(&self, pull: &mut PullRequest) -> Option<MixedFilterRead> {
         let clients = &self.parts.clients;
         let group = &pull.group.config.group_name;
         let topic = pull.topic.name();

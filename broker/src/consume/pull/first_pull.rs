@@ -10,7 +10,7 @@ use super::{PullRequest, PullService, PullServiceParts};
 use crate::clients::ConsumerSettings;
 use crate::metadata::consumer_group::is_system_group;
 use crate::metadata::consumer_offset::QueueConsumer;
-use crate::metadata::initial_offset::{StartFrom, is_fresh_queue};
+use crate::metadata::initial_offset::{StartFrom, is_first_message_recent};
 use crate::request::signed;
 
 impl PullService {
@@ -58,7 +58,8 @@ impl PullService {
     /// prefetched since, so the pull's offset counts only if the group would otherwise start at the end.
     fn infer_initial_offset(&self, pull: &PullRequest, settings: ConsumerSettings) -> Option<i64> {
         // A new group gets all of a queue whose very first message is recent.
-        if is_fresh_queue(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue) {
+        if is_first_message_recent(&self.parts.store, &self.parts.config.get(), pull.topic.name(), pull.queue)
+        {
             return Some(0);
         }
         match StartFrom::from_consume_from_where(settings.consume_from_where) {

@@ -126,7 +126,11 @@ impl ArrivalListener for LongPolling {
         let message = NewMessage::new(arrival, || store()?.message_at(arrival.physical_offset).ok()?);
         let interest = |pull: &PullRequest| {
             let is_reached = unsigned(pull.offset) <= arrival.queue_offset;
-            if is_reached && !pull.is_blocked { WakeInterest::Read } else { WakeInterest::Ignore }
+            if is_reached && !pull.is_blocked_by_other_filter {
+                WakeInterest::Read
+            } else {
+                WakeInterest::Ignore
+            }
         };
         let (topic, queue) = (arrival.queue.topic(), arrival.queue.queue_id());
         let mut woken = self.woken.lock();

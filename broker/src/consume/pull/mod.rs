@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use progress::{GroupMessageModel, OffsetProvenance, ResetAction};
 use protocol::header::PullMessageRequestHeader;
 use protocol::{ResponseCode, sys_flag};
-use runtime::{BlockingPool, Runtime, in_current_process};
+use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use store::{GetStatus, MessageStore, PropertiesFilter, ReadRequest, ReadResult, StoreError, TagsFilter};
 use tokio::runtime::Handle;
 
@@ -70,7 +70,7 @@ pub(crate) struct PullServiceParts {
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    pub(crate) backlog_read_throttle: Arc<BacklogReadThrottle>,
     pub(crate) long_polling: Arc<LongPolling>,
     /// Threads that read what may no longer be in memory.
     pub(crate) cold_reads: Arc<BlockingPool>,
@@ -109,9 +109,9 @@ pub(crate) struct PullRequest {
     /// The end of the long poll; `None` if the pull does not wait.
     pub(crate) hold_until: Option<Instant>,
     /// Whether this replica is known to have applied all that another may have shown to consumers.
-    pub(crate) is_fenced: bool,
+    pub(crate) has_passed_read_barrier: bool,
     /// Whether its next message is for a member with another filter, so that new messages are of no use to it.
-    pub(crate) is_blocked: bool,
+    pub(crate) is_blocked_by_other_filter: bool,
     /// The log position of its light queue's start when the pull arrived. A lite topic may expire and be recreated
     /// while it waits.
     pub(crate) light_first_position: Option<u64>,
@@ -149,7 +149,7 @@ impl PullService {
             return self.check_and_start(header, group, reply);
         }
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match this.parts.groups.get_or_create(&header.consumer_group).await {
                 Ok(group) => this.check_and_start(header, group, reply),
                 Err(error) => reply.respond(Err(error)),
@@ -170,7 +170,7 @@ impl PullService {
                 reply,
             )) => {
                 let this = Arc::clone(self);
-                self.parts.tasks.spawn(in_current_process(async move {
+                self.parts.tasks.spawn(inherit_simulated_process(async move {
                     this.fetch_subscriptions_and_start(header, group, reply).await
                 }));
             }
@@ -187,7 +187,7 @@ impl PullService {
         group: Arc<Group>,
         reply: Responder<PullResult>,
     ) {
-        if let Err(error) = self.parts.clients.wait_for_peer_members().await {
+        if let Err(error) = self.parts.clients.wait_for_consumers_of_peers().await {
             return reply.respond(Err(error));
         }
         let name = &group.config.group_name;
@@ -251,7 +251,7 @@ impl PullService {
                 Ok(OffsetProvenance::Trusted) => {}
                 Ok(OffsetProvenance::NewlyVerified(owner)) => {
                     if pull.commit.is_some_and(|commit| commit <= pull.offset) {
-                        parts.offsets.record_trusted_start(&parts.store, pull.consumer());
+                        parts.offsets.trust_commits_after_data_loss(&parts.store, pull.consumer());
                     }
                     if let Some(change) =
                         parts.offsets.record_verified_reader(pull.consumer(), owner, pull.offset)
@@ -346,10 +346,12 @@ impl PullService {
                     Err(error) => return self.fail_or_download(pull, error),
                 };
             let QueueConsumer { group, topic, .. } = pull.consumer();
-            let stop =
-                mixed.and_then(|mixed| self.parts.clients.apply_mixed_read(group, topic, &mixed, &mut read));
-            pull.is_blocked = stop.is_some() && read.next_begin_offset == unsigned(pull.offset);
-            let mut code = if pull.is_blocked {
+            let stop = mixed.and_then(|mixed| {
+                self.parts.clients.apply_mixed_filter_read(group, topic, &mixed, &mut read)
+            });
+            pull.is_blocked_by_other_filter =
+                stop.is_some() && read.next_begin_offset == unsigned(pull.offset);
+            let mut code = if pull.is_blocked_by_other_filter {
                 ResponseCode::PullNotFound
             } else {
                 response_code(read.status, pull.offset)
@@ -358,9 +360,9 @@ impl PullService {
             if code == ResponseCode::PullOffsetMoved {
                 match self.parts.log.missing_offset_policy() {
                     MissingOffsetPolicy::MayBeAhead
-                        if !pull.is_fenced && read.status != GetStatus::OffsetTooSmall =>
+                        if !pull.has_passed_read_barrier && read.status != GetStatus::OffsetTooSmall =>
                     {
-                        return self.run_fenced(pull);
+                        return self.run_after_read_barrier(pull);
                     }
                     MissingOffsetPolicy::MasterMayHaveIt { is_connected } => {
                         code = code_on_slave(read.status, is_connected);
@@ -380,7 +382,7 @@ impl PullService {
             if read.status == GetStatus::OffsetOverflowBadly {
                 // Only a slave gets here. Its master may be back soon, so the consumer should retry there.
                 deadline = deadline.min(self.parts.runtime.now() + HOLD_BEYOND_END_MAX);
-            } else if pull.is_blocked {
+            } else if pull.is_blocked_by_other_filter {
                 deadline = deadline.min(self.parts.runtime.now() + HOLD_BLOCKED_MAX);
             }
             match self.hold(pull, deadline, read) {
@@ -397,7 +399,7 @@ impl PullService {
         };
         pull.downloads += 1;
         let (downloaded, this) = (download.wait(), Arc::clone(self));
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             downloaded.await;
             this.run_on_reader(pull, Self::run);
         }));
@@ -405,12 +407,12 @@ impl PullService {
 
     /// Reruns a pull after a read barrier. A follower may apply and expose an entry before its leader does, and a consumer that
     /// then continues at the leader must not be told that its offset is invalid.
-    fn run_fenced(self: &Arc<Self>, mut pull: PullRequest) {
+    fn run_after_read_barrier(self: &Arc<Self>, mut pull: PullRequest) {
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match fence(&*this.parts.log).await {
                 Ok(()) => {
-                    pull.is_fenced = true;
+                    pull.has_passed_read_barrier = true;
                     this.run(pull);
                 }
                 Err(error) => pull.reply.respond(Err(error.into())),
@@ -422,7 +424,7 @@ impl PullService {
     fn hold(&self, mut pull: PullRequest, deadline: Instant, read: ReadResult) -> Option<PullRequest> {
         pull.reply.mark_held();
         let (topic, queue, offset) = (Arc::clone(&pull.topic), pull.queue, unsigned(pull.offset));
-        let is_blocked = pull.is_blocked;
+        let is_blocked_by_other_filter = pull.is_blocked_by_other_filter;
         let id = match self.parts.long_polling.hold(deadline, pull) {
             Ok(id) => id,
             Err(pull) => {
@@ -431,13 +433,15 @@ impl PullService {
             }
         };
         // Recheck after holding: a message that arrived since the read did not wake this pull.
-        let has_grown = !is_blocked && self.parts.store.max_offset(topic.name(), queue) > offset;
+        let has_grown =
+            !is_blocked_by_other_filter && self.parts.store.max_offset(topic.name(), queue) > offset;
         if has_grown { self.parts.long_polling.take(topic.name(), queue, id) } else { None }
     }
 
     fn read(&self, pull: &PullRequest, filter: &Arc<SubscriptionFilter>) -> Result<ReadResult, BrokerError> {
         let tags = |tags_code: i64| filter.matches_tags(tags_code);
-        let by_properties = filter.reads_messages().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
+        let by_properties =
+            filter.needs_whole_message().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
         // A light queue may start above the offset at which its consumer waited. A slave may be missing its start.
         let light = (pull.topic.is_light() && self.parts.log.is_leader()).then(|| self.parts.store.light());
         let first = light.and_then(|light| light.get(pull.topic.name())).map_or(0, |queue| queue.first);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol::header::PullMessageResponseHeader;
 use protocol::{RemotingCommand, ResponseCode};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use store::ReadResult;
 
 use super::backlog_throttle::{QueueRead, ThrottledResponse};
@@ -57,7 +57,7 @@ impl PullService {
             max_offset: signed(read.max_offset),
             ..header_with_flags(&pull)
         };
-        let throttle = &self.parts.backlog_reads;
+        let throttle = &self.parts.backlog_read_throttle;
         let bytes = read.bytes;
         let offsets = read.next_begin_offset.saturating_sub(unsigned(pull.offset));
         let is_backlog = self.is_backlog(&pull, &read);
@@ -73,7 +73,7 @@ impl PullService {
             delay_max,
         };
         let throttle = Arc::clone(throttle);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             throttle.wait(&pull.group.config.group_name, throttled).await;
             pull.reply.respond(Ok(result));
         }));
@@ -83,7 +83,7 @@ impl PullService {
     fn respond_with_backpressure(&self, reply: Responder<PullResult>, result: PullResult) {
         match reply.caller().channel().reserve(result.bytes) {
             Some(mut reservation) if reservation.must_wait() => {
-                self.parts.tasks.spawn(in_current_process(async move {
+                self.parts.tasks.spawn(inherit_simulated_process(async move {
                     reservation.wait_until_granted().await;
                     reply.respond(Ok(result));
                 }));
@@ -94,7 +94,7 @@ impl PullService {
 
     fn is_backlog(&self, pull: &PullRequest, read: &ReadResult) -> bool {
         read.slices.first().is_some_and(|first| {
-            self.parts.backlog_reads.is_backlog(QueueRead {
+            self.parts.backlog_read_throttle.is_backlog(QueueRead {
                 first,
                 bytes: read.bytes,
                 offsets: read.next_begin_offset.saturating_sub(unsigned(pull.offset)),

@@ -48,12 +48,13 @@ pub(crate) struct MessageQueries {
 pub(crate) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
     use Access::Read;
     vec![
-        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::task(queries, query_by_key)).unfenced(),
+        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::task(queries, query_by_key))
+            .without_read_barrier(),
         // A message id names the broker that stored the message; the bytes are the same everywhere, at the same offset.
         HandlerSpec::new(RequestCode::ViewMessageById, Read, Runner::worker(queries, view_by_id))
             .served_by_followers(),
         HandlerSpec::new(RequestCode::QueryConsumeQueue, Read, Runner::worker(queries, query_consume_queue))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 
@@ -78,7 +79,7 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
         (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(&header));
     let search_locally = move || {
         let mut found = store.query_scoped(&key_query(&task_header, count_max), &scope)?;
-        found.messages.retain(|record| !purges.is_purged(record));
+        found.messages.retain(|record| !purges.is_of_deleted_topic(record));
         found.messages = found
             .messages
             .into_iter()
@@ -173,7 +174,7 @@ fn view_by_id(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult
     request.check_stored_message_access(&message)?;
     // A slave that compares the record with its own names no topic, and needs the bytes unchanged.
     let is_for_client = header.topic.as_deref().is_some_and(|topic| !topic.is_empty());
-    if is_for_client && queries.purges.is_purged(&message) {
+    if is_for_client && queries.purges.is_of_deleted_topic(&message) {
         return Err(missing());
     }
     let message = if is_for_client { queries.store.with_logical_offset(message)? } else { message };

@@ -22,21 +22,21 @@ pub(crate) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
             .with_broker_name_check(),
         HandlerSpec::new(RequestCode::GetMinOffset, Read, Runner::inline(queries, get_min_offset))
             .with_broker_name_check()
-            .unfenced(),
+            .without_read_barrier(),
         HandlerSpec::new(
             RequestCode::SearchOffsetByTimestamp,
             Read,
             Runner::worker(queries, search_offset_by_time),
         )
         .with_broker_name_check()
-        .unfenced(),
+        .without_read_barrier(),
         HandlerSpec::new(
             RequestCode::GetEarliestMsgStoreTime,
             Read,
             Runner::worker(queries, get_earliest_time),
         )
         .with_broker_name_check()
-        .unfenced(),
+        .without_read_barrier(),
     ]
 }
 
@@ -58,7 +58,7 @@ fn adjust_for_client(
     offset: i64,
 ) -> i64 {
     let offset = queries.initial_offsets.clamp_queried_offset(&request.caller, topic, queue, offset);
-    queries.offsets.record_offset_query(&queries.store, &request.caller, topic, queue, offset)
+    queries.offsets.record_and_cap_queried_offset(&queries.store, &request.caller, topic, queue, offset)
 }
 
 fn get_max_offset(queries: &Arc<MessageQueries>, request: &Request) -> HandlerResult {

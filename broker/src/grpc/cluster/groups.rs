@@ -55,7 +55,7 @@ impl ClusterView {
         if let Some(group) = self.cached_group(name, brokers.iter()) {
             return Ok(Some(group));
         }
-        let may_have_it = |broker: &&Arc<Upstream>| match broker.serving_replica() {
+        let may_have_it = |broker: &&Arc<Upstream>| match broker.serving_local_broker() {
             Some(replica) => replica.parts.log.replica().is_some() && !replica.parts.log.has_lease(),
             None => true,
         };

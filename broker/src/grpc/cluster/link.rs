@@ -42,15 +42,15 @@ pub(super) enum LinkError {
     #[error(
         "{0} is not a Trireme broker; use RocketMQ's proxy for this topic, or move the topic off that broker"
     )]
-    Foreign(String),
+    NotTrireme(String),
     #[error("{0} does not trust this endpoint; set the same innerClientAuthenticationCredentials on both")]
     Untrusted(String),
 }
 
 impl LinkError {
     /// Whether the broker is up, but unusable until an operator acts.
-    pub(super) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Foreign(_) | Self::Untrusted(_))
+    pub(super) fn needs_operator(&self) -> bool {
+        matches!(self, Self::NotTrireme(_) | Self::Untrusted(_))
     }
 }
 
@@ -84,7 +84,7 @@ impl LinkDialer {
             };
         }
         let handshake =
-            endpoint_link::send_hello(&connection, self.credentials.as_ref(), CONTROL_TIMEOUT).await;
+            endpoint_link::send_handshake(&connection, self.credentials.as_ref(), CONTROL_TIMEOUT).await;
         let address = address.to_owned();
         let checked = match handshake {
             Ok(HandshakeResult::Linked { broker: found, .. }) if found != **broker => {
@@ -92,7 +92,7 @@ impl LinkDialer {
             }
             Ok(HandshakeResult::Linked { has_leader, .. }) => Ok(has_leader),
             Ok(HandshakeResult::Untrusted) => Err(LinkError::Untrusted(address.clone())),
-            Ok(HandshakeResult::Foreign) => Err(LinkError::Foreign(address.clone())),
+            Ok(HandshakeResult::NotTrireme) => Err(LinkError::NotTrireme(address.clone())),
             Err(error) => Err(error.into()),
         };
         let has_leader = checked.inspect_err(|_| connection.close())?;
@@ -206,7 +206,7 @@ impl Link {
     /// Checks that the broker is alive, and closes the link otherwise: a machine that loses power closes no connection.
     pub(super) async fn ping(&self) {
         self.has_responded.store(false, Relaxed);
-        match endpoint_link::send_hello(&self.connection, None, CONTROL_TIMEOUT).await {
+        match endpoint_link::send_handshake(&self.connection, None, CONTROL_TIMEOUT).await {
             Ok(HandshakeResult::Linked { has_leader, .. }) => self.has_leader.store(has_leader, Relaxed),
             // The broker is alive; the ping is queued behind other requests.
             Err(_) if self.has_responded() => {}

@@ -97,12 +97,12 @@ impl ClusterView {
     ) -> impl Future<Output = CallResult<RemotingCommand>> + use<'a> {
         let local = self.local.iter().find(|upstream| **upstream.name() == *broker);
         if let Some((upstream, replica)) = local
-            .filter(|upstream| !upstream.needs_lookup())
-            .and_then(|upstream| Some((upstream, upstream.serving_replica()?)))
+            .filter(|upstream| !upstream.needs_remote_address())
+            .and_then(|upstream| Some((upstream, upstream.serving_local_broker()?)))
         {
             return Either::Left(upstream.call_local(replica, command, caller));
         }
-        Either::Right(match self.find(broker).filter(|upstream| !upstream.needs_lookup()) {
+        Either::Right(match self.find(broker).filter(|upstream| !upstream.needs_remote_address()) {
             Some(upstream) => upstream.call_remote(command, caller),
             None => self.discover_and_call(broker.to_owned(), command, caller).boxed(),
         })
@@ -121,7 +121,7 @@ impl ClusterView {
             let _ = self.current_route(topic).await;
         }
         match self.find(&broker) {
-            Some(upstream) => match upstream.serving_replica() {
+            Some(upstream) => match upstream.serving_local_broker() {
                 Some(replica) => upstream.call_local(replica, command, caller).await,
                 None => upstream.call_remote(command, caller).await,
             },

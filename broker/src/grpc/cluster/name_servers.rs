@@ -16,7 +16,7 @@ use protocol::header::route_request;
 use protocol::trireme_fields::{DOWN_BROKERS, FORGOTTEN_BROKERS};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
 use remoting::{DiscardingHandler, RemotingClient};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::{ClusterView, Upstream};
 use crate::config::LiveConfig;
@@ -149,7 +149,7 @@ impl NameServerClient {
 impl ClusterView {
     /// Learns the broker names of this endpoint's cluster. Waits only for the first list, or while no broker is known.
     pub(super) async fn list_brokers(self: &Arc<Self>) {
-        let is_unknown = |local: &Arc<Upstream>| local.replica().is_none() && local.needs_lookup();
+        let is_unknown = |local: &Arc<Upstream>| local.replica().is_none() && local.needs_remote_address();
         let is_empty = self.local.iter().all(is_unknown) && self.remote.read().is_empty();
         let now = self.runtime.now();
         let is_first = {
@@ -160,7 +160,7 @@ impl ClusterView {
             listed_at.replace(now).is_none()
         };
         let cluster = Arc::clone(self);
-        let listing = tokio::spawn(in_current_process(async move {
+        let listing = tokio::spawn(inherit_simulated_process(async move {
             let LookupResult::Found(ClusterInfo { broker_addr_table, .. }) =
                 cluster.name_servers.brokers().await
             else {

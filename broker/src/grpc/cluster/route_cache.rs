@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use protocol::body::{Body, QueueData, TopicConfig, TopicRouteData};
 use protocol::header::GetTopicConfigRequestHeader;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, perm, topic};
-use runtime::{in_current_process, watch};
+use runtime::{inherit_simulated_process, watch};
 
 use super::super::status::{CallResult, refused};
 use super::name_servers::{AbsentBrokers, LookupResult};
@@ -152,7 +152,7 @@ impl ClusterView {
         refreshes.insert(topic.into(), refreshed.clone());
         drop(refreshes);
         let (cluster, topic) = (Arc::clone(self), Box::<str>::from(topic));
-        tokio::spawn(in_current_process(async move {
+        tokio::spawn(inherit_simulated_process(async move {
             let fetched = cluster.fetch(&topic).await;
             let result = fetched.as_ref().map_err(Clone::clone).and_then(CachedRoute::to_result);
             cluster.routes.store(&topic, fetched.ok());
@@ -297,7 +297,7 @@ impl RouteCandidate<'_> {
 
     /// Why the broker is unusable, unless the refusal may come from another server at its former address.
     fn refusal(&self) -> Option<Status> {
-        self.broker.refusal().filter(|_| self.listed.is_some() || !self.broker.was_linked())
+        self.broker.refusal().filter(|_| self.listed.is_some() || !self.broker.has_ever_connected())
     }
 
     /// Its entry in the route, if it has one.

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use grpc::messages::{Code, Status};
 use parking_lot::{Mutex, RwLock};
 use protocol::{RemotingCommand, ResponseCode};
-use runtime::{in_current_process, supervised};
+use runtime::{abort_on_panic, inherit_simulated_process};
 
 use super::super::status::CallResult;
 use super::LocalBroker;
@@ -89,7 +89,7 @@ impl Upstream {
 
     /// The local broker that gets the requests; `None` if they go over the link. The link bypasses a slave. If it finds a
     /// leader, it also bypasses a leaderless replica that has refused requests, which may be partitioned.
-    pub(super) fn serving_replica(self: &Arc<Self>) -> Option<&LocalBroker> {
+    pub(super) fn serving_local_broker(self: &Arc<Self>) -> Option<&LocalBroker> {
         let replica = self.replica()?;
         let is_bypassed = if replica.is_slave {
             let is_own = |address: &String| **address == *replica.parts.identity.advertised;
@@ -101,14 +101,14 @@ impl Upstream {
     }
 
     /// Whether the local broker is a slave or unusable, and no remote address is known yet.
-    pub(super) fn needs_lookup(&self) -> bool {
+    pub(super) fn needs_remote_address(&self) -> bool {
         self.replicas.first().is_some_and(|replica| replica.is_slave || !replica.is_usable())
             && self.addresses.lock().is_empty()
     }
 
     /// Whether a request can be expected to be served without waiting for a connection or an election.
     pub(in crate::grpc) fn is_ready(self: &Arc<Self>) -> bool {
-        match self.serving_replica() {
+        match self.serving_local_broker() {
             Some(replica) => has_leader(&*replica.parts.log),
             None => self.is_linked_to_leader(),
         }
@@ -129,12 +129,12 @@ impl Upstream {
         let failure = self.failure.lock();
         failure
             .as_ref()
-            .filter(|(error, _)| error.is_refusal())
+            .filter(|(error, _)| error.needs_operator())
             .map(|(error, _)| self.link_error_status(error))
     }
 
     /// Whether it has ever accepted a link. A later refusal may then come from another server that has taken its address.
-    pub(super) fn was_linked(&self) -> bool {
+    pub(super) fn has_ever_connected(&self) -> bool {
         self.link.read().is_some()
     }
 
@@ -157,7 +157,7 @@ impl Upstream {
         let mut known = self.addresses.lock();
         if addresses.get(&MASTER_ID).is_some_and(|master| known.get(&MASTER_ID) != Some(master)) {
             // The refusal came from another address.
-            self.failure.lock().take_if(|(error, _)| error.is_refusal());
+            self.failure.lock().take_if(|(error, _)| error.needs_operator());
         }
         // A master that is down keeps its address: the link returns to it before a name server lists it again.
         let master =
@@ -201,8 +201,8 @@ impl Upstream {
     }
 
     /// Waits for the link, if requests need one: only requests on an open link keep their order.
-    pub(in crate::grpc) async fn await_link(self: &Arc<Self>) {
-        if self.serving_replica().is_none() && self.may_connect() {
+    pub(in crate::grpc) async fn wait_for_connection(self: &Arc<Self>) {
+        if self.serving_local_broker().is_none() && self.may_connect() {
             // On failure, each request reports the error.
             let _ = self.connect().await;
         }
@@ -216,7 +216,7 @@ impl Upstream {
         let failed = |reason: &dyn std::fmt::Display| {
             Status::new(Code::InternalServerError, format!("broker {}: {reason}", self.name))
         };
-        if let Some(replica) = self.serving_replica() {
+        if let Some(replica) = self.serving_local_broker() {
             let response = replica.dispatcher.forwarder().call_leader(command);
             let response = tokio::time::timeout(CONTROL_TIMEOUT, response).await.ok().flatten();
             return response.ok_or_else(|| failed(&"no leader is reachable"));
@@ -257,7 +257,7 @@ impl Upstream {
             return;
         }
         let upstream = Arc::clone(self);
-        tokio::spawn(in_current_process(async move {
+        tokio::spawn(inherit_simulated_process(async move {
             // `connect` logs and records a failure.
             let _ = upstream.connect().await;
             upstream.is_connecting_in_background.store(false, Relaxed);
@@ -290,7 +290,7 @@ impl Upstream {
                 tracing::info!(broker, address = link.address, "the gRPC endpoint is connected to a broker");
                 *self.link.write() = Some(Arc::clone(&link));
                 let monitor = monitor_link(Arc::downgrade(self), Arc::clone(&link));
-                tokio::spawn(in_current_process(supervised("link to a broker", monitor)));
+                tokio::spawn(inherit_simulated_process(abort_on_panic("link to a broker", monitor)));
                 Ok(link)
             }
             Err(error) => {
@@ -308,7 +308,7 @@ impl Upstream {
         for address in self.other_addresses() {
             match self.dialer.open(&self.name, &address).await {
                 Ok(link) => return Ok(link),
-                Err(error) if error.is_refusal() && first_error.is_none() => return Err(error),
+                Err(error) if error.needs_operator() && first_error.is_none() => return Err(error),
                 Err(error) => _ = first_error.get_or_insert(error),
             }
         }
@@ -354,7 +354,7 @@ impl Upstream {
 
     fn link_error_status(&self, error: &LinkError) -> Status {
         let reason = format!("broker {} is unavailable: {error}", self.name);
-        if error.is_refusal() {
+        if error.needs_operator() {
             return Status::new(Code::Unsupported, reason);
         }
         let reason =

@@ -31,19 +31,20 @@ pub(crate) struct LiteGroup {
 impl LiteGroup {
     /// `None` unless the attributes name a parent. An invalid value, which can only come from a file, counts as absent.
     pub(super) fn from_attributes(attributes: &BTreeMap<String, String>) -> Option<Self> {
-        let parent = attributes.get(light_queue::BIND_TOPIC).filter(|parent| !parent.is_empty())?.clone();
+        let parent =
+            attributes.get(light_queue::BIND_TOPIC_ATTRIBUTE).filter(|parent| !parent.is_empty())?.clone();
         let is =
             |key: &str, word: &str| attributes.get(key).is_some_and(|value| value.eq_ignore_ascii_case(word));
-        let quota = attributes.get(light_queue::CLIENT_QUOTA).and_then(|value| parse_quota(value));
+        let quota = attributes.get(light_queue::CLIENT_QUOTA_ATTRIBUTE).and_then(|value| parse_quota(value));
         Some(Self {
             parent,
-            is_exclusive: is(light_queue::SUB_MODEL, "Exclusive"),
+            is_exclusive: is(light_queue::SUBSCRIPTION_MODEL_ATTRIBUTE, "Exclusive"),
             // RocketMQ treats any value as true.
-            is_wildcard: attributes.contains_key(light_queue::WILDCARD)
-                && !is(light_queue::WILDCARD, "false"),
+            is_wildcard: attributes.contains_key(light_queue::WILDCARD_ATTRIBUTE)
+                && !is(light_queue::WILDCARD_ATTRIBUTE, "false"),
             client_quota: quota.unwrap_or(CLIENT_QUOTA_DEFAULT),
-            resets_at_eviction: is(light_queue::RESET_AT_EVICTION, "true"),
-            resets_at_unsubscribe: is(light_queue::RESET_AT_UNSUBSCRIBE, "true"),
+            resets_at_eviction: is(light_queue::RESET_AT_EVICTION_ATTRIBUTE, "true"),
+            resets_at_unsubscribe: is(light_queue::RESET_AT_UNSUBSCRIBE_ATTRIBUTE, "true"),
         })
     }
 }
@@ -56,19 +57,27 @@ fn parse_quota(value: &str) -> Option<usize> {
 pub(super) fn check_attribute(key: &str, value: &str) -> Result<(), BrokerError> {
     let is_flag = value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false");
     let (name, is_valid, allowed) = match key {
-        light_queue::BIND_TOPIC => {
-            (light_queue::BIND_TOPIC, topic::validate(value).is_ok(), "the name of a topic")
+        light_queue::BIND_TOPIC_ATTRIBUTE => {
+            (light_queue::BIND_TOPIC_ATTRIBUTE, topic::validate(value).is_ok(), "the name of a topic")
         }
-        light_queue::SUB_MODEL => {
-            (light_queue::SUB_MODEL, matches!(value, "Shared" | "Exclusive"), "Shared or Exclusive")
+        light_queue::SUBSCRIPTION_MODEL_ATTRIBUTE => (
+            light_queue::SUBSCRIPTION_MODEL_ATTRIBUTE,
+            matches!(value, "Shared" | "Exclusive"),
+            "Shared or Exclusive",
+        ),
+        light_queue::CLIENT_QUOTA_ATTRIBUTE => (
+            light_queue::CLIENT_QUOTA_ATTRIBUTE,
+            parse_quota(value).is_some(),
+            "0 or more, or -1 for no limit",
+        ),
+        light_queue::RESET_AT_EVICTION_ATTRIBUTE => {
+            (light_queue::RESET_AT_EVICTION_ATTRIBUTE, is_flag, "true or false")
         }
-        light_queue::CLIENT_QUOTA => {
-            (light_queue::CLIENT_QUOTA, parse_quota(value).is_some(), "0 or more, or -1 for no limit")
+        light_queue::RESET_AT_UNSUBSCRIBE_ATTRIBUTE => {
+            (light_queue::RESET_AT_UNSUBSCRIBE_ATTRIBUTE, is_flag, "true or false")
         }
-        light_queue::RESET_AT_EVICTION => (light_queue::RESET_AT_EVICTION, is_flag, "true or false"),
-        light_queue::RESET_AT_UNSUBSCRIBE => (light_queue::RESET_AT_UNSUBSCRIBE, is_flag, "true or false"),
         EVENTS_MAX => (EVENTS_MAX, value.parse::<u64>().is_ok_and(|count| count >= 10), "10 or more"),
-        _ if key == light_queue::WILDCARD || !key.starts_with("lite.") => return Ok(()),
+        _ if key == light_queue::WILDCARD_ATTRIBUTE || !key.starts_with("lite.") => return Ok(()),
         _ => {
             let allowed = "lite.bind.topic, lite.sub.model, lite.sub.wildcard, lite.sub.client.quota, \
                            lite.sub.client.max.event.cnt, lite.sub.reset.offset.exclusive or \
@@ -95,7 +104,7 @@ mod tests {
     use super::*;
 
     fn lite(more: &[(&str, &str)]) -> LiteGroup {
-        let pairs = more.iter().chain(&[(light_queue::BIND_TOPIC, "P")]);
+        let pairs = more.iter().chain(&[(light_queue::BIND_TOPIC_ATTRIBUTE, "P")]);
         LiteGroup::from_attributes(
             &pairs.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         )
@@ -107,9 +116,9 @@ mod tests {
         assert_eq!(LiteGroup::from_attributes(&BTreeMap::new()), None);
         assert_eq!((lite(&[]).is_wildcard, lite(&[]).client_quota), (false, 2_000));
         assert!(
-            lite(&[(light_queue::WILDCARD, "*")]).is_wildcard
-                && !lite(&[(light_queue::WILDCARD, "false")]).is_wildcard
+            lite(&[(light_queue::WILDCARD_ATTRIBUTE, "*")]).is_wildcard
+                && !lite(&[(light_queue::WILDCARD_ATTRIBUTE, "false")]).is_wildcard
         );
-        assert_eq!(lite(&[(light_queue::CLIENT_QUOTA, "-1")]).client_quota, usize::MAX);
+        assert_eq!(lite(&[(light_queue::CLIENT_QUOTA_ATTRIBUTE, "-1")]).client_quota, usize::MAX);
     }
 }

@@ -339,7 +339,7 @@ impl Table for GroupTable {
         self.replace(snapshot).map(drop)
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(self.limit)))
     }
 

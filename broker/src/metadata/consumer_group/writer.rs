@@ -92,7 +92,7 @@ impl GroupWriter {
         names
             .iter()
             .find(|name| self.table.get(name).is_none())
-            .map_or(Ok(()), |name| Err(self.missing_error(name)))
+            .map_or(Ok(()), |name| Err(self.missing_group_error(name)))
     }
 
     pub(crate) async fn create(&self, mut configs: Vec<SubscriptionGroupConfig>) -> Result<(), BrokerError> {
@@ -117,15 +117,15 @@ impl GroupWriter {
         if let Some(group) = self.find(name) {
             return Ok(group);
         }
-        self.check_new(name)?;
+        self.check_auto_creation(name)?;
         if *self.log.leadership().borrow() == Leadership::Slave {
             return Ok(Arc::new(Group::new(SubscriptionGroupConfig::new(name))));
         }
         self.create(vec![SubscriptionGroupConfig::new(name)]).await?;
-        self.table.get(name).ok_or_else(|| self.missing_error(name))
+        self.table.get(name).ok_or_else(|| self.missing_group_error(name))
     }
 
-    pub(crate) fn check_new(&self, name: &str) -> Result<(), BrokerError> {
+    pub(crate) fn check_auto_creation(&self, name: &str) -> Result<(), BrokerError> {
         let may_create = self.config.get().broker.auto_create_group;
         if !may_create && !name.starts_with(topic::SYSTEM_GROUP_PREFIX) {
             return Err(BrokerError::GroupUnknown { group: name.to_owned() });
@@ -163,7 +163,7 @@ impl GroupWriter {
     }
 
     /// The error for a group that is missing after it was put: the table is full, or the group was deleted meanwhile.
-    pub(crate) fn missing_error(&self, group: &str) -> BrokerError {
+    pub(crate) fn missing_group_error(&self, group: &str) -> BrokerError {
         let max = self.table.limit();
         match self.table.read().len() >= max {
             true => BrokerError::LimitReached { what: "consumer groups", max },

@@ -63,7 +63,7 @@ async fn catch_up_after_outage(initial_offsets: &InitialOffsets) {
         let is_persisted = topics.offsets.persisted_outage() == pending
             || initial_offsets.persist(vec![StartChange::Outage(pending)]).await.is_ok();
         if is_complete && is_persisted {
-            return topics.offsets.finish_catch_up();
+            return topics.offsets.finish_outage_catch_up();
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -108,7 +108,8 @@ async fn start_missed_groups(
     let request = RemotingCommand::request(RequestCode::GetAllConsumerOffset);
     let offsets: ConsumerOffsetSerializeWrapper = initial_offsets.peers.fetch_body(address, request).await?;
     let pairs = offsets.offset_table.keys().filter_map(|key| key.split_once('@'));
-    let missed = Vec::from_iter(pairs.filter(|(topic, group)| initial_offsets.has_missed(group, topic)));
+    let missed =
+        Vec::from_iter(pairs.filter(|(topic, group)| initial_offsets.has_missed_start(group, topic)));
     let Some((topic, group)) = missed.first() else { return Ok(()) };
     tracing::warn!(
         broker = name,

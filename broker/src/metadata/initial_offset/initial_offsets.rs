@@ -14,7 +14,7 @@ use std::time::Duration;
 use daemon::Tasks;
 use parking_lot::Mutex;
 use protocol::{RemotingCommand, light_queue, topic};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use store::TimeBoundary;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use super::catch_up;
 use super::peer_brokers::PeerBrokers;
 use super::round::{self, GROUP_START_STEP, LOG_END, MARK, ROUND_TIMEOUT, RoundResult};
-use super::start_from::{StartFrom, is_fresh_queue};
+use super::start_from::{StartFrom, is_first_message_recent};
 use super::start_marks::StartMarks;
 use crate::log::{LogError, commit_changes, fence};
 use crate::metadata::consumer_group::{GroupTable, is_system_group};
@@ -86,7 +86,7 @@ impl InitialOffsets {
     }
 
     /// Whether a group that started on another broker name is unknown here.
-    pub(super) fn has_missed(&self, group: &str, topic: &str) -> bool {
+    pub(super) fn has_missed_start(&self, group: &str, topic: &str) -> bool {
         self.uses_start_marks(group, topic) && !self.has_started(group, topic)
     }
 
@@ -115,7 +115,7 @@ impl InitialOffsets {
             return Some(newest_offset);
         }
         let exists = store.find_queue(topic, queue).is_some() || table.get(topic).is_some();
-        if exists && is_fresh_queue(store, &config.get(), topic, queue) {
+        if exists && is_first_message_recent(store, &config.get(), topic, queue) {
             return Some(0);
         }
         if !self.uses_start_marks(group, topic) {
@@ -153,7 +153,7 @@ impl InitialOffsets {
         if (needs_round || !marked.is_empty()) && self.uses_start_marks(group, topic.name()) {
             let (peers, store) = (Arc::clone(&self.peers), Arc::clone(&self.topics.store));
             let (group, topic) = (group.to_owned(), topic.name().to_owned());
-            self.tasks.spawn(in_current_process(async move {
+            self.tasks.spawn(inherit_simulated_process(async move {
                 // The consumer has not queried its offset here, or did so long ago.
                 if marked.is_empty() {
                     marked = round::request_marks(&peers, &store, &group, &topic).await.marked;
@@ -171,12 +171,12 @@ impl InitialOffsets {
     }
 
     /// Starts a new group at the end of a topic, for a consumer that may be assigned none of its queues and so never pulls.
-    pub(crate) fn start_unassigned_group(self: &Arc<Self>, group: &str, topic: String) {
+    pub(crate) fn start_new_group_at_end(self: &Arc<Self>, group: &str, topic: String) {
         if self.topics.offsets.has_offsets(group, &topic) || !self.uses_start_marks(group, &topic) {
             return;
         }
         let (this, group) = (Arc::clone(self), group.to_owned());
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             if this.is_start_undecided(&group, &topic) {
                 this.decide_start(&group, &topic).await;
             }
@@ -193,7 +193,7 @@ impl InitialOffsets {
             StartFrom::First => true,
             StartFrom::Last if !config.broker.pop_young_from_start => false,
             StartFrom::Last | StartFrom::End | StartFrom::ConsumerChoice => {
-                is_fresh_queue(&self.topics.store, &config, topic, queue)
+                is_first_message_recent(&self.topics.store, &config, topic, queue)
             }
         }
     }

@@ -13,5 +13,5 @@ mod start_offset_seeder;
 pub(crate) use initial_offsets::InitialOffsets;
 pub(crate) use peer_brokers::PeerBrokers;
 pub(crate) use round::GROUP_START_STEP;
-pub(crate) use start_from::{StartFrom, is_fresh_queue};
+pub(crate) use start_from::{StartFrom, is_first_message_recent};
 pub(crate) use start_offset_seeder::StartOffsetSeeder;

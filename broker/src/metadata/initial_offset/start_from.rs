@@ -43,7 +43,12 @@ impl StartFrom {
 }
 
 /// Whether a queue is empty, or still has the first message ever sent to it, and that is recent. A new group gets all of it.
-pub(crate) fn is_fresh_queue(store: &MessageStore, config: &Config, topic: &str, queue: u32) -> bool {
+pub(crate) fn is_first_message_recent(
+    store: &MessageStore,
+    config: &Config,
+    topic: &str,
+    queue: u32,
+) -> bool {
     // Below `min` if older messages are in tiered storage.
     let readable = store.min_offset(topic, queue);
     let Some(queue) = store.find_queue(topic, queue) else { return true };

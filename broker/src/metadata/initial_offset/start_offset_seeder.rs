@@ -17,7 +17,7 @@ use protocol::{RemotingCommand, RequestCode, topic};
 use tokio::sync::Notify;
 
 use super::peer_brokers::{PeerBrokers, PeerError};
-use super::start_from::is_fresh_queue;
+use super::start_from::is_first_message_recent;
 use crate::error::BrokerError;
 use crate::metadata::consumer_group::{GroupWriter, is_system_group};
 use crate::metadata::topic::TopicWriter;
@@ -55,7 +55,7 @@ impl StartOffsetSeeder {
     }
 
     /// The topics that these configurations would create or add queues to. Other changes need no seeding.
-    pub(crate) fn growing_topics(&self, configs: &[TopicConfig]) -> Vec<String> {
+    pub(crate) fn new_or_enlarged_topics(&self, configs: &[TopicConfig]) -> Vec<String> {
         let grows = |config: &&TopicConfig| {
             let queues = i64::from(config.read_queue_nums.max(config.write_queue_nums));
             self.topics
@@ -74,7 +74,7 @@ impl StartOffsetSeeder {
     }
 
     /// Called after a send has created a topic. The send does not wait.
-    pub(crate) fn seed_later(&self, name: String) {
+    pub(crate) fn seed_for_existing_groups(&self, name: String) {
         self.finish_later(self.fresh_topics(vec![name]));
     }
 
@@ -86,7 +86,7 @@ impl StartOffsetSeeder {
         names.retain(|name| {
             let queues = table.get(name).map_or(0, |topic| topic.queues());
             let is_user_topic = !topic::is_system(name) && !topic::is_retry(name) && !topic::is_dlq(name);
-            is_user_topic && (0..queues).all(|queue| is_fresh_queue(store, &config, name, queue))
+            is_user_topic && (0..queues).all(|queue| is_first_message_recent(store, &config, name, queue))
         });
         names.into_iter().map(|name| (name, BTreeSet::new())).collect()
     }
@@ -199,7 +199,7 @@ impl StartOffsetSeeder {
     ) -> Result<(), BrokerError> {
         let names: BTreeSet<&String> = groups.values().flatten().collect();
         let mut configs = remote_groups.subscription_group_table;
-        configs.retain(|name, _| names.contains(name) && self.groups.check_new(name).is_ok());
+        configs.retain(|name, _| names.contains(name) && self.groups.check_auto_creation(name).is_ok());
         let configs: Vec<_> = configs.into_values().collect();
         for chunk in configs.chunks(GROUP_BATCH_MAX) {
             self.groups.create(chunk.to_vec()).await?;

@@ -100,7 +100,7 @@ impl NameClaim {
         if matches!(self.id.origin, IdOrigin::Copied | IdOrigin::Restored) {
             request.ext_fields.insert(trireme_fields::COPIED_STORE, "true");
         }
-        if self.barrier.is_name_taken() {
+        if self.barrier.is_broker_name_taken() {
             request.ext_fields.insert(trireme_fields::NAME_TAKEN, "true");
         }
     }
@@ -135,7 +135,7 @@ impl NameClaim {
             "another store previously had this broker name, and its messages are missing here; its consumers will be moved back"
         );
         if let Err(error) =
-            start_loss_epoch(OffsetTable::start_foreign_epoch(position), log, &self.runtime).await
+            start_loss_epoch(OffsetTable::start_epoch_for_unrelated_log(position), log, &self.runtime).await
         {
             // Keep serving on a full disk, so that an operator can free space.
             tracing::warn!(%error, "failed to save the loss epoch; consumers may skip messages after a crash");

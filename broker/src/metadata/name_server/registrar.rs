@@ -94,7 +94,7 @@ impl Handler for DisconnectHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..).filter(|request| !request.is_oneway()) {
             let mut refusal = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
-            if self.barrier.is_name_taken() {
+            if self.barrier.is_broker_name_taken() {
                 refusal.ext_fields.insert(trireme_fields::NAME_TAKEN, "true");
             }
             connection.send(refusal.answers(&request));
@@ -180,7 +180,7 @@ impl Registrar {
         let mut registration_requests = self.parts.barrier.subscribe();
         let (mut outage, mut last) = (RegistrationOutage::new(self.parts.runtime.now()), None);
         let mut is_listed = false;
-        let mut is_registered_as_unused = self.parts.barrier.awaits_first_message();
+        let mut is_registered_without_messages = self.parts.barrier.awaits_first_message();
         let mut address = self.parts.config.get().advertised(&self.parts.identity);
         loop {
             drop(registration_requests.borrow_and_update());
@@ -191,7 +191,7 @@ impl Registrar {
                 self.unregister(server, &address).await;
                 (address, last) = (current, None);
             }
-            let is_unused = self.parts.barrier.awaits_first_message();
+            let has_no_messages = self.parts.barrier.awaits_first_message();
             let registered = tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
@@ -199,7 +199,7 @@ impl Registrar {
             };
             last = registered.as_ref().ok().copied().flatten();
             let is_responding = registered.is_ok();
-            is_registered_as_unused &= is_unused || !is_responding;
+            is_registered_without_messages &= has_no_messages || !is_responding;
             self.log_reachability(server, registered.map(drop), &mut outage);
             self.parts.barrier.finish_registration(server, ticket, is_responding);
             let wait = match last {
@@ -216,7 +216,7 @@ impl Registrar {
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        if is_registered_as_unused && !self.parts.barrier.awaits_first_message() {
+        if is_registered_without_messages && !self.parts.barrier.awaits_first_message() {
             // Shutdown came before the first message was reported. Report it, or another store could take the name and
             // hide it.
             _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.register(server, &address, last)).await;
@@ -300,7 +300,7 @@ impl Registrar {
         // Send the changes first even if a full registration is due. A full one under a new version replaces the name
         // server's entries, which undoes `wipeWritePerm`.
         let changes = last.and_then(|last| self.body.incremental(state, last.revision));
-        let due = match last.take_if(|last| runtime.now() >= last.full_due_at) {
+        let due_full_body = match last.take_if(|last| runtime.now() >= last.full_due_at) {
             Some(_) => Some(self.body.full(state, runtime).await),
             None => None,
         };
@@ -311,7 +311,7 @@ impl Registrar {
             return Ok(Some(LastRegistration { revision, ..last }));
         }
         let (before, state) = (state, self.current_state());
-        let full = match due.filter(|_| state == before) {
+        let full = match due_full_body.filter(|_| state == before) {
             Some(full) => full,
             None => self.body.full(state, runtime).await,
         };

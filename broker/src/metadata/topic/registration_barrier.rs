@@ -28,7 +28,7 @@ pub(crate) struct RegistrationBarrier {
     last_ticket: watch::Sender<u64>,
     servers: watch::Sender<BTreeMap<String, NameServerState>>,
     is_withdrawn: AtomicBool,
-    is_name_taken: AtomicBool,
+    is_broker_name_taken: AtomicBool,
     awaits_first_message: AtomicBool,
     first_message_end: AtomicU64,
 }
@@ -39,7 +39,7 @@ impl RegistrationBarrier {
             last_ticket: watch::Sender::new(0),
             servers: watch::Sender::new(BTreeMap::new()),
             is_withdrawn: AtomicBool::new(false),
-            is_name_taken: AtomicBool::new(false),
+            is_broker_name_taken: AtomicBool::new(false),
             awaits_first_message: AtomicBool::new(false),
             first_message_end: AtomicU64::new(0),
         };
@@ -81,12 +81,12 @@ impl RegistrationBarrier {
 
     /// Records whether the name servers reserve this master's name for another broker.
     pub(crate) fn set_name_taken(&self, is_taken: bool) {
-        self.is_name_taken.store(is_taken, SeqCst);
+        self.is_broker_name_taken.store(is_taken, SeqCst);
     }
 
     /// Whether another broker owns this master's name. The master then refuses sends.
-    pub(crate) fn is_name_taken(&self) -> bool {
-        self.is_name_taken.load(SeqCst)
+    pub(crate) fn is_broker_name_taken(&self) -> bool {
+        self.is_broker_name_taken.load(SeqCst)
     }
 
     /// Arms a registration for the first message since a master's startup. That message ties the broker name to this store.
@@ -105,7 +105,7 @@ impl RegistrationBarrier {
     }
 
     /// Called for every message, in the order of the commit log, with the position after it.
-    pub(crate) fn on_message(&self, end: u64) {
+    pub(crate) fn record_if_first_message(&self, end: u64) {
         if self.awaits_first_message() {
             // Store the position first: a registration that sees the flag cleared must report the message.
             self.first_message_end.store(end, SeqCst);

@@ -38,7 +38,7 @@ pub fn system_topics(keys: &BrokerKeys, names: SystemTopicNames<'_>) -> Vec<Topi
     ];
     if keys.auto_create_topic {
         topics.push(system_topic(
-            topic::AUTO_CREATE,
+            topic::AUTO_CREATE_TEMPLATE,
             count(keys.default_topic_queue_nums),
             READ | WRITE | INHERIT,
         ));

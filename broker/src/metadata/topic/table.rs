@@ -121,7 +121,7 @@ impl Topic {
 
     /// The attribute `lite.topic.expiration`; -1 if it has none. With 0 or less its lite topics never expire.
     pub(crate) fn lite_expiration_minutes(&self) -> i64 {
-        let value = self.config.attributes.get(light_queue::EXPIRATION);
+        let value = self.config.attributes.get(light_queue::EXPIRATION_ATTRIBUTE);
         value.and_then(|value| expiration_minutes(value)).unwrap_or(-1)
     }
 
@@ -152,7 +152,7 @@ impl Topic {
 
     /// Maps a queue to one that survives the topic's shrinking, in which a read-only queue is about to be removed. Static
     /// topics are exempt: their consumers ignore the queue counts.
-    pub(crate) fn surviving_queue(&self, queue: u32) -> u32 {
+    pub(crate) fn queue_after_shrinking(&self, queue: u32) -> u32 {
         let counts = [self.read_queues(), self.write_queues()].into_iter();
         match counts.filter(|count| *count > 0 && self.mapping.is_none()).min() {
             Some(count) if self.has_priorities() => queue.min(count - 1),
@@ -455,7 +455,7 @@ impl Table for TopicTable {
         Ok(())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(self.limit)))
     }
 

@@ -249,7 +249,7 @@ impl TopicWriter {
         let mut unused: Vec<String> = self.store.topics().iter().map(|name| name.to_string()).collect();
         // Keep two internal topics: one records the expired light queues (LMQ) and purged topics, and the other has copies of
         // popped messages that await redelivery.
-        let retained = [protocol::light_queue::EXPIRY_TOPIC, protocol::topic::POP_COPIES];
+        let retained = [protocol::light_queue::EXPIRY_TOPIC, protocol::topic::POPPED_MESSAGE_COPIES];
         unused.retain(|name| self.table.get(name).is_none() && !retained.contains(&name.as_str()));
         for name in &unused {
             commit_changes(&*self.log, &self.deletion_changes(name)).await?;
@@ -263,7 +263,7 @@ impl TopicWriter {
     /// configuration, so without Raft the offsets of existing queues stay.
     fn stale_offset_removals(&self, configs: &[TopicConfig]) -> Vec<Change> {
         // `planted` is false except in builds with deliberate bugs, which the fault tests must catch.
-        let is_replica = self.log.has_peers() && !planted(Bug::OffsetOutlivesTopic);
+        let is_replica = self.log.is_raft_replica() && !planted(Bug::OffsetOutlivesTopic);
         let is_new =
             |name: &String| self.table.get(name).is_none() && (is_replica || !self.store.has_topic(name));
         let names = configs.iter().map(|config| config.topic_name.clone()).filter(is_new);

@@ -35,7 +35,7 @@ impl ArrivalListener for ArrivalFanout {
     fn on_arrival(&self, arrival: &Arrival<'_>) {
         self.long_polling.on_arrival(arrival);
         self.listeners.iter().for_each(|listener| listener(arrival));
-        self.registration.on_message(arrival.physical_offset + u64::from(arrival.bytes));
+        self.registration.record_if_first_message(arrival.physical_offset + u64::from(arrival.bytes));
     }
 
     fn on_light_arrival(&self, arrival: &LightArrival<'_>) {

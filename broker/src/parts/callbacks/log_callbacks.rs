@@ -121,7 +121,7 @@ impl LogOwner for LogCallbacks {
         changes
     }
 
-    fn inherited_changes(&self, classic: &MessageStore) -> Vec<Change> {
+    fn changes_from_classic_store(&self, classic: &MessageStore) -> Vec<Change> {
         let path = self.config.get().root_dir().join("config").join(LOCK_FILE);
         locks_for_raft_bootstrap(&*self.disk, &path, classic.unix_ms())
     }
@@ -134,11 +134,13 @@ impl LogOwner for LogCallbacks {
     /// Decides whether a loss epoch starts, in which consumers' offsets beyond the surviving messages are distrusted
     /// (docs/design/consumers.md#when-the-log-loses-its-end). A master that replaces another store starts one in `NameClaim`.
     fn reconcile(&self, store: &MessageStore, recovery: RecoveryKind) -> Vec<Change> {
-        let starts_epoch = match recovery {
+        let starts_loss_epoch = match recovery {
             RecoveryKind::Slave => return self.truncation_corrections(store),
-            RecoveryKind::PowerCut => return vec![OffsetTable::leave_offset_gaps(store)],
+            RecoveryKind::PowerCut => return vec![OffsetTable::skip_offsets_after_power_cut(store)],
             // This Raft group has taken the broker name from another one.
-            RecoveryKind::Succession => return vec![OffsetTable::start_foreign_epoch(store.applied())],
+            RecoveryKind::Succession => {
+                return vec![OffsetTable::start_epoch_for_unrelated_log(store.applied())];
+            }
             RecoveryKind::Copy | RecoveryKind::Restore => true,
             RecoveryKind::Import => self.has_offsets_beyond(store),
             RecoveryKind::Restart => false,
@@ -151,7 +153,7 @@ impl LogOwner for LogCallbacks {
                 "consumer offsets were past the end of their queues and were reset to it: a crash truncated the log, or these files are a copy whose log is older than its offsets"
             );
         }
-        if starts_epoch || was_slave || store.light().may_have_lost_ends() {
+        if starts_loss_epoch || was_slave || store.light().may_have_lost_ends() {
             tracing::warn!(
                 ?recovery,
                 "the store may be missing messages that consumers have read; these consumers will be moved back"
@@ -191,7 +193,7 @@ impl LogOwner for LogCallbacks {
         self.shared_config.is_applied()
     }
 
-    fn topics_changed(&self) {
+    fn request_name_server_registration(&self) {
         self.registration.request();
     }
 

@@ -33,7 +33,7 @@ impl SendService {
         if from_ms > 0 && self.writer.runtime.unix_ms() < from_ms {
             return Err(BrokerError::SendsNotYetAccepted { from_ms }.into());
         }
-        if self.registration.is_name_taken() {
+        if self.registration.is_broker_name_taken() {
             return Err(BrokerError::NameTaken.into());
         }
         topic::validate(header.topic).map_err(BrokerError::from)?;
@@ -70,7 +70,8 @@ impl SendService {
             let created = TopicConfig::new(header.topic, 1, 1, perm::READ | perm::WRITE);
             return PrepareError::NeedsTopic(TopicConfig { topic_sys_flag: sys_flag, ..created });
         }
-        let may_inherit = config.broker.auto_create_topic || header.default_topic != topic::AUTO_CREATE;
+        let may_inherit =
+            config.broker.auto_create_topic || header.default_topic != topic::AUTO_CREATE_TEMPLATE;
         let default = self.topics.get(header.default_topic).filter(|_| may_inherit);
         let created = default.and_then(|default| {
             inherit(header.topic, &default.config, header.default_topic_queue_nums, unit)
@@ -118,7 +119,7 @@ impl SendService {
         let retries_max = retry_group.retry_limit(message.retries_max);
         let retried = message.header.reconsume_times.unwrap_or(0);
         // An orderly consumer has already retried locally, so what it sends back is a dead letter.
-        let is_orderly = || self.locks.has_live_locks(group, self.lock_runtime.unix_ms());
+        let is_orderly = || self.locks.has_live_locks(group, self.queue_lock_runtime.unix_ms());
         if retried > retries_max || (message.header.reconsume_times.is_some() && is_orderly()) {
             self.stats.by_name.add(StatName::DlqPutNums, &format!("{}@{group}", topic.name()), 1);
             return Ok(SendDestination::DeadLetters(topic::dlq_topic(group)));

@@ -37,7 +37,7 @@ impl SendService {
             let is_off = matches!(error, BrokerError::LightQueuesDisabled);
             return if is_off && !(lite_topic.is_some() && topic.is_lite()) { Ok(None) } else { Err(error) };
         }
-        self.writer.store.light().check_indexed()?;
+        self.writer.store.light().check_covers_whole_log()?;
         sent.drop_light_queues();
         let listed = listed.unwrap_or_default().split(',').filter(|name| !name.is_empty());
         let joined = match lite_topic {

@@ -20,7 +20,7 @@ use protocol::message::{MessageFields, MessageView, batch_messages, batch_with_u
 use protocol::{RecallHandle, perm, properties, sys_flag, topic};
 use runtime::Runtime;
 use smallvec::SmallVec;
-use store::{AdmissionClass, ConsumeQueue, PutResult, PutStatus};
+use store::{ConsumeQueue, DiskAdmissionClass, PutResult, PutStatus};
 
 use super::dedup_window::DedupWindow;
 use super::delivery_time;
@@ -54,7 +54,7 @@ pub(crate) struct SendService {
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) locks: Arc<OrderLocks>,
     /// The clock by which `locks` expire.
-    pub(crate) lock_runtime: Runtime,
+    pub(crate) queue_lock_runtime: Runtime,
     pub(crate) stats: Arc<Stats>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) retries: Arc<SendRetryTracker>,
@@ -244,8 +244,8 @@ impl SendService {
         let EncodedSend { topic, queue, due_ms, records, source_retry_topic, .. } = encoded;
         // Orderly consumers return a failed message with a send, and so do the others when their send-back has failed.
         let is_sent_back = source_retry_topic.is_some() || topic::is_retry(topic.name());
-        let admission = if is_sent_back { AdmissionClass::Delivery } else { AdmissionClass::Send };
-        let is_awaited = !is_oneway && !is_sent_back;
+        let admission = if is_sent_back { DiskAdmissionClass::Delivery } else { DiskAdmissionClass::Send };
+        let has_waiting_producer = !is_oneway && !is_sent_back;
         let (sender, bytes) = (Arc::clone(self), records.len() as u64);
         let done = on_appended_with_late_outcome(move |outcome| {
             let outcome = outcome.map(|put| {
@@ -266,7 +266,7 @@ impl SendService {
             queue: consume_queue,
             records,
             wait: true,
-            is_awaited,
+            has_waiting_producer,
             admission,
             done,
         });

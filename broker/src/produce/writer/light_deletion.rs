@@ -47,7 +47,7 @@ impl<'a> LightQueueSweep<'a> {
                 continue;
             }
             let Some(shard) = self.shards.next() else { break };
-            let is_large = store.light().with_ends(|ends| {
+            let is_large = store.light().with_queue_ends(|ends| {
                 let deletions = ends.shard(shard).filter(|(name, queue)| {
                     should_delete(light_queue::lite_topic_of(name).map(|(parent, _)| parent), queue)
                 });
@@ -68,7 +68,7 @@ impl MessageWriter {
         &self,
         deletions: &LightQueueDeletions,
     ) -> Result<(), BrokerError> {
-        self.append_expiry(0, deletions).await
+        self.append_deletion_record(0, deletions).await
     }
 
     /// Deletes a light queue that is not a lite topic.
@@ -102,15 +102,19 @@ impl MessageWriter {
         // Once this queue has a record, the store starts new light queues above all earlier offsets, so that a stale consumer
         // offset skips nothing. An empty record makes that hold before the first deletion.
         if self.store.max_offset(light_queue::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE) == 0 {
-            self.append_expiry(LIGHT_DELETIONS_QUEUE, &[]).await?;
+            self.append_deletion_record(LIGHT_DELETIONS_QUEUE, &[]).await?;
         }
-        self.append_expiry(LIGHT_DELETIONS_QUEUE, deletions).await
+        self.append_deletion_record(LIGHT_DELETIONS_QUEUE, deletions).await
     }
 
-    async fn append_expiry(&self, queue: u32, deletions: &[(Arc<str>, u64)]) -> Result<(), BrokerError> {
+    async fn append_deletion_record(
+        &self,
+        queue: u32,
+        deletions: &[(Arc<str>, u64)],
+    ) -> Result<(), BrokerError> {
         let body = light_expiry_body(deletions.iter().map(|(name, position)| (&**name, *position)));
         let mut properties = String::new();
-        light_queue::reserve(&mut properties, &[]);
+        light_queue::append_placeholders(&mut properties, &[]);
         let fields = self.fields(light_queue::EXPIRY_TOPIC, queue, &body, self.store_host());
         let fields =
             MessageFields { properties: &properties, born_timestamp: self.runtime.unix_ms(), ..fields };

@@ -18,10 +18,10 @@ use protocol::message::{
 use protocol::message_id::UniqueKey;
 use protocol::{MessageError, light_queue, properties, topic};
 use runtime::Runtime;
-use store::{AdmissionClass, MessageStore};
+use store::{DiskAdmissionClass, MessageStore};
 
 use super::delivery_time::timer_out_ms;
-use super::light_queues::{LightQueueNames, RESERVED_PROPERTIES, accepted_light_queues};
+use super::light_queues::{LIGHT_QUEUE_PROPERTIES, LightQueueNames, accepted_light_queues};
 use super::send_properties::SendProperties;
 use super::space_reserve::SpaceReserve;
 use crate::config::{Config, DelayLevels, Identity};
@@ -93,19 +93,19 @@ impl MessageWriter {
         wait: bool,
         done: OnAppended,
     ) -> Result<(), BrokerError> {
-        self.append_with_admission(AdmissionClass::Send, message, wait, done)
+        self.append_with_admission(DiskAdmissionClass::Send, message, wait, done)
     }
 
     /// Like [`Self::append_message`], with the class that says how full the disk may be.
     pub(crate) fn append_with_admission(
         &self,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         message: &MessageFields<'_>,
         wait: bool,
         done: OnAppended,
     ) -> Result<(), BrokerError> {
         // Strip light queue properties: a copy's original may be from a release that did not filter them.
-        if light_queue::is_reserved(message.properties.as_bytes())
+        if light_queue::has_offset_placeholders(message.properties.as_bytes())
             && message.topic != light_queue::EXPIRY_TOPIC
         {
             let properties = &properties::without(message.properties, &light_queue::BROKER_PROPERTIES);
@@ -116,14 +116,14 @@ impl MessageWriter {
 
     fn append_unchanged(
         &self,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         message: &MessageFields<'_>,
         wait: bool,
         done: OnAppended,
     ) -> Result<(), BrokerError> {
         let records = self.build_records(std::slice::from_ref(message))?;
         let queue = self.store.queue(message.topic, u32::try_from(message.queue_id).unwrap_or(0))?;
-        self.append(MessageAppend { queue, records, wait, is_awaited: false, admission, done });
+        self.append(MessageAppend { queue, records, wait, has_waiting_producer: false, admission, done });
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl MessageWriter {
     /// delivered once the topics are created.
     pub(crate) fn delivery_queue(&self, topics: &TopicTable, topic: &str, queue: u32) -> u32 {
         if let Some(known) = topics.get(topic) {
-            return known.surviving_queue(queue);
+            return known.queue_after_shrinking(queue);
         }
         if self.store.max_offset(topic, queue) == 0 {
             tracing::warn!(
@@ -221,7 +221,7 @@ impl MessageWriter {
     /// Delivers a pending message to its real topic, and to the light queues that it was accepted for.
     pub(crate) fn append_delivered(
         &self,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         message: &MessageFields<'_>,
         wait: bool,
         done: OnAppended,
@@ -234,14 +234,14 @@ impl MessageWriter {
         let Some(queues) = accepted_light_queues(message.properties).filter(is_due) else {
             return self.append_with_admission(admission, message, wait, done);
         };
-        if let Err(error) = self.store.light().check_indexed() {
+        if let Err(error) = self.store.light().check_covers_whole_log() {
             // Report through `done`, so that the append is retried; returning an error would drop the message.
             done.complete(Err(error.into()));
             return Ok(());
         }
         // Earlier releases did not validate these properties.
         let is_valid = queues.split(',').all(|name| light_queue::validate(name).is_ok());
-        let mut text = properties::without(message.properties, &RESERVED_PROPERTIES);
+        let mut text = properties::without(message.properties, &LIGHT_QUEUE_PROPERTIES);
         text.push_str(message.broker_properties);
         if is_valid {
             LightQueueNames(queues.to_owned()).append_to(&mut text);

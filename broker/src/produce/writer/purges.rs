@@ -14,7 +14,7 @@ use protocol::light_queue::EXPIRY_TOPIC;
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 use serde::{Deserialize, Serialize};
-use store::{AdmissionClass, ConsumeQueue, MessageStore, PutStatus, ReadRequest, StoreError};
+use store::{ConsumeQueue, DiskAdmissionClass, MessageStore, PutStatus, ReadRequest, StoreError};
 
 use super::MessageWriter;
 use crate::error::BrokerError;
@@ -89,7 +89,7 @@ impl PurgeIndex {
     }
 
     /// Whether the message of this record is known to be purged. While the purges cannot be read, no message is.
-    pub(crate) fn is_purged(&self, record: &[u8]) -> bool {
+    pub(crate) fn is_of_deleted_topic(&self, record: &[u8]) -> bool {
         matches!(self.find(record), Ok(Some(_)))
     }
 
@@ -119,7 +119,7 @@ impl PurgeIndex {
         let ends_purged = |queue: &Arc<ConsumeQueue>| {
             let last = || self.store.message_in_queue(topic, queue.queue_id(), queue.max_offset() - 1);
             queue.min_offset() < queue.max_offset()
-                && matches!(last(), Ok(Some(last)) if self.is_purged(&last))
+                && matches!(last(), Ok(Some(last)) if self.is_of_deleted_topic(&last))
         };
         !queues.is_empty() && queues.iter().all(ends_purged)
     }
@@ -190,7 +190,7 @@ impl MessageWriter {
     pub(crate) fn append_purge(&self, purge: &Purge, done: OnAppended) -> Result<(), BrokerError> {
         let body = encode(purge);
         self.append_with_admission(
-            AdmissionClass::Move,
+            DiskAdmissionClass::Move,
             &self.fields(EXPIRY_TOPIC, PURGE_QUEUE, &body, self.store_host()),
             true,
             done,

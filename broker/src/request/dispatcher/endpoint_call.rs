@@ -38,7 +38,7 @@ impl Dispatcher {
             undo_context.iter().zip(&unread).for_each(|(undo_context, unread)| undo_context.undo(unread));
             unread.is_none()
         });
-        let _entered = self.parts.log.admit_request();
+        let _entered = self.parts.log.delay_leader_transfer();
         self.serve(request, reply);
         call
     }

@@ -56,11 +56,11 @@ pub(crate) enum HandshakeResult {
     /// A broker with authentication that does not trust the connection.
     Untrusted,
     /// A broker that does not support links, such as RocketMQ's.
-    Foreign,
+    NotTrireme,
 }
 
 /// Opens a link, or checks that it is alive. `credentials` authenticate it if the broker requires that.
-pub(crate) async fn send_hello(
+pub(crate) async fn send_handshake(
     connection: &Arc<Connection>,
     credentials: Option<&Credentials>,
     timeout: Duration,
@@ -80,7 +80,7 @@ pub(crate) async fn send_hello(
         Some(name) => {
             HandshakeResult::Linked { broker: name.to_owned(), has_leader: !fields.contains(LEADERLESS) }
         }
-        None => HandshakeResult::Foreign,
+        None => HandshakeResult::NotTrireme,
     })
 }
 

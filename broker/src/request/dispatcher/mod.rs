@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use daemon::Tasks;
 use protocol::trireme_fields;
-use runtime::{BlockingPool, Runtime, in_current_process};
+use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use tokio::runtime::Handle;
 
 use super::audit::AuditLine;
@@ -169,7 +169,7 @@ impl Dispatcher {
 
     fn serve_parked(&self, parked: ParkedRequest) {
         let ParkedRequest { request, reply, policy, deadline } = parked;
-        let _entered = self.parts.log.admit_request();
+        let _entered = self.parts.log.delay_leader_transfer();
         match self.parts.table.find(request.command.code) {
             Some(spec) if !policy.is_admitted => self.admit(spec, request, reply, Some(deadline)),
             Some(spec) => {
@@ -206,13 +206,13 @@ impl Dispatcher {
         let fence = match served_by {
             ServedBy::Here => return self.run(spec, request, reply),
             ServedBy::Leader => {
-                spec.amend.iter().for_each(|amend| amend(&mut request));
+                spec.before_forwarding.iter().for_each(|before_forwarding| before_forwarding(&mut request));
                 return self.parts.forwarder.forward(request, reply, spec.forward_policy(), deadline);
             }
             ServedBy::HereAfterFence(fence) => fence,
         };
         let (dispatcher, policy) = (self.clone(), spec.forward_policy());
-        self.runtime.spawn(in_current_process(async move {
+        self.runtime.spawn(inherit_simulated_process(async move {
             let fence = tokio::time::timeout(FENCE_TIMEOUT, fence).await;
             let Some(reply) = reply.unless_cancelled(&request.caller) else { return };
             match fence {
@@ -238,8 +238,8 @@ impl Dispatcher {
                 reply.respond_to(&request, result);
             }
             Runner::Deferred(handler) => {
-                if !spec.copies_names_lazily {
-                    reply.copy_names(&request);
+                if !spec.copies_names_only_on_refusal {
+                    reply.copy_names_for_refusal(&request);
                 }
                 handler(request, reply);
             }
@@ -247,9 +247,9 @@ impl Dispatcher {
                 let Some(permit) = self.task_limiter.try_acquire(request.caller.connection_id()) else {
                     return reply.respond(Err(BrokerError::Log(LogError::Busy)));
                 };
-                reply.copy_names(&request);
+                reply.copy_names_for_refusal(&request);
                 let result = handler(request);
-                self.runtime.spawn(in_current_process(async move {
+                self.runtime.spawn(inherit_simulated_process(async move {
                     let _permit = permit;
                     let result = result.await;
                     audit.iter().for_each(|line| line.write(&result));
@@ -276,7 +276,7 @@ impl Dispatcher {
                 {
                     let request = Request { download_retries: request.download_retries + 1, ..request };
                     let (ended, this) = (download.wait(), dispatcher.clone());
-                    dispatcher.runtime.spawn(in_current_process(async move {
+                    dispatcher.runtime.spawn(inherit_simulated_process(async move {
                         ended.await;
                         this.run_on_worker(request, reply, audit);
                     }));

@@ -20,7 +20,7 @@ use crate::request::transit_times::Timeliness;
 
 impl Handler for Dispatcher {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
-        let _entered = self.parts.log.admit_request();
+        let _entered = self.parts.log.delay_leader_transfer();
         let mut linked = connection.attached::<LinkedClients>();
         for mut command in requests.drain(..) {
             if endpoint_link::is_hello(&command) {
@@ -28,9 +28,9 @@ impl Handler for Dispatcher {
                 linked = connection.attached();
                 continue;
             }
-            if handshake::is_offer(&command) {
+            if handshake::is_signature_offer(&command) {
                 let checks_users = self.parts.config.get().auth.requires_authentication();
-                connection.send(handshake::response_to_offer(checks_users).answers(&command));
+                connection.send(handshake::response_to_signature_offer(checks_users).answers(&command));
                 continue;
             }
             if let Some(clients) = &linked
@@ -41,14 +41,14 @@ impl Handler for Dispatcher {
             }
             let forwarded_client_address = self.forwarded_client_address(connection, &command);
             let caller = self.caller(connection, &command, forwarded_client_address);
-            let arrival = forwarded_client_address
-                .map_or(Timeliness::OnTime, |_| self.parts.forwarder.arrival(connection.id(), &command));
-            if arrival != Timeliness::OnTime {
+            let timeliness = forwarded_client_address
+                .map_or(Timeliness::OnTime, |_| self.parts.forwarder.timeliness(connection.id(), &command));
+            if timeliness != Timeliness::OnTime {
                 command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
             }
             let request = Request { command, caller, guard: self.parts.guard.clone(), download_retries: 0 };
             let reply = Reply::to_connection(connection, &request);
-            if arrival == Timeliness::TooLate && !reply.is_oneway() {
+            if timeliness == Timeliness::TooLate && !reply.is_oneway() {
                 reply.respond(Err(LogError::Busy.into()));
             } else {
                 self.serve(request, reply);

@@ -21,14 +21,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection on which the leader has responded.
-struct ConfirmedLink {
+struct ConfirmedConnection {
     id: u64,
     used_at: Instant,
 }
 
 impl Forwarder {
     /// Keeps the connection to the leader open, and reports its state to `health`. Runs as long as the replica does.
-    pub(crate) async fn maintain_link(self: Arc<Self>, health: Arc<BrokerHealth>) {
+    pub(crate) async fn keep_leader_connected(self: Arc<Self>, health: Arc<BrokerHealth>) {
         let Some(replica) = self.log.replica() else { return };
         let (mut leadership, mut confirmed) = (self.log.leadership(), None);
         loop {
@@ -37,7 +37,7 @@ impl Forwarder {
                 match current {
                     // A standby (a non-voting replica) is in no route, so it needs no connection.
                     Leadership::Follower { leader: Some(address), .. } if !replica.is_standby() => {
-                        while !self.ensure_linked(&address, &mut confirmed).await {
+                        while !self.ensure_connected(&address, &mut confirmed).await {
                             health.set_leader_connected(false);
                             tokio::time::sleep(RECONNECT_DELAY).await;
                         }
@@ -58,20 +58,20 @@ impl Forwarder {
 
     /// Connects if necessary. Authentication is deferred to the first forwarded request: a new leader may not have the
     /// user yet.
-    async fn ensure_linked(&self, address: &str, confirmed: &mut Option<ConfirmedLink>) -> bool {
+    async fn ensure_connected(&self, address: &str, confirmed: &mut Option<ConfirmedConnection>) -> bool {
         let Ok(leader) = self.client.connect(address).await else { return false };
         let now = self.runtime.now();
         if let Some(current) = confirmed.as_mut().filter(|current| current.id == leader.id()) {
             if now >= current.used_at + KEEP_ALIVE_INTERVAL {
                 current.used_at = now;
-                leader.call_with(handshake::offer(), RESPONSE_TIMEOUT, drop);
+                leader.call_with(handshake::signature_offer(), RESPONSE_TIMEOUT, drop);
             }
             return true;
         }
         // The offer serves only as a ping here: it needs no user.
-        let response = leader.call(handshake::offer(), RESPONSE_TIMEOUT).await;
+        let response = leader.call(handshake::signature_offer(), RESPONSE_TIMEOUT).await;
         let responds = response.is_ok_and(|response| ResponseCode::Success == response.code);
-        *confirmed = responds.then(|| ConfirmedLink { id: leader.id(), used_at: now });
+        *confirmed = responds.then(|| ConfirmedConnection { id: leader.id(), used_at: now });
         if !responds && leader.pending_calls() == 0 {
             // A firewall may have dropped this connection's state.
             leader.close();

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use raft_log::BulkBudget;
 use remoting::{Connection, RemotingClient, RemotingError};
-use runtime::{Runtime, in_current_process};
+use runtime::{Runtime, inherit_simulated_process};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -47,7 +47,7 @@ use unserved::UnservedConnections;
 /// How long a request waits for a leader. Clients time out after 3 s.
 const PARK_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// The park timeout of a read whose client mishandles errors, and so gets none. Java closes its connection after 5 s.
-const SILENT_READ_PARK_TIMEOUT: Duration = Duration::from_millis(4_800);
+const NO_ERROR_READ_PARK_TIMEOUT: Duration = Duration::from_millis(4_800);
 /// How long a forwarded request waits here for this broker to lead. The broker that forwarded it waits too.
 const FORWARDED_PARK_TIMEOUT: Duration = Duration::from_millis(500);
 const PARKED_MAX: usize = 10_000;
@@ -83,7 +83,7 @@ pub(crate) struct Forwarder {
     pub(super) credentials: Option<Credentials>,
     /// Whether this broker authenticates its clients.
     checks_users: bool,
-    forwarded: AtomicU64,
+    forwarded_count: AtomicU64,
     /// The number of responses received from leaders.
     responses: AtomicU64,
     /// The long-polling requests that the leader may hold.
@@ -123,7 +123,7 @@ impl Forwarder {
             warned_at: Mutex::default(),
             credentials: keys.credentials(),
             checks_users: keys.requires_authentication(),
-            forwarded: AtomicU64::new(0),
+            forwarded_count: AtomicU64::new(0),
             responses: AtomicU64::new(0),
             held_calls: HeldCalls::default(),
             unserved: UnservedConnections::default(),
@@ -141,7 +141,7 @@ impl Forwarder {
         self.log.replica().map(|replica| replica.address().to_string()).unwrap_or_default()
     }
 
-    pub(super) fn arrival(&self, connection: u64, command: &RemotingCommand) -> Timeliness {
+    pub(super) fn timeliness(&self, connection: u64, command: &RemotingCommand) -> Timeliness {
         self.transit_times.classify(connection, command, self.runtime.now())
     }
 
@@ -153,12 +153,12 @@ impl Forwarder {
 
     /// Whether another broker can take over as leader.
     pub(super) fn is_enabled(&self) -> bool {
-        self.log.has_peers()
+        self.log.is_raft_replica()
     }
 
     /// The number of requests accepted for forwarding, except the periodic ones of gRPC endpoints.
-    pub(crate) fn forwarded(&self) -> u64 {
-        self.forwarded.load(Ordering::Relaxed)
+    pub(crate) fn forwarded_count(&self) -> u64 {
+        self.forwarded_count.load(Ordering::Relaxed)
     }
 
     /// Sends this broker's own request to the leader; `None` if no leader is known, or it does not respond.
@@ -187,11 +187,12 @@ impl Forwarder {
             return reply.respond(Err(LogError::TooLarge { bytes, bytes_max: BODY_BYTES_MAX as u64 }.into()));
         }
         let first_deadline = || {
-            self.forwarded.fetch_add(u64::from(!is_periodic_endpoint_request(&request)), Ordering::Relaxed);
+            self.forwarded_count
+                .fetch_add(u64::from(!is_periodic_endpoint_request(&request)), Ordering::Relaxed);
             let was_forwarded = request.command.ext_fields.contains(trireme_fields::FORWARDED_BY);
             let wait = match policy.access {
                 _ if was_forwarded => FORWARDED_PARK_TIMEOUT,
-                Access::Read if reply.fails_silently() => SILENT_READ_PARK_TIMEOUT,
+                Access::Read if reply.withholds_errors() => NO_ERROR_READ_PARK_TIMEOUT,
                 _ => PARK_TIMEOUT,
             };
             self.runtime.now() + wait
@@ -221,15 +222,15 @@ impl Forwarder {
     ) {
         let now_ms = self.runtime.unix_ms();
         let fields = &mut request.command.ext_fields;
-        let tried_until =
+        let retry_until_ms =
             fields.get(trireme_fields::RETRY_DEADLINE).and_then(|deadline| deadline.parse().ok());
-        let tried_until = tried_until.unwrap_or_else(|| {
+        let retry_until_ms = retry_until_ms.unwrap_or_else(|| {
             let until_ms = now_ms + PARK_TIMEOUT.as_millis() as i64;
             fields.insert_i64(trireme_fields::RETRY_DEADLINE, until_ms);
             until_ms
         });
         let remaining =
-            Duration::from_millis(u64::try_from(tried_until - now_ms).unwrap_or(0)).min(PARK_TIMEOUT);
+            Duration::from_millis(u64::try_from(retry_until_ms - now_ms).unwrap_or(0)).min(PARK_TIMEOUT);
         let mut parked = ParkedRequest { request, reply, policy, deadline: self.runtime.now() + remaining };
         parked.shorten_hold(held_time);
         parked.reply = parked.reply.with_leader_retry(self, &parked.request, policy);
@@ -338,7 +339,7 @@ impl Forwarder {
             return self.park(parked);
         }
         let this = Arc::clone(self);
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             let leader = tokio::select! {
                 biased;
                 () = this.wait_until_leader_replaced(&address) => return this.park(parked),
@@ -464,7 +465,7 @@ impl Forwarder {
                         .park(ParkedRequest { deadline: self.runtime.now() + PARK_TIMEOUT, ..parked });
                 }
                 // The leader may have executed the request. Retry only if that is harmless, or the client would retry anyway.
-                let may_be_repeated = parked.policy.is_retryable() || parked.reply.fails_silently();
+                let may_be_repeated = parked.policy.is_retryable() || parked.reply.withholds_errors();
                 if may_be_repeated && matches!(error, RemotingError::Closed { .. }) {
                     if parked.policy.access == Access::Change {
                         parked.reply.mark_maybe_served();

@@ -45,7 +45,8 @@ pub(crate) struct MoverParts {
 /// Exposes the features' pending messages to retention, and starts the mover.
 pub(crate) fn start(tasks: &Tasks, parts: MoverParts) {
     parts.retention_pin.mark_loaded();
-    let mover = PendingMessageMover { parts: Arc::new(parts), disk_full_position: None, is_reported: false };
+    let mover =
+        PendingMessageMover { parts: Arc::new(parts), disk_full_position: None, has_warned_of_pin: false };
     tasks.spawn_until_stopped("pending message mover", mover.run());
 }
 
@@ -55,14 +56,14 @@ struct PendingMessageMover {
     /// little space stop there, so that they terminate.
     disk_full_position: Option<u64>,
     /// Whether the warning about pinned segments has been logged.
-    is_reported: bool,
+    has_warned_of_pin: bool,
 }
 
 /// The segments that one move clears.
 struct MoveRange {
     before: u64,
     /// Whether space can be freed only by turning the popped messages there into dead letters.
-    must_evict_popped: bool,
+    must_dead_letter_popped: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,11 +91,11 @@ impl PendingMessageMover {
             }
             let started = writer.runtime.now();
             let Err(reason) = self.clear_segments(pinned).await else {
-                self.is_reported = false;
+                self.has_warned_of_pin = false;
                 continue;
             };
             // Not on the first failure: retention may be about to delete what the last move cleared.
-            if std::mem::replace(&mut self.is_reported, true) {
+            if std::mem::replace(&mut self.has_warned_of_pin, true) {
                 self.admit_more_deliveries();
             } else {
                 tracing::warn!(
@@ -130,8 +131,9 @@ impl PendingMessageMover {
         let snapshot = timers.snapshot().await.map_err(BrokerError::from)?.map(|(_, snapshot)| snapshot);
         let (parts, disk_full_position) = (Arc::clone(&self.parts), self.disk_full_position);
         let choose = move || parts.choose_range(pinned, snapshot, disk_full_position);
-        let Some(MoveRange { before, must_evict_popped }) = writer.runtime.run_blocking(choose).await? else {
-            if writer.log.has_peers() {
+        let Some(MoveRange { before, must_dead_letter_popped }) = writer.runtime.run_blocking(choose).await?
+        else {
+            if writer.log.is_raft_replica() {
                 // Only the followers still pin the log. This logs the timers' progress, which advances their pins.
                 timers.move_before(pinned.before);
             }
@@ -144,7 +146,7 @@ impl PendingMessageMover {
         transactions.move_before(before).await?;
         if pinned.is_low_on_space {
             let needed = before.min(pinned.before);
-            pop.move_before(before, needed, must_evict_popped).await?;
+            pop.move_before(before, needed, must_dead_letter_popped).await?;
             lite.dead_letter_before(needed).await?;
         } else if store.queue_positions().is_tiered() {
             // No segment must go now (0), so no popped message becomes a dead letter.
@@ -157,7 +159,7 @@ impl PendingMessageMover {
                 let store = &parts.writer.store;
                 let pin = store.first_pending_position();
                 if pin >= before {
-                    store.on_pending_moved();
+                    store.on_pending_messages_moved();
                 }
                 // A popped message that became pending meanwhile is left for the next move.
                 pin >= before.min(parts.first_popped_position())
@@ -246,12 +248,12 @@ impl MoverParts {
         match planned {
             MovePlan::Clear(segments) => Ok(Some(MoveRange {
                 before: start + segments as u64 * segment_bytes,
-                must_evict_popped: false,
+                must_dead_letter_popped: false,
             })),
             MovePlan::TooCostly
                 if pinned.is_low_on_space && matches!(plan_until(horizon, false)?, MovePlan::Clear(_)) =>
             {
-                Ok(Some(MoveRange { before: start + segment_bytes, must_evict_popped: true }))
+                Ok(Some(MoveRange { before: start + segment_bytes, must_dead_letter_popped: true }))
             }
             MovePlan::TooCostly => Err(MoveBlocker::TooCostly),
             MovePlan::NoSpace => Err(MoveBlocker::NoSpace),

@@ -59,7 +59,7 @@ impl StoreOriginMarker {
         *self.provenance.lock()
     }
 
-    pub(super) fn mark_original(&self) {
+    pub(super) fn mark_store_as_original(&self) {
         *self.provenance.lock() = CopyProvenance::Original;
     }
 

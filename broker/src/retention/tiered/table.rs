@@ -67,7 +67,7 @@ impl Table for TieredTable {
         self.load(snapshot).map(drop)
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(TieredReader::new(
             None,
             TieredReaderConfig::default(),

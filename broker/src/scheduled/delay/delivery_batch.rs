@@ -4,7 +4,7 @@
 use protocol::message::MessageView;
 use protocol::{properties as names, topic};
 use runtime::Wake;
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 
 use crate::error::BrokerError;
 use crate::log::{LogError, OnAppended};
@@ -44,12 +44,12 @@ impl DeliveryBatch {
         writer: &MessageWriter,
         topics: &TopicTable,
         messages: &[DelayedMessage<'_>],
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         wake: &Wake,
     ) -> Self {
         let position_of = |index: usize| messages[index].message.physical_offset;
         let mut indexes: Vec<usize> = (0..messages.len()).collect();
-        indexes.retain(|index| !writer.purges.is_purged(messages[*index].message.bytes));
+        indexes.retain(|index| !writer.purges.is_of_deleted_topic(messages[*index].message.bytes));
         let appends = InFlightAppends::start(
             indexes.into_iter(),
             FailurePolicy::Stop,
@@ -89,7 +89,7 @@ fn move_to_timers(
     real_topic_and_queue(message)?;
     let properties = timer_properties(&message.all_properties(), due_ms);
     let copy = writer.copy_fields(message, &properties, topic::TIMER, 0);
-    writer.append_with_admission(AdmissionClass::Move, &copy, false, done)
+    writer.append_with_admission(DiskAdmissionClass::Move, &copy, false, done)
 }
 
 /// The properties of a message that is due at this time, without those of an earlier delivery time.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use protocol::message::MessageView;
 use protocol::topic;
 use runtime::{NextStep, Wake, Work};
-use store::{AdmissionClass, GetStatus, ReadRequest, ReadResult};
+use store::{DiskAdmissionClass, GetStatus, ReadRequest, ReadResult};
 
 use super::delivery_batch::{BatchOutcome, DelayedMessage, DeliveryBatch};
 use super::feature::DelayFeature;
@@ -172,7 +172,7 @@ impl Work for DelayWorker {
 
 impl DueWork for DelayWorker {
     /// A level that is backing off after a failure is left alone.
-    fn refresh(&mut self, now: Instant) {
+    fn discard_cached_times(&mut self, now: Instant) {
         self.parts.feature.activity.signal();
         self.levels
             .iter_mut()
@@ -289,7 +289,7 @@ impl DelayWorker {
         let moves_before = self.parts.feature.moves_before.load(Relaxed);
         let position = store.queue_positions().needed_from(topic::SCHEDULE, queue, from);
         let is_move = position < moves_before;
-        let admission = if is_move { AdmissionClass::Move } else { AdmissionClass::Delivery };
+        let admission = if is_move { DiskAdmissionClass::Move } else { DiskAdmissionClass::Delivery };
         let due_until_ms = now_ms.min(self.moved_delivered_until_ms(level));
         // Deliver a due message instead of moving it. As a timer it would be written twice more.
         let to_timers =

@@ -57,7 +57,7 @@ impl InFlightAppends {
             let done = on_appended(move |outcome| {
                 let outcome = match outcome {
                     Ok(put) => Ok(put.queue_offset + 1),
-                    Err(error) if error.is_final() => {
+                    Err(error) if error.is_permanent() => {
                         log_skipped(position, &error);
                         Ok(0)
                     }

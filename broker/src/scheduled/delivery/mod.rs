@@ -5,7 +5,7 @@ mod service;
 
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties::PROPERTIES_BYTES_MAX;
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 
 use crate::error::BrokerError;
 use crate::log::OnAppended;
@@ -26,7 +26,7 @@ pub(crate) fn deliver(
     topics: &TopicTable,
     message: &MessageView<'_>,
     broker_properties: &str,
-    admission: AdmissionClass,
+    admission: DiskAdmissionClass,
     done: OnAppended,
 ) -> Result<(), BrokerError> {
     let (topic, queue) = real_topic_and_queue(message)?;

@@ -4,7 +4,7 @@ use protocol::message::{MessageFields, MessageView, physical_offset};
 use protocol::properties as names;
 use protocol::topic::TIMER;
 use runtime::Wake;
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 use timer::{DeliveredRange, Timer};
 
 use super::entry::ProgressRecord;
@@ -36,7 +36,7 @@ pub(super) fn deliver(
 ) -> InFlightAppends {
     let now_ms = writer.runtime.unix_ms();
     let indexes: Vec<usize> =
-        indexes.filter(|index| !writer.purges.is_purged(&timers[*index].message)).collect();
+        indexes.filter(|index| !writer.purges.is_of_deleted_topic(&timers[*index].message)).collect();
     InFlightAppends::start(
         indexes.into_iter(),
         FailurePolicy::Continue,
@@ -58,7 +58,7 @@ fn deliver_one(
     let mut more = String::with_capacity(64);
     names::append(&mut more, names::TIMER_ENQUEUE_MS, &message.store_timestamp.to_string());
     names::append(&mut more, names::TIMER_DEQUEUE_MS, &now_ms.to_string());
-    deliver_message(writer, topics, &message, &more, AdmissionClass::Delivery, done)
+    deliver_message(writer, topics, &message, &more, DiskAdmissionClass::Delivery, done)
 }
 
 pub(super) fn append_copies(writer: &MessageWriter, timers: &[Timer], wake: &Wake) -> InFlightAppends {
@@ -75,7 +75,7 @@ pub(super) fn append_copies(writer: &MessageWriter, timers: &[Timer], wake: &Wak
                 prepared_transaction_offset: i64::try_from(timer.position).unwrap_or(i64::MAX),
                 ..writer.copy_fields(&message, &properties, TIMER, 0)
             };
-            writer.append_with_admission(AdmissionClass::Move, &fields, false, done)
+            writer.append_with_admission(DiskAdmissionClass::Move, &fields, false, done)
         },
     )
 }
@@ -108,7 +108,7 @@ pub(super) fn append_progress(
                 prepared_transaction_offset: ProgressRecord::MARKER,
                 ..writer.fields(TIMER, 0, &body, writer.store_host())
             };
-            writer.append_with_admission(AdmissionClass::Move, &fields, false, done)
+            writer.append_with_admission(DiskAdmissionClass::Move, &fields, false, done)
         },
     )
 }

@@ -82,7 +82,7 @@ pub(super) enum TimerEntry {
 /// What the leader has delivered or copied, for replicas and later leaders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ProgressRecord {
-    /// The timers in a [`DeliveredRange`] were delivered; `seen` is its `added_through`.
+    /// The timers in a [`DeliveredRange`] were delivered; `seen` is its `added_up_to_position`.
     Delivered { due_ms: i64, position: u64, seen: u64 },
     /// From this queue offset on, the queue holds every pending message.
     Copied { from: u64 },
@@ -90,8 +90,8 @@ pub(super) enum ProgressRecord {
 
 impl From<DeliveredRange> for ProgressRecord {
     fn from(delivered: DeliveredRange) -> Self {
-        let DeliveredRange { due_ms, position, added_through } = delivered;
-        Self::Delivered { due_ms, position, seen: added_through }
+        let DeliveredRange { due_ms, position, added_up_to_position } = delivered;
+        Self::Delivered { due_ms, position, seen: added_up_to_position }
     }
 }
 

@@ -26,7 +26,7 @@ impl TimerFeature {
     pub(crate) fn rocketmq_read_offset(&self) -> u64 {
         self.rocketmq
             .delivered(i64::MAX)
-            .map_or(0, |delivered| delivered.added_through / timer_store_position(0))
+            .map_or(0, |delivered| delivered.added_up_to_position / timer_store_position(0))
     }
 
     /// Calls `visit` with each message that RocketMQ had not delivered. Reads the whole queue.
@@ -46,7 +46,8 @@ impl TimerFeature {
             scan.advance(store, &mut |position, message| {
                 if let Some(TimerEntry::Pending { due_ms, .. } | TimerEntry::Rolled { due_ms, .. }) =
                     TimerEntry::parse(message)
-                    && delivered.is_none_or(|known| due_ms > known.due_ms || position > known.added_through)
+                    && delivered
+                        .is_none_or(|known| due_ms > known.due_ms || position > known.added_up_to_position)
                 {
                     visit(message);
                 }

@@ -133,7 +133,7 @@ impl TimerProgress {
     }
 
     /// The queue offset up to which any later snapshot covers all pending messages.
-    pub(crate) fn scanned_end_offset(&self) -> u64 {
+    pub(crate) fn loaded_end_offset(&self) -> u64 {
         self.first_due.lock().0
     }
 

@@ -101,7 +101,7 @@ impl TimerQueueReader {
     }
 
     /// Lets retention delete the part of the queue read so far, if no timer is pending.
-    pub(super) fn release_if_empty(&mut self) -> Result<(), TimerError> {
+    pub(super) fn unpin_log_if_empty(&mut self) -> Result<(), TimerError> {
         let (range, complete_from) = (self.timers.range(), self.next_offset());
         let is_rebuilt = self.timers.corrupt_bytes() > 0 && self.is_log_complete();
         if self.timers.pending_count() > 0 || is_rebuilt || range.complete_from >= complete_from {
@@ -214,7 +214,7 @@ impl TimerQueueReader {
         let (timers, position) = (&mut self.timers, timer_store_position(message.queue_offset));
         let is_delivered = |due_ms| {
             self.delivered_by_rocketmq
-                .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_through)
+                .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_up_to_position)
         };
         match TimerEntry::parse(message) {
             Some(TimerEntry::Pending { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
@@ -247,8 +247,8 @@ impl TimerQueueReader {
             Some(TimerEntry::Progress(ProgressRecord::Delivered {
                 due_ms,
                 position,
-                seen: added_through,
-            })) => timers.remove_delivered(DeliveredRange { due_ms, position, added_through }),
+                seen: added_up_to_position,
+            })) => timers.remove_delivered(DeliveredRange { due_ms, position, added_up_to_position }),
             Some(TimerEntry::Progress(ProgressRecord::Copied { from })) => {
                 let LogRange { rebuilt_from, complete_from } = timers.range();
                 let rebuilt_from = if rebuilt_from <= 2 * from { 0 } else { rebuilt_from };

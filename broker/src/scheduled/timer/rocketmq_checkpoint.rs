@@ -67,10 +67,10 @@ impl RocketMqCheckpoint {
     /// The messages that RocketMQ had delivered; `None` without a checkpoint. A time after `now_ms` is not trusted.
     pub(super) fn delivered(&self, now_ms: i64) -> Option<DeliveredRange> {
         let TimerCheckpoint { read_ms, queue_offset } = *self.current.lock();
-        let added_through = super::queue_reader::timer_store_position(queue_offset.checked_sub(1)?);
+        let added_up_to_position = super::queue_reader::timer_store_position(queue_offset.checked_sub(1)?);
         // The slot at `read_ms` is unread. Its messages are due a second later if it is a whole second, and else at that very time.
         let due_ms = read_ms.min(timer_out_to_due_ms(read_ms).saturating_sub(1)).min(now_ms);
-        (read_ms > 0).then_some(DeliveredRange { due_ms, position: u64::MAX, added_through })
+        (read_ms > 0).then_some(DeliveredRange { due_ms, position: u64::MAX, added_up_to_position })
     }
 
     /// The change that moves an offset beyond the end of the queue back to that end. New messages get the offsets from there on.
@@ -172,7 +172,7 @@ mod tests {
         let mut file = TimerCheckpoint::encode_words(5_000, 7);
         // RocketMQ maps a page.
         file.resize(4_096, 0);
-        let delivered = Some(DeliveredRange { due_ms: 5_000, position: u64::MAX, added_through: 14 });
+        let delivered = Some(DeliveredRange { due_ms: 5_000, position: u64::MAX, added_up_to_position: 14 });
         assert_eq!(loaded(&file).delivered(i64::MAX), delivered);
         let trireme_file = loaded(&file).text();
         assert_eq!(loaded(&trireme_file).delivered(i64::MAX), delivered);

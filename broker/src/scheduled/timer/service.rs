@@ -55,11 +55,12 @@ pub(crate) fn start(parts: TimerParts) -> Result<DeliveryService, BrokerError> {
     let now = runtime.now();
     let timers = TimerWorker {
         reader: None,
-        queue_end_at_start: (!parts.writer.log.has_peers()).then(|| parts.writer.store.max_offset(TIMER, 0)),
+        queue_end_at_start: (!parts.writer.log.is_raft_replica())
+            .then(|| parts.writer.store.max_offset(TIMER, 0)),
         parts,
         delivery_barrier_offset: None,
         delivery: None,
-        is_rocketmq_recorded: false,
+        has_logged_rocketmq_progress: false,
         found_none_due: false,
         has_read_all: false,
         timer_move: None,
@@ -82,7 +83,7 @@ struct TimerWorker {
     delivery_barrier_offset: Option<u64>,
     delivery: Option<TimerDelivery>,
     /// Whether the log has a progress record of RocketMQ's earlier deliveries.
-    is_rocketmq_recorded: bool,
+    has_logged_rocketmq_progress: bool,
     /// Whether the last step has read the whole queue, and found no message that is due.
     found_none_due: bool,
     /// Whether the queue has been read to its end once. Before that, nothing is known to be delivered.
@@ -123,7 +124,7 @@ impl Work for TimerWorker {
 }
 
 impl DueWork for TimerWorker {
-    fn refresh(&mut self, _now: Instant) {
+    fn discard_cached_times(&mut self, _now: Instant) {
         self.parts.progress.activity.signal();
     }
 
@@ -161,14 +162,15 @@ impl TimerWorker {
         self.poll_delivery(is_leader, now)?;
         self.repair_corruption()?;
         // A slave's RocketMQ checkpoint is its current master's, and applies only after its promotion.
-        if let Some(reader) = self.reader.as_mut().filter(|_| is_leader || writer.log.has_peers()) {
+        if let Some(reader) = self.reader.as_mut().filter(|_| is_leader || writer.log.is_raft_replica()) {
             reader.delivered_by_rocketmq = self.parts.rocketmq.delivered(writer.runtime.unix_ms());
         }
         let has_more = self.read(is_leader)?;
         self.has_read_all |= !has_more;
         self.parts.progress.send_snapshots(self.reader.as_ref().map(|reader| &reader.timers));
         if !is_leader {
-            (self.delivery_barrier_offset, self.timer_move, self.is_rocketmq_recorded) = (None, None, false);
+            (self.delivery_barrier_offset, self.timer_move, self.has_logged_rocketmq_progress) =
+                (None, None, false);
         } else if !is_stopping {
             self.move_pending(now);
             if now >= self.paused_until && self.delivery.is_none() && self.may_deliver() {
@@ -212,7 +214,7 @@ impl TimerWorker {
             }
             self.delivery_barrier_offset = Some(end);
         }
-        let has_retention_pin = self.parts.writer.log.has_peers();
+        let has_retention_pin = self.parts.writer.log.is_raft_replica();
         for _ in 0..READS_MAX {
             if !reader.read(is_leader, has_retention_pin)? {
                 return Ok(false);
@@ -240,9 +242,9 @@ impl TimerWorker {
         if !self.parts.writer.log.is_leader() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.is_rocketmq_recorded, true)
+        if !std::mem::replace(&mut self.has_logged_rocketmq_progress, true)
             && let Some(delivered) = self.parts.rocketmq.delivered(now_ms)
-            && delivered.added_through > reader.timers.range().rebuilt_from
+            && delivered.added_up_to_position > reader.timers.range().rebuilt_from
         {
             let appends = delivery::append_progress(&self.parts.writer, delivered.into(), &self.wake);
             let timers = Vec::new();
@@ -360,14 +362,14 @@ impl TimerWorker {
         // A slave cannot copy a timer forward, and its master may never do so. So it pins only what its own files do not have
         // yet.
         let log = &self.parts.writer.log;
-        let is_slave = !log.has_peers() && !log.is_leader();
+        let is_slave = !log.is_raft_replica() && !log.is_leader();
         if !is_slave {
             self.parts.progress.set_needed_from(reader.timers.range().complete_from);
         }
         let has_work = reader.timers.maintain()?;
         if now >= self.sync_at {
             self.sync_at = now + SYNC_INTERVAL;
-            reader.release_if_empty()?;
+            reader.unpin_log_if_empty()?;
             reader.timers.sync()?;
             if is_slave {
                 self.parts.progress.set_needed_from(reader.next_offset());

@@ -48,7 +48,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     every("rates", SECOND, sample_rates);
     every("put times", StatSpan::Minute.period(), |parts| {
         if let Ok(stats) = parts.store.stats() {
-            parts.stats.put_latency.sample(stats.put_times_fine);
+            parts.stats.put_latency.sample(stats.put_time_histogram);
         }
     });
     for span in [StatSpan::Minute, StatSpan::Hour, StatSpan::Day] {

@@ -77,7 +77,7 @@ async fn release_virtual_ip(parts: &BrokerParts, listeners: &Listeners, grpc: Op
 async fn redirect_remoting_clients(parts: &BrokerParts, forwarder: &Forwarder) {
     let wait = parts.config.get().raft.hand_over_wait.duration();
     let deadline = parts.runtime.now() + wait;
-    let withdrawn_at = parts.config.get().has_group_address().then(|| {
+    let withdrawn_at = parts.config.get().has_shared_client_address().then(|| {
         parts.metadata.registration.withdraw_group_address();
         parts.runtime.now()
     });
@@ -114,7 +114,7 @@ async fn wait_for_clients(
     withdrawn_at: Option<Instant>,
 ) {
     let started = parts.runtime.now();
-    let mut last_forwarded = (forwarder.forwarded(), started);
+    let mut last_forwarded = (forwarder.forwarded_count(), started);
     let mut last_followed = started;
     let mut is_logged = false;
     loop {
@@ -124,14 +124,14 @@ async fn wait_for_clients(
             last_followed = now;
         }
         // Since then the routes lead to the new leader, and no longer through the group address.
-        let routed_since = follower_since.map(|since| since.max(withdrawn_at.unwrap_or(since)));
-        let until = routed_since.map_or(last_followed + SUCCESSOR_TIMEOUT, |since| since + wait);
+        let rerouted_since = follower_since.map(|since| since.max(withdrawn_at.unwrap_or(since)));
+        let until = rerouted_since.map_or(last_followed + SUCCESSOR_TIMEOUT, |since| since + wait);
         if now >= until.min(deadline) || parts.log.is_leader() {
             return;
         }
-        let forwarded = forwarder.forwarded();
-        if forwarded != last_forwarded.0 {
-            last_forwarded = (forwarded, now);
+        let forwarded_count = forwarder.forwarded_count();
+        if forwarded_count != last_forwarded.0 {
+            last_forwarded = (forwarded_count, now);
         }
         // A producer keeps its connection when it moves to the new leader, so its move cannot be detected.
         let has_producers = parts.clients.connected.read().has_producers();

@@ -52,7 +52,7 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
         // Unserved connections get only "no leader". Behind a load balancer, a reset moves their clients to another replica.
         if leaderless_time.is_zero() {
             forwarder.clear_unserved();
-        } else if parts.health.sheds_clients() && parts.config.get().has_group_address() {
+        } else if parts.health.should_move_clients_away() && parts.config.get().has_shared_client_address() {
             forwarder.reset_unserved();
         }
         if is_ready {

@@ -47,13 +47,13 @@ pub(crate) fn table(parts: &Arc<BrokerParts>, tasks: &daemon::Tasks) -> RequestT
     let timers = Arc::clone(&parts.scheduled.timer_progress);
     // Redelivers what POP consumers had not acknowledged at RocketMQ, if that wrote the store.
     pop::start_reviver(tasks, &popper, &parts.produce.writer, move || timers.stats().delivered_before_ms);
-    let start_offsets =
+    let offset_seeder =
         StartOffsetSeeder::start(topics(), Arc::clone(&parts.metadata.group_writer), other_brokers, tasks);
     let (puller, queries) = (puller(parts, &initial_offsets), queries(parts, &initial_offsets));
     let by_subject = [
-        admin::handlers(parts, &start_offsets),
+        admin::handlers(parts, &offset_seeder),
         client_handlers(parts, &initial_offsets, tasks),
-        produce::handlers(&send_requests(parts, &start_offsets), &send_backs),
+        produce::handlers(&send_requests(parts, &offset_seeder), &send_backs),
         pull::handlers(&puller),
         queries::handlers(&queries),
         queries::queue_offsets::handlers(&queries),
@@ -89,7 +89,7 @@ fn client_handlers(
         locks: Arc::clone(&parts.consume.locks),
         log: Arc::clone(&parts.log),
         file: lock_file(parts, tasks),
-        runtime: parts.env.lock_runtime.clone(),
+        runtime: parts.env.queue_lock_runtime.clone(),
     };
     let offsets = OffsetRequests {
         initial_offsets: Arc::clone(initial_offsets),
@@ -132,7 +132,7 @@ fn client_handlers(
 
 /// The file of queue locks, which only a master needs: a Raft group has its locks in the log, and a slave grants none.
 fn lock_file(parts: &BrokerParts, tasks: &daemon::Tasks) -> Option<Arc<LockFile>> {
-    if parts.log.has_peers() || !parts.log.is_leader() {
+    if parts.log.is_raft_replica() || !parts.log.is_leader() {
         return None;
     }
     let path = parts.config.get().root_dir().join("config").join(LOCK_FILE);
@@ -140,7 +140,7 @@ fn lock_file(parts: &BrokerParts, tasks: &daemon::Tasks) -> Option<Arc<LockFile>
         Arc::clone(&parts.consume.locks),
         Arc::clone(&parts.env.disk),
         path,
-        parts.env.lock_runtime.clone(),
+        parts.env.queue_lock_runtime.clone(),
         tasks,
     ))
 }
@@ -154,7 +154,7 @@ fn recalls(parts: &BrokerParts) -> Arc<RecallService> {
     })
 }
 
-fn send_requests(parts: &BrokerParts, start_offsets: &Arc<StartOffsetSeeder>) -> Arc<SendRequests> {
+fn send_requests(parts: &BrokerParts, offset_seeder: &Arc<StartOffsetSeeder>) -> Arc<SendRequests> {
     let sender = SendService {
         writer: Arc::clone(&parts.produce.writer),
         topics: Arc::clone(&parts.metadata.topics),
@@ -163,15 +163,15 @@ fn send_requests(parts: &BrokerParts, start_offsets: &Arc<StartOffsetSeeder>) ->
         locks: Arc::clone(&parts.consume.locks),
         stats: Arc::clone(&parts.stats),
         config: Arc::clone(&parts.config),
-        retries: Arc::clone(&parts.produce.repeated_sends.retries),
+        retries: Arc::clone(&parts.produce.retry_dedup.retries),
         dedup_window: Arc::clone(&parts.transaction.service.dedup_window),
         transactions: Arc::clone(&parts.transaction.table) as _,
-        lock_runtime: parts.env.lock_runtime.clone(),
+        queue_lock_runtime: parts.env.queue_lock_runtime.clone(),
         next_queue: AtomicU32::new(0),
     };
     Arc::new(SendRequests {
         sender: Arc::new(sender),
-        start_offsets: Arc::clone(start_offsets),
+        offset_seeder: Arc::clone(offset_seeder),
         topics: Arc::clone(&parts.metadata.topic_writer),
         clients: Arc::clone(&parts.clients.connected),
         replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
@@ -195,7 +195,7 @@ fn puller(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<Pul
     PullService::new(PullServiceParts {
         initial_offsets: Arc::clone(initial_offsets),
         replicas: ReplicaClient::new(Arc::clone(&parts.log), &parts.config.get(), &parts.env.network),
-        backlog_reads: Arc::clone(&parts.consume.backlog_reads),
+        backlog_read_throttle: Arc::clone(&parts.consume.backlog_read_throttle),
         topics: Arc::clone(&parts.metadata.topics),
         groups: Arc::clone(&parts.metadata.group_writer),
         offsets: Arc::clone(&parts.metadata.offsets),
@@ -254,7 +254,7 @@ fn popper(
 ) -> Arc<PopService> {
     PopService::new(PopParts {
         initial_offsets: Arc::clone(initial_offsets),
-        backlog_reads: Arc::clone(&parts.consume.backlog_reads),
+        backlog_read_throttle: Arc::clone(&parts.consume.backlog_read_throttle),
         clients: Arc::clone(&parts.clients.connected),
         broker: Arc::clone(&parts.identity.broker),
         topics: Arc::clone(&parts.metadata.topics),

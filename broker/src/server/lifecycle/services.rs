@@ -29,7 +29,7 @@ pub(crate) fn start(
     // Subscribe before the services start, so that they miss no change.
     let mut leadership = parts.log.leadership();
     parts.consume.long_polling.start(tasks, &parts.runtime);
-    parts.produce.repeated_sends.start(tasks, Arc::clone(&parts.metadata.topics), Arc::clone(&parts.store));
+    parts.produce.retry_dedup.start(tasks, Arc::clone(&parts.metadata.topics), Arc::clone(&parts.store));
     parts.consume.pop.start(tasks);
     let delays = delay::start(DelayServiceParts {
         writer: Arc::clone(&parts.produce.writer),

@@ -14,10 +14,10 @@ use protocol::header::EndTransactionRequestHeader;
 use protocol::message::{MessageFields, MessageView};
 use protocol::{properties as names, sys_flag, topic};
 use runtime::BlockingPool;
-use store::{AdmissionClass, KeyQuery, PutResult, PutStatus};
+use store::{DiskAdmissionClass, KeyQuery, PutResult, PutStatus};
 
 use super::check_history::CheckHistory;
-use super::java::{identity, is_java_copy};
+use super::java::{identity, is_rocketmq_check_copy};
 use super::late_commits::LateCommits;
 use super::state::EndedBy;
 use super::table::{AppendOutcome, TransactionTable};
@@ -151,7 +151,7 @@ impl TransactionService {
         if let Err(error) = request.received.check_stored_message_access(record) {
             return done(Err(error));
         }
-        let decision = if self.writer.purges.is_purged(record) {
+        let decision = if self.writer.purges.is_of_deleted_topic(record) {
             TransactionDecision::Rollback
         } else {
             request.decision
@@ -203,7 +203,7 @@ impl TransactionService {
         let bytes = record.len();
         let commit = move |search: CommitDedupSearch| {
             let mut commit = search.run(&record);
-            let _request_guard = this.writer.log.admit_request();
+            let _request_guard = this.writer.log.delay_leader_transfer();
             // Another leader may have ended the transaction meanwhile.
             if term.is_none() || term != this.leader_term() {
                 commit = Err(LogError::NotLeader { leader: None }.into());
@@ -259,7 +259,7 @@ impl TransactionService {
             late
         });
         let flag = if is_check_response && decision == TransactionDecision::Rollback {
-            op_message::CHECKER_ROLLBACK_FLAG
+            op_message::ROLLBACK_AFTER_CHECK_FLAG
         } else {
             0
         };
@@ -324,7 +324,7 @@ impl TransactionService {
         let is_late = is_indexed
             && request.decision == TransactionDecision::Commit
             && !self.table.may_end(offset, false);
-        if is_late && !self.writer.purges.is_purged(record) {
+        if is_late && !self.writer.purges.is_of_deleted_topic(record) {
             self.late_commits.add(&half, topic, self.writer.runtime.now());
         }
         Ok(if is_indexed { TransactionDecision::Rollback } else { request.decision })
@@ -338,7 +338,7 @@ impl TransactionService {
         // A replica may apply the commit after it has deleted the half message, so the commit carries its queue offset. The
         // log removes that property if both are in the same segment.
         let mut offset_property = String::new();
-        if self.writer.log.has_peers() {
+        if self.writer.log.is_raft_replica() {
             names::append(
                 &mut offset_property,
                 names::TRANSACTION_PREPARED_QUEUE_OFFSET,
@@ -353,22 +353,22 @@ impl TransactionService {
             prepared_transaction_offset: signed(half.physical_offset),
             ..self.writer.copy_fields(&half, &properties, topic, queue)
         };
-        self.writer.append_delivered(AdmissionClass::Delivery, &message, true, appended)
+        self.writer.append_delivered(DiskAdmissionClass::Delivery, &message, true, appended)
     }
 
     /// Appends the record that ends a half message without delivering it.
     fn append_op_message(&self, offset: u64, flag: i32, appended: OnAppended) -> Result<(), BrokerError> {
         let body = offset.to_string();
         let record = MessageFields { flag, ..op_message::fields(&self.writer, &body) };
-        self.writer.append_with_admission(AdmissionClass::Move, &record, true, appended)
+        self.writer.append_with_admission(DiskAdmissionClass::Move, &record, true, appended)
     }
 
     fn record_decision(&self, offset: u64, decision: TransactionDecision) {
         match decision {
             TransactionDecision::Commit => {
                 self.counters.committed.fetch_add(1, Relaxed);
-                if !self.writer.log.has_peers() {
-                    self.table.lock_states().unlisted_commits.push(offset);
+                if !self.writer.log.is_raft_replica() {
+                    self.table.lock_states().commits_without_op_message.push(offset);
                 }
             }
             TransactionDecision::Rollback => drop(self.counters.rolled_back.fetch_add(1, Relaxed)),
@@ -414,7 +414,7 @@ impl TransactionService {
         for record in store.query(&query)?.messages {
             let record = store.with_logical_offset(record)?;
             let copy = MessageView::parse(&record)?;
-            if is_java_copy(&copy)
+            if is_rocketmq_check_copy(&copy)
                 && identity(&copy) == identity(half)
                 && copy.queue_offset > half.queue_offset
                 && self.table.may_end(copy.queue_offset, false)

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use protocol::message::{MessageFields, MessageView};
 use protocol::properties as names;
 use protocol::topic::TRANSACTION_HALF;
-use store::{AdmissionClass, KeyQuery, PutResult, StoreError};
+use store::{DiskAdmissionClass, KeyQuery, PutResult, StoreError};
 
 use super::{EndTransactionRequest, TransactionService, classify_put};
 use crate::error::BrokerError;
@@ -143,7 +143,7 @@ impl TransactionService {
     async fn move_one(&self, record: &[u8]) -> Result<(), BrokerError> {
         let half = MessageView::parse(record)?;
         let offset = half.queue_offset;
-        if self.writer.purges.is_purged(record) {
+        if self.writer.purges.is_of_deleted_topic(record) {
             return self.discard(offset);
         }
         let is_parked = self.table.is_parked(offset);
@@ -151,7 +151,7 @@ impl TransactionService {
             // A leader of release 0.11.0 completes an interrupted move only if the original is open.
             self.resume(offset).await?;
         }
-        if !self.table.start_move(offset) {
+        if !self.table.start_move_or_discard(offset) {
             return Ok(());
         }
         let properties = half.all_properties();
@@ -159,9 +159,10 @@ impl TransactionService {
             prepared_transaction_offset: transaction_identity(&half),
             ..self.writer.copy_fields(&half, &properties, TRANSACTION_HALF, 0)
         };
-        let stored =
-            await_append(|done| self.writer.append_with_admission(AdmissionClass::Move, &copy, false, done))
-                .await;
+        let stored = await_append(|done| {
+            self.writer.append_with_admission(DiskAdmissionClass::Move, &copy, false, done)
+        })
+        .await;
         let (outcome, result) = match stored {
             Ok(put) if is_parked => return self.finish_parked_move(&half, &put).await,
             Ok(_) => return self.end_original(offset),
@@ -175,7 +176,7 @@ impl TransactionService {
     /// Parks the copy of a half message, and then ends the original, which keeps its segment until then.
     async fn finish_parked_move(&self, half: &MessageView<'_>, copy: &PutResult) -> Result<(), BrokerError> {
         // No check or request may end the copy before the original has ended: after a crash, the original could be committed too.
-        if !self.table.start_move(copy.queue_offset) {
+        if !self.table.start_move_or_discard(copy.queue_offset) {
             return self.end_original(half.queue_offset);
         }
         let parked = self.park_copy(half, copy).await;
@@ -185,7 +186,7 @@ impl TransactionService {
         parked.and(ended)
     }
 
-    /// Ends a half message that has a copy in the log, or needs none. The caller has called `start_move`.
+    /// Ends a half message that has a copy in the log, or needs none. The caller has called `start_move_or_discard`.
     fn end_original(&self, offset: u64) -> Result<(), BrokerError> {
         let table = Arc::clone(&self.table);
         let done = on_appended(move |put| {
@@ -209,7 +210,7 @@ impl TransactionService {
 
     /// Ends a half message without delivering it, unless its outcome is in flight.
     pub(in crate::transaction) fn discard(&self, offset: u64) -> Result<(), BrokerError> {
-        if self.table.start_move(offset) { self.end_original(offset) } else { Ok(()) }
+        if self.table.start_move_or_discard(offset) { self.end_original(offset) } else { Ok(()) }
     }
 
     /// Whether a half message at this position can have a copy: none moves out of the current segment.

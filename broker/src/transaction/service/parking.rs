@@ -13,7 +13,7 @@ use protocol::body::TopicConfig;
 use protocol::message::{MessageFields, MessageView};
 use protocol::perm;
 use protocol::topic::{TRANSACTION_CHECK_MAX_TIME, TRANSACTION_HALF};
-use store::{AdmissionClass, PutResult};
+use store::{DiskAdmissionClass, PutResult};
 
 use super::TransactionService;
 use crate::error::BrokerError;
@@ -61,7 +61,7 @@ impl TransactionParker {
             if outcome.is_ok() { copied.stored.push(offset) } else { copied.refused.push(offset) }
         });
         let half = MessageView::parse(record)?;
-        transactions.append_parked(AdmissionClass::Send, &half, half.physical_offset, done)
+        transactions.append_parked(DiskAdmissionClass::Send, &half, half.physical_offset, done)
     }
 
     fn create_topic(&self) {
@@ -102,7 +102,7 @@ impl TransactionParker {
     }
 
     /// Ends the next parked transactions whose topics were deleted. They get no checks, so nothing else would end them.
-    pub(in crate::transaction) fn discard_purged(&mut self) -> Result<(), BrokerError> {
+    pub(in crate::transaction) fn discard_parked_of_deleted_topics(&mut self) -> Result<(), BrokerError> {
         let TransactionService { table, writer, .. } = &*self.transactions;
         let purges = writer.purges.count();
         if purges == 0 {
@@ -113,7 +113,7 @@ impl TransactionParker {
         }
         for half in table.parked_from(self.compared_until, PURGE_CHECKS_MAX) {
             let record = writer.store.message_in_queue(TRANSACTION_HALF, 0, half)?;
-            if record.is_some_and(|record| writer.purges.is_purged(&record)) {
+            if record.is_some_and(|record| writer.purges.is_of_deleted_topic(&record)) {
                 self.transactions.discard(half)?;
             }
             self.compared_until = half + 1;
@@ -137,7 +137,7 @@ impl TransactionService {
         copy: &PutResult,
     ) -> Result<(), BrokerError> {
         let position = copy.physical_offsets[0];
-        await_append(|done| self.append_parked(AdmissionClass::Move, half, position, done)).await?;
+        await_append(|done| self.append_parked(DiskAdmissionClass::Move, half, position, done)).await?;
         let give_up = TransactionChange::GiveUp { halves: vec![copy.queue_offset] };
         Ok(commit_changes(&*self.writer.log, &[give_up.into()]).await?)
     }
@@ -145,7 +145,7 @@ impl TransactionService {
     /// Appends the record in TRANS_CHECK_MAX_TIME_TOPIC for the half message at `position`.
     fn append_parked(
         &self,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         half: &MessageView<'_>,
         position: u64,
         done: OnAppended,

@@ -19,7 +19,7 @@ impl TransactionTable {
     /// The end of the grace period, if this op message (a list of ended half messages) is a checker's rollback and not yet final.
     pub(super) fn grace_end(&self, record: &MessageView<'_>) -> Option<Instant> {
         let left = self.grace_left(record);
-        (record.flag == op_message::CHECKER_ROLLBACK_FLAG && !left.is_zero()).then(|| self.now() + left)
+        (record.flag == op_message::ROLLBACK_AFTER_CHECK_FLAG && !left.is_zero()).then(|| self.now() + left)
     }
 
     fn grace_left(&self, record: &MessageView<'_>) -> Duration {

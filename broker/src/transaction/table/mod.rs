@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use store::{Arrival, ConsumeQueue, MessageStore};
 
 use super::half_message_set::HalfMessageSet;
-use super::java::is_java_copy;
+use super::java::is_rocketmq_check_copy;
 use super::op_message;
 use super::state::{EndWaiters, EndedBy, OnEnded, TransactionState, TransactionStates};
 use crate::error::BrokerError;
@@ -248,12 +248,12 @@ impl TransactionTable {
         notify_all(waiters, &result.clone().map(|()| EndedBy::Another));
     }
 
-    pub(super) fn unknown_outcomes(&self) -> Vec<u64> {
+    pub(super) fn timed_out_outcomes(&self) -> Vec<u64> {
         self.states.lock().unknown().iter().copied().collect()
     }
 
     /// Drops these unknown outcomes once all earlier log entries are applied: those still missing will never be in the log.
-    pub(super) fn resolve_unknown(&self, unknown: &[u64]) {
+    pub(super) fn resolve_timed_out_outcomes(&self, unknown: &[u64]) {
         let waiters = self.remove_unknown(|offset| unknown.contains(&offset));
         notify_all(waiters, &Err(LogError::Busy.into()));
     }
@@ -286,7 +286,7 @@ impl TransactionTable {
 
     /// Like [`Self::start_end`], for a half message that is moved or discarded; false if it has an outcome, or one is
     /// in flight.
-    pub(super) fn start_move(&self, offset: u64) -> bool {
+    pub(super) fn start_move_or_discard(&self, offset: u64) -> bool {
         let mut states = self.states.lock();
         let is_free = matches!(
             states.get(offset),
@@ -421,7 +421,7 @@ impl TransactionTable {
 
     /// The half message of a copy in TRANS_CHECK_MAX_TIME_TOPIC, unless it is deleted or RocketMQ has ended it.
     pub(super) fn half_offset_of_parked_copy(&self, copy: &MessageView<'_>) -> Option<u64> {
-        if is_java_copy(copy) {
+        if is_rocketmq_check_copy(copy) {
             None
         } else {
             self.half_offset_at_position(unsigned(copy.prepared_transaction_offset))
@@ -430,7 +430,7 @@ impl TransactionTable {
 
     /// Parks the half message whose copy is at this position. A slave receives no changes of this table, so it relies
     /// on the copies.
-    pub(super) fn park_by_copy(&self, position: u64) {
+    pub(super) fn park_original_of_copy(&self, position: u64) {
         let record = self.message_at(position);
         let copy = record.as_deref().and_then(|record| MessageView::parse(record).ok());
         if let Some(half) = copy.and_then(|copy| self.half_offset_of_parked_copy(&copy)) {

@@ -57,12 +57,12 @@ fn an_unknown_outcome_blocks_other_requests_until_the_log_resolves_it() {
     assert_eq!((logged.1.recv(), lost.1.recv()), (Ok(false), Ok(false)));
     let again = [start_end(&table, 0), start_end(&table, 1)];
     assert_eq!((again[0].0, again[1].0), ("waits", "waits"));
-    let mut unknown = table.unknown_outcomes();
+    let mut unknown = table.timed_out_outcomes();
     unknown.sort_unstable();
     assert_eq!(unknown, [0, 1]);
     table.record_end(0);
     assert_eq!(again[0].1.recv(), Ok(true));
-    table.resolve_unknown(&unknown);
+    table.resolve_timed_out_outcomes(&unknown);
     assert_eq!(again[1].1.recv(), Ok(false), "it was not in the log, and may be tried again");
     assert_eq!((start_end(&table, 0).0, start_end(&table, 1).0), ("ended", "first"));
 }
@@ -74,7 +74,7 @@ fn an_outcome_that_is_applied_before_its_append_returns_leaves_no_state() {
     table.record_end(0);
     table.finish_end(0, AppendOutcome::Unknown, &UNKNOWN);
     assert_eq!(first.1.recv(), Ok(false));
-    assert!(table.unknown_outcomes().is_empty());
+    assert!(table.timed_out_outcomes().is_empty());
     assert_eq!(start_end(&table, 0).0, "ended");
 }
 
@@ -117,5 +117,5 @@ fn a_request_that_waits_for_an_outcome_goes_to_the_next_leader() {
     table.leadership_lost();
     assert_eq!(first.1.recv(), Ok(false));
     assert!(matches!(receiver.recv(), Ok(Err(BrokerError::Log(LogError::NotLeader { .. })))));
-    assert!(table.unknown_outcomes().is_empty());
+    assert!(table.timed_out_outcomes().is_empty());
 }

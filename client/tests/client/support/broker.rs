@@ -20,7 +20,7 @@ use protocol::header::{
     UnregisterClientRequestHeader, UpdateConsumerOffsetRequestHeader, ViewMessageRequestHeader,
 };
 use protocol::message::{
-    MessageExt, MessageFields, MessageView, batch_messages, encode_record, patch_record,
+    MessageExt, MessageFields, MessageView, batch_messages, encode_record, set_offsets_and_store_time,
 };
 use protocol::message_id::OffsetMessageId;
 use protocol::properties::{self, Properties};
@@ -198,7 +198,7 @@ impl MockBroker {
         let queue = (fields.topic.to_owned(), fields.queue_id);
         let records = store.queues.entry(queue).or_default();
         let queue_offset = records.len() as u64;
-        patch_record(&mut record, queue_offset, position, 1);
+        set_offsets_and_store_time(&mut record, queue_offset, position, 1);
         let record = record.freeze();
         records.push(record.clone());
         store.end += record.len() as u64;

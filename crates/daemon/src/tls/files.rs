@@ -35,9 +35,9 @@ pub struct TlsFiles {
     /// The hash of all files when they were read last.
     content_hash: u64,
     status: Arc<Mutex<TlsStatus>>,
-    general: Tls,
+    default_tls: Tls,
     /// Between replicas, and between master and slave.
-    members: Tls,
+    replication: Tls,
 }
 
 /// The expiry dates and load errors of a server's certificates.
@@ -54,7 +54,7 @@ struct TlsMaterial {
     content_hash: u64,
     server: Option<(Identity, ClientCertificates)>,
     client: Option<(Trust, Option<Identity>)>,
-    members: Option<TrustedCertificates>,
+    replication: Option<TrustedCertificates>,
 }
 
 impl TlsFiles {
@@ -64,39 +64,40 @@ impl TlsFiles {
         if !invalid.is_empty() {
             return Err(DaemonError::ConfigInvalid(invalid));
         }
-        let TlsMaterial { expiries, content_hash, server, client, members } = TlsLoader::new(keys).load()?;
+        let TlsMaterial { expiries, content_hash, server, client, replication } =
+            TlsLoader::new(keys).load()?;
         let mode =
             if keys.mode == TlsServerMode::Enforcing { TlsMode::Enforcing } else { TlsMode::Permissive };
         let unusable = |source| unusable("tls.server.certPath", &keys.server_cert, source);
         let port = |mode, (identity, clients): &(Identity, ClientCertificates)| {
             ServerTls::new(mode, identity, clients).map_err(unusable)
         };
-        let general = Tls {
+        let default_tls = Tls {
             server: server.as_ref().map(|server| port(mode, server)).transpose()?,
             client: client.map(|(trust, identity)| ClientTls::new(trust, identity.as_ref())),
         };
-        let members = match (members, &server) {
+        let replication = match (replication, &server) {
             (Some(trusted), Some((identity, _))) => Tls {
                 server: Some(port(
                     TlsMode::Enforcing,
-                    &(identity.clone(), ClientCertificates::Members(trusted.clone())),
+                    &(identity.clone(), ClientCertificates::ReplicationPeers(trusted.clone())),
                 )?),
                 client: Some(ClientTls::new(Trust::SignedBy(trusted), Some(identity))),
             },
-            _ => general.clone(),
+            _ => default_tls.clone(),
         };
         let status = Arc::new(Mutex::new(TlsStatus { expiries, errors: BTreeMap::new() }));
-        Ok(Self { keys: Arc::new(keys.clone()), content_hash, status, general, members })
+        Ok(Self { keys: Arc::new(keys.clone()), content_hash, status, default_tls, replication })
     }
 
     /// Returns `network` with this TLS configuration.
     pub fn apply_to(&self, network: &Network) -> Network {
-        network.with_tls(self.general.clone(), self.members.clone())
+        network.with_tls(self.default_tls.clone(), self.replication.clone())
     }
 
     /// For outgoing connections, if they use TLS.
     pub fn client(&self) -> Option<&ClientTls> {
-        self.general.client.as_ref()
+        self.default_tls.client.as_ref()
     }
 
     /// The state as of the last check by [`Self::watch`].
@@ -164,22 +165,23 @@ impl TlsFiles {
 
     /// Returns whether the files have changed.
     fn replace(&mut self, material: TlsMaterial) -> Result<bool, DaemonError> {
-        let TlsMaterial { expiries, content_hash, server, client, members } = material;
+        let TlsMaterial { expiries, content_hash, server, client, replication } = material;
         if content_hash == self.content_hash {
             return Ok(false);
         }
         let unusable = |source| unusable("tls.server.certPath", &self.keys.server_cert, source);
-        if let (Some(tls), Some((identity, clients))) = (&self.general.server, &server) {
+        if let (Some(tls), Some((identity, clients))) = (&self.default_tls.server, &server) {
             tls.replace(identity, clients).map_err(unusable)?;
         }
-        if let (Some(tls), Some((trust, identity))) = (&self.general.client, client) {
+        if let (Some(tls), Some((trust, identity))) = (&self.default_tls.client, client) {
             tls.replace(trust, identity.as_ref());
         }
-        if let (Some(trusted), Some((identity, _))) = (members, &server) {
-            if let Some(tls) = &self.members.server {
-                tls.replace(identity, &ClientCertificates::Members(trusted.clone())).map_err(unusable)?;
+        if let (Some(trusted), Some((identity, _))) = (replication, &server) {
+            if let Some(tls) = &self.replication.server {
+                tls.replace(identity, &ClientCertificates::ReplicationPeers(trusted.clone()))
+                    .map_err(unusable)?;
             }
-            if let Some(tls) = &self.members.client {
+            if let Some(tls) = &self.replication.client {
                 tls.replace(Trust::SignedBy(trusted), Some(identity));
             }
         }
@@ -229,21 +231,21 @@ impl<'a> TlsLoader<'a> {
 
     fn load(mut self) -> Result<TlsMaterial, DaemonError> {
         let keys = self.keys;
-        let members = match keys.members_trust.as_str() {
+        let replication = match keys.members_trust.as_str() {
             "" => None,
             path => Some(self.trusted("tls.replication.trustCertPath", path)?),
         };
         let is_server = keys.mode != TlsServerMode::Disabled;
-        let server = if is_server { Some(self.server(members.as_ref())?) } else { None };
+        let server = if is_server { Some(self.server(replication.as_ref())?) } else { None };
         let client = if keys.uses_tls_outbound() { Some(self.client()?) } else { None };
         let expiry = |(path, identity): (String, Identity)| Some((path, identity.expiry(&self.authorities)?));
         let expiries = self.identities.into_iter().filter_map(expiry).collect();
-        Ok(TlsMaterial { expiries, content_hash: self.hasher.finish(), server, client, members })
+        Ok(TlsMaterial { expiries, content_hash: self.hasher.finish(), server, client, replication })
     }
 
     fn server(
         &mut self,
-        members: Option<&TrustedCertificates>,
+        replication: Option<&TrustedCertificates>,
     ) -> Result<(Identity, ClientCertificates), DaemonError> {
         let keys = self.keys;
         if keys.test_mode {
@@ -260,8 +262,10 @@ impl<'a> TlsLoader<'a> {
             client_auth => {
                 let trust = self.trust(keys.auth_client, "tls.server.trustCertPath", &keys.server_trust)?;
                 // Replicas and slaves also connect to the port for clients, and present their replication certificates.
-                let trust = match (trust, members) {
-                    (Trust::SignedBy(clients), Some(members)) => Trust::SignedBy(clients.and(members)),
+                let trust = match (trust, replication) {
+                    (Trust::SignedBy(clients), Some(replication)) => {
+                        Trust::SignedBy(clients.and(replication))
+                    }
                     (trust, _) => trust,
                 };
                 match client_auth {

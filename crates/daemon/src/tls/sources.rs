@@ -23,7 +23,7 @@ const ROCKETMQ_PREFIXES: [&str; 3] = ["rocketmq.", "com.rocketmq.", "org.apache.
 
 /// Adds TLS settings from other sources. Precedence: `properties`, the file in `tls.config.file`, then Java options.
 /// Returns the options without effect, for [`crate::BindReport::replaced`].
-pub fn add_external_settings(
+pub fn add_file_and_java_settings(
     properties: &mut Properties,
 ) -> Result<Vec<(String, &'static str)>, DaemonError> {
     let java = java_options::from_environment();
@@ -53,7 +53,7 @@ fn merge_external_settings(
     let default_file =
         if reads_default && default_path.exists() { read_file(default_path)? } else { Properties::new() };
     for file in [&named_file, &default_file] {
-        file.check_decoded(|key| key.starts_with("tls.") && properties.get(key).is_none())?;
+        file.check_utf8(|key| key.starts_with("tls.") && properties.get(key).is_none())?;
     }
     let old_mode = java.get(OLD_MODE).map(|mode| (MODE, mode));
     for (key, value) in named_file.iter().chain(default_file.iter()).chain(java.iter()).chain(old_mode) {
@@ -99,7 +99,7 @@ fn ignored_options(
 /// The TLS client for tools, if the external settings set `tls.enable` or make servers enforce TLS.
 pub fn client_from_environment() -> Result<Option<ClientTls>, DaemonError> {
     let mut properties = Properties::new();
-    add_external_settings(&mut properties)?;
+    add_file_and_java_settings(&mut properties)?;
     let mut keys = TlsKeys::default();
     Binding::new(&properties).bind(&mut keys).finish()?;
     // A tool has no listeners, whatever the file sets for servers.

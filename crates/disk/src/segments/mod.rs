@@ -27,7 +27,7 @@ use crate::disk::{DirectoryEntry, Disk, DiskFile, DiskSpace, OpenMode};
 use crate::error::DiskError;
 pub use prepend::StagedSegment;
 use release::DroppedSegments;
-use rewrite::{DirtyRange, remove_unfinished};
+use rewrite::{DirtyRange, remove_unfinished_copies};
 use salvage::RepairRequests;
 pub(crate) use salvage::is_data_loss;
 pub use salvage::salvage;
@@ -115,9 +115,9 @@ impl Segments {
         assert!(segment_bytes > 0, "a segment has at least one byte");
         disk.create_dir_all(&directory).map_err(|error| DiskError::io("create", &directory, error))?;
         let mut entries = disk.list(&directory).map_err(|error| DiskError::io("list", &directory, error))?;
-        remove_unfinished(&*disk, &directory, &mut entries)?;
+        remove_unfinished_copies(&*disk, &directory, &mut entries)?;
         for entry in entries.iter().filter(|entry| entry.bytes != segment_bytes) {
-            crate::check_link(&*disk, &directory.join(&entry.name))?;
+            crate::reject_dangling_link(&*disk, &directory.join(&entry.name))?;
         }
         let listed = check_entries(&directory, entries, segment_bytes)?;
         let start = listed.first().map_or(0, |(start, _)| *start);
@@ -368,7 +368,7 @@ impl Segments {
         let is_too_small = |space: DiskSpace| space.total > 0 && space.available < self.segment_bytes;
         let is_full = || self.disk.space(&self.directory).is_ok_and(is_too_small);
         if is_full() {
-            self.release_now();
+            self.free_dropped_segments_now();
             if is_full() {
                 return Err(DiskError::io("allocate", &self.directory, io::ErrorKind::StorageFull.into()));
             }

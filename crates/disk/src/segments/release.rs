@@ -62,13 +62,13 @@ impl Segments {
     }
 
     /// Starts the worker `name`, which frees dropped segments in small steps.
-    pub fn spawn_releaser(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
+    pub fn spawn_space_reclaimer(self: &Arc<Self>, runtime: &Runtime, name: &str) -> io::Result<Worker> {
         let work = ReleaseWork::new(self.clone(), runtime.clone());
         runtime.spawn(name, &work.wake.clone(), work)
     }
 
     /// Frees all dropped segments at once, for a disk that needs the space.
-    pub fn release_now(&self) {
+    pub fn free_dropped_segments_now(&self) {
         // Close the files under the lock, so that no other caller returns before the space is free.
         if let Some(dropped) = &mut *self.dropped.lock() {
             dropped.pending.clear();
@@ -93,7 +93,7 @@ impl Segments {
 
     /// Frees a part of one segment; `None` if no segment is pending.
     fn release_part(&self) -> Option<ReleaseResult> {
-        // Locked during the step, so that `release_now` misses no segment.
+        // Locked during the step, so that `free_dropped_segments_now` misses no segment.
         let mut dropped = self.dropped.lock();
         let pending = &mut dropped.as_mut()?.pending;
         let segment = pending.pop_front()?;
@@ -206,7 +206,7 @@ mod tests {
         let (segments, _) = log(&temp_dir);
         let work = ReleaseWork::new(segments.clone(), Runtime::system());
         segments.drop_before(SEGMENT_BYTES).unwrap();
-        segments.release_now();
+        segments.free_dropped_segments_now();
         assert_eq!(segments.release_part(), None);
         drop(work);
         segments.drop_before(2 * SEGMENT_BYTES).unwrap();

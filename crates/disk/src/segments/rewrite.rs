@@ -66,11 +66,11 @@ impl Segments {
     /// Durably replaces corrupt bytes with `bytes`. A patched copy replaces the segment, so that bytes which readers
     /// hold do not change.
     pub fn repair(&self, position: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.repair_parts(&[(position, bytes)])
+        self.repair_ranges(&[(position, bytes)])
     }
 
     /// Like [`Self::repair`], for several ranges of one segment. They must cover all its unreadable bytes.
-    pub fn repair_parts(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
+    pub fn repair_ranges(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
         let _repair_lock = self.repair_lock.lock();
         let Some((position, _)) = parts.first() else { return Ok(()) };
         let start = self.segment_start(*position);
@@ -206,7 +206,7 @@ fn copy_changes(old: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> i
 }
 
 /// Removes repaired copies and staged segments that a crash left behind.
-pub(super) fn remove_unfinished(
+pub(super) fn remove_unfinished_copies(
     disk: &dyn Disk,
     directory: &Path,
     entries: &mut Vec<DirectoryEntry>,

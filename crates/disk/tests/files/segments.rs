@@ -319,7 +319,7 @@ fn a_repair_must_cover_all_unreadable_ranges_of_a_segment() {
     disk.make_unreadable(path, 20480..24576);
     assert!(segments.repair(0, &[8; 4096]).unwrap_err().is_unreadable());
     assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1);
-    segments.repair_parts(&[(0, &[8; 4096]), (20000, &[9; 5000])]).unwrap();
+    segments.repair_ranges(&[(0, &[8; 4096]), (20000, &[9; 5000])]).unwrap();
     let read = segments.read(0, SEGMENT as usize).unwrap();
     assert_eq!(segments.unreadable_position(), None);
     assert!(read[..4096] == [8; 4096] && read[4096] == 7 && read[20000..25000] == [9; 5000]);

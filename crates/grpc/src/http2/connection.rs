@@ -138,7 +138,7 @@ impl Connection {
         }
         self.timer.as_mut().reset(
             Instant::now()
-                + if self.protocol.is_under_pressure() { SHORT_STALL_TIMEOUT } else { PING_TIMEOUT },
+                + if self.protocol.has_short_stall_timeout() { SHORT_STALL_TIMEOUT } else { PING_TIMEOUT },
         );
         self.close_reason = Some(close_reason);
     }
@@ -190,7 +190,7 @@ impl Connection {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
         // Check deadlines here too: a client that never stops sending would starve the timer.
-        self.protocol.advance_to(Instant::now());
+        self.protocol.advance_clock_to(Instant::now());
         if self.protocol.receive(&mut self.incoming).map_err(CloseReason::Violation)? {
             self.last_activity = self.protocol.now;
         }
@@ -207,11 +207,11 @@ impl Connection {
         let now = Instant::now();
         if self.is_socket_full
             && now >= self.last_activity + SHORT_STALL_TIMEOUT
-            && self.protocol.is_under_pressure()
+            && self.protocol.has_short_stall_timeout()
         {
             return Poll::Ready(Err(CloseReason::Unresponsive));
         }
-        self.protocol.advance_to(now);
+        self.protocol.advance_clock_to(now);
         Poll::Ready(if now < self.keepalive_due { Ok(()) } else { self.check_keepalive(now) })
     }
 

@@ -31,7 +31,7 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct PeerSettings {
     pub(super) table_bytes_max: Option<u32>,
-    pub(super) call_window: Option<i64>,
+    pub(super) initial_stream_window: Option<i64>,
     pub(super) payload_bytes_max: Option<usize>,
 }
 
@@ -53,7 +53,7 @@ impl PeerSettings {
                 INITIAL_WINDOW_SIZE if i64::from(value) > WINDOW_MAX => {
                     return connection_error(ErrorCode::FlowControl, "a window is too large");
                 }
-                INITIAL_WINDOW_SIZE => settings.call_window = Some(i64::from(value)),
+                INITIAL_WINDOW_SIZE => settings.initial_stream_window = Some(i64::from(value)),
                 MAX_FRAME_SIZE if !(PAYLOAD_BYTES_MIN..1 << 24).contains(&(value as usize)) => {
                     return connection_error(ErrorCode::Protocol, "invalid value of MAX_FRAME_SIZE");
                 }
@@ -67,7 +67,7 @@ impl PeerSettings {
     /// Whether these are the fixed settings of nginx's `grpc_pass`. nginx adds no header that would identify it, but gRPC
     /// libraries never set the table size to 0. Source: nginx 1.22 `ngx_http_grpc_connection_start`.
     pub(super) fn matches_nginx(&self) -> bool {
-        (self.table_bytes_max, self.call_window) == (Some(0), Some(WINDOW_MAX))
+        (self.table_bytes_max, self.initial_stream_window) == (Some(0), Some(WINDOW_MAX))
     }
 }
 
@@ -99,8 +99,11 @@ mod tests {
             PeerSettings::read(&entries.iter().flat_map(bytes).collect::<Vec<_>>())
         };
         let settings = read(&[(4, 7), (1, 0), (1, 100), (5, 20_000), (4, 9), (99, 1)]).unwrap();
-        let expected =
-            PeerSettings { table_bytes_max: Some(0), call_window: Some(9), payload_bytes_max: Some(20_000) };
+        let expected = PeerSettings {
+            table_bytes_max: Some(0),
+            initial_stream_window: Some(9),
+            payload_bytes_max: Some(20_000),
+        };
         assert_eq!(settings, expected);
         for (number, value, code) in [
             (2, 2, ErrorCode::Protocol),

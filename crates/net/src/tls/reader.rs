@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::Sleep;
 
 use super::server::{ServerTls, TlsMode};
-use super::server_name::{HelloRewrite, hide_invalid_name};
+use super::server_name::{HelloRewrite, hide_invalid_sni};
 use super::session::{TlsPhase, TlsSession};
 use crate::proxy::PeerAddress;
 use crate::stream::ReadHalf;
@@ -140,7 +140,7 @@ impl TlsReader {
         self.check_deadline(cx)?;
         loop {
             let hello =
-                (self.awaited_hello != AwaitedHello::None).then(|| hide_invalid_name(&mut self.encrypted));
+                (self.awaited_hello != AwaitedHello::None).then(|| hide_invalid_sni(&mut self.encrypted));
             let complete = if hello == Some(HelloRewrite::Incomplete) {
                 &mut BytesMut::new()
             } else {
@@ -151,7 +151,9 @@ impl TlsReader {
             }
             self.awaited_hello = match (self.awaited_hello, hello) {
                 (awaited_hello, Some(HelloRewrite::Incomplete)) => awaited_hello,
-                (AwaitedHello::First, Some(HelloRewrite::Changed)) if self.session.requested_retry() => {
+                (AwaitedHello::First, Some(HelloRewrite::Changed))
+                    if self.session.sent_hello_retry_request() =>
+                {
                     AwaitedHello::Second
                 }
                 _ => AwaitedHello::None,

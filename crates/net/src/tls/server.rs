@@ -14,7 +14,7 @@ use rustls::{ServerConfig, ServerConnection};
 
 use super::error::TlsError;
 use super::identity::Identity;
-use super::server_name::{RestoringVerifier, restoring_provider};
+use super::server_name::{SniRestoringVerifier, sni_restoring_provider};
 use super::stream::TlsStream;
 use super::trust::{Trust, TrustVerifier, TrustedCertificates};
 use crate::peeked_stream::is_http1;
@@ -39,7 +39,7 @@ pub enum ClientCertificates {
     /// Clients without a certificate are refused.
     Required(Trust),
     /// Requires a certificate that is valid for server use. For ports that only other servers of the cluster use.
-    Members(TrustedCertificates),
+    ReplicationPeers(TrustedCertificates),
 }
 
 /// The server-side TLS configuration. Clones share the certificates.
@@ -120,13 +120,13 @@ impl ServerTls {
 
 fn config(identity: &Identity, clients: &ClientCertificates) -> Result<Arc<ServerConfig>, TlsError> {
     // An SNI that is no host name is hidden from rustls, so hashes and signatures must see the original ClientHello.
-    let provider = restoring_provider();
+    let provider = sni_restoring_provider();
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
     let builder = match clients {
         ClientCertificates::NotRequested => builder.with_no_client_auth(),
         requested => {
-            builder.with_client_cert_verifier(Arc::new(RestoringVerifier(verifier(requested, &provider)?)))
+            builder.with_client_cert_verifier(Arc::new(SniRestoringVerifier(verifier(requested, &provider)?)))
         }
     };
     let identity = SingleCertAndKey::from(Arc::clone(&identity.0));
@@ -139,7 +139,7 @@ fn verifier(
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let (trust, is_cert_required) = match clients {
         ClientCertificates::NotRequested => return Ok(WebPkiClientVerifier::no_client_auth()),
-        ClientCertificates::Members(trusted) => {
+        ClientCertificates::ReplicationPeers(trusted) => {
             return Ok(TrustVerifier::new(
                 Trust::SignedBy(trusted.clone()),
                 /* is_cert_required */ true,

@@ -35,7 +35,7 @@ const HIDDEN_TYPE_MASK: u8 = 0xff;
 const HELLO_BYTES_MAX: usize = 0xffff;
 const HELLO_RECORDS_MAX: usize = 128;
 
-/// The outcome of [`hide_invalid_name`].
+/// The outcome of [`hide_invalid_sni`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HelloRewrite {
     /// More has to be read first.
@@ -47,7 +47,7 @@ pub(super) enum HelloRewrite {
 }
 
 /// Hides an invalid name in the ClientHello with which `records` begin. It may span several records.
-pub(super) fn hide_invalid_name(records: &mut [u8]) -> HelloRewrite {
+pub(super) fn hide_invalid_sni(records: &mut [u8]) -> HelloRewrite {
     // The message, and for each of its fragments the offsets in the message and in the records.
     let (mut hello, mut fragments, mut at) = (Vec::new(), Vec::new(), 0);
     for _ in 0..HELLO_RECORDS_MAX {
@@ -125,7 +125,7 @@ fn number(big_endian: &[u8]) -> usize {
 }
 
 /// The server's crypto provider, which hashes the ClientHello as the client sent it.
-pub(super) fn restoring_provider() -> Arc<CryptoProvider> {
+pub(super) fn sni_restoring_provider() -> Arc<CryptoProvider> {
     // rustls needs `'static` cipher suites, so they are leaked once.
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| provider_with_rewrite(restore_original_hello));
@@ -205,9 +205,9 @@ impl Context for RewritingHash<Box<dyn Context>> {
 /// Restores the ClientHello for the inner verifier, because a TLS 1.2 client signs the messages themselves, not their
 /// hash.
 #[derive(Debug)]
-pub(super) struct RestoringVerifier(pub(super) Arc<dyn ClientCertVerifier>);
+pub(super) struct SniRestoringVerifier(pub(super) Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for RestoringVerifier {
+impl ClientCertVerifier for SniRestoringVerifier {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }

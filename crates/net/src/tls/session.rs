@@ -108,7 +108,7 @@ impl TlsSession {
     }
 
     /// If so, a second ClientHello follows.
-    pub(super) fn requested_retry(&self) -> bool {
+    pub(super) fn sent_hello_retry_request(&self) -> bool {
         let kind = self.crypto.lock().connection.as_ref().and_then(|connection| connection.handshake_kind());
         kind == Some(HandshakeKind::FullWithHelloRetryRequest)
     }

@@ -259,7 +259,10 @@ async fn client_certificates_decide_admission_where_they_are_required() {
         (ClientCertificates::Required(Trust::Everybody), [false, true, true, true, true, true]),
         (ClientCertificates::Optional(signed()), [true, false, false, true, true, false]),
         (ClientCertificates::Required(signed()), [false, false, false, true, true, false]),
-        (ClientCertificates::Members(trusted_ca.trusted()), [false, false, false, true, false, true]),
+        (
+            ClientCertificates::ReplicationPeers(trusted_ca.trusted()),
+            [false, false, false, true, false, true],
+        ),
     ];
     let identity = trusted_ca.identity(|_| ());
     for network in networks() {
@@ -368,7 +371,7 @@ async fn members_have_a_network_of_their_own() {
     let identity = trusted_ca.identity(|_| ());
     let members = Tls {
         client: Some(ClientTls::new(Trust::SignedBy(trusted_ca.trusted()), Some(&identity))),
-        ..server(TlsMode::Enforcing, &identity, &ClientCertificates::Members(trusted_ca.trusted()))
+        ..server(TlsMode::Enforcing, &identity, &ClientCertificates::ReplicationPeers(trusted_ca.trusted()))
     };
     let network = Network::Tcp.with_tls(trusting_all(), members);
     let listener = network.among_members().bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -67,14 +67,14 @@ impl HeaderMembers {
             b"language" => {
                 self.language = match value.value {
                     ScannedValue::Text(range) => LanguageCode::from_name(value.scanner.slice(range)),
-                    ScannedValue::Bare(range) => parse_i64(value.scanner.slice(range))
+                    ScannedValue::Unquoted(range) => parse_i64(value.scanner.slice(range))
                         .map_or(LanguageCode::Unknown, LanguageCode::from_number),
                     ScannedValue::Null | ScannedValue::Nested => LanguageCode::Unknown,
                 }
             }
             b"remark" => {
                 self.remark = match value.value {
-                    ScannedValue::Text(range) | ScannedValue::Bare(range) => Some(range),
+                    ScannedValue::Text(range) | ScannedValue::Unquoted(range) => Some(range),
                     ScannedValue::Null | ScannedValue::Nested => None,
                 }
             }
@@ -91,7 +91,7 @@ impl HeaderMembers {
         }
         self.fields.reserve(FIELDS_CAPACITY);
         while let Some(key) = scanner.key()? {
-            if let ScannedValue::Text(value) | ScannedValue::Bare(value) = scanner.value()? {
+            if let ScannedValue::Text(value) | ScannedValue::Unquoted(value) = scanner.value()? {
                 if self.fields.len() == EXT_FIELDS_MAX {
                     return Err(FrameError::ExtFieldsTooMany { max: EXT_FIELDS_MAX });
                 }
@@ -116,7 +116,7 @@ impl Value<'_, '_> {
     /// A number, bare or as text; null and a missing member are 0 as in Java.
     fn integer(&self) -> Result<i32, FrameError> {
         match self.value {
-            ScannedValue::Text(range) | ScannedValue::Bare(range) => parse_i64(self.scanner.slice(range))
+            ScannedValue::Text(range) | ScannedValue::Unquoted(range) => parse_i64(self.scanner.slice(range))
                 .and_then(|value| i32::try_from(value).ok())
                 .ok_or(FrameError::Json { at: self.at }),
             ScannedValue::Null => Ok(0),

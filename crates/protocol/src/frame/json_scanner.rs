@@ -13,7 +13,7 @@ pub(super) enum ScannedValue {
     /// A string, without its quotes and unescaped.
     Text(ByteRange),
     /// A number, `true` or `false`, as written.
-    Bare(ByteRange),
+    Unquoted(ByteRange),
     /// `null`.
     Null,
     /// An object or array, skipped.
@@ -98,7 +98,7 @@ impl<'a> JsonScanner<'a> {
             }
             b'-' | b'+' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
                 let bare = self.bare();
-                if self.slice(bare) == b"null" { ScannedValue::Null } else { ScannedValue::Bare(bare) }
+                if self.slice(bare) == b"null" { ScannedValue::Null } else { ScannedValue::Unquoted(bare) }
             }
             _ => return Err(self.error()),
         };

@@ -1,5 +1,5 @@
 //! Encodes stored records. Physical offset, queue offset and store time are unknown until the append, when
-//! `patch_record` fills them in.
+//! `set_offsets_and_store_time` fills them in.
 
 use std::net::SocketAddr;
 
@@ -196,7 +196,12 @@ fn put(rest: &mut &mut [u8], bytes: &[u8]) {
 }
 
 /// Fills in the fields that only the log knows. `record` begins at the record's first byte; it may be longer.
-pub fn patch_record(record: &mut [u8], queue_offset: u64, physical_offset: u64, store_timestamp: i64) {
+pub fn set_offsets_and_store_time(
+    record: &mut [u8],
+    queue_offset: u64,
+    physical_offset: u64,
+    store_timestamp: i64,
+) {
     let sys_flag = i32::from_be_bytes(record[SYS_FLAG_AT..SYS_FLAG_AT + 4].try_into().expect("four bytes"));
     let store_timestamp_at = BORN_HOST_AT + if sys_flag & BORN_HOST_V6 == 0 { 8 } else { 20 };
     record[QUEUE_OFFSET_AT..QUEUE_OFFSET_AT + 8].copy_from_slice(&queue_offset.to_be_bytes());

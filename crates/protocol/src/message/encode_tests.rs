@@ -80,7 +80,7 @@ proptest! {
         let mut out = BytesMut::from(&b"before"[..]);
         let len = encode_record(&fields, &mut out).unwrap();
         prop_assert_eq!(out.len(), 6 + len);
-        patch_record(&mut out[6..], patched.0, patched.1, patched.2);
+        set_offsets_and_store_time(&mut out[6..], patched.0, patched.1, patched.2);
         out.put_slice(b"after");
         let view = MessageView::parse(&out[6..]).unwrap();
         prop_assert_eq!(view.bytes.len(), len);

@@ -157,7 +157,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::message::{MessageFields, encode_record, patch_record};
+    use crate::message::{MessageFields, encode_record, set_offsets_and_store_time};
 
     fn stored(body: &[u8], sys_flag: i32) -> Bytes {
         let host = "10.0.0.1:10911".parse().unwrap();
@@ -166,7 +166,7 @@ mod tests {
         let fields =
             MessageFields { sys_flag, properties, ..MessageFields::new("TopicA", 3, body, host, host) };
         encode_record(&fields, &mut out).unwrap();
-        patch_record(&mut out, 5, 700, 9);
+        set_offsets_and_store_time(&mut out, 5, 700, 9);
         out.freeze()
     }
 

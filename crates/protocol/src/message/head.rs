@@ -19,7 +19,7 @@ pub const ENTRY_KIND_AT: usize = 13;
 pub const ENTRY_KIND_MESSAGES: u8 = 1;
 
 /// The kind of an entry that holds metadata changes.
-pub const ENTRY_KIND_CHANGES: u8 = 3;
+pub const ENTRY_KIND_METADATA_CHANGES: u8 = 3;
 /// The space reserved at the end of every commit log file for a filler's length and magic.
 pub const FILLER_BYTES_MIN: usize = 8;
 /// The shortest record: V1, IPv4, no body, topic and properties.

@@ -250,7 +250,11 @@ impl<'a> GroupAnalysis<'a> {
         // Replicas that cannot reach each other have not tried a repair.
         let partitioned = if cause == DiagnosisCause::Corrupt { self.partitioned() } else { None };
         Some(partitioned.unwrap_or_else(|| {
-            diagnosis.with_last_resort(self.loss_condition(), take_over_step(best), self.describe_loss(best))
+            diagnosis.with_last_resort(
+                self.last_resort_condition(),
+                take_over_step(best),
+                self.describe_loss(best),
+            )
         }))
     }
 
@@ -329,11 +333,11 @@ impl<'a> GroupAnalysis<'a> {
         // A standby, or a replica with a corrupt log, may have entries that the available voters are missing.
         Some(match self.with_store.first().filter(|first| first.last > best.last) {
             Some(first) => diagnosis.with_last_resort(
-                self.loss_condition(),
+                self.last_resort_condition(),
                 solo_take_over_step(first),
                 self.describe_loss(first),
             ),
-            None => diagnosis.with_last_resort(self.loss_condition(), step, self.describe_loss(best)),
+            None => diagnosis.with_last_resort(self.last_resort_condition(), step, self.describe_loss(best)),
         })
     }
 
@@ -353,7 +357,7 @@ impl<'a> GroupAnalysis<'a> {
         let mut step = solo_take_over_step(&best);
         step.description.insert_str(0, "pause the producers; ");
         Diagnosis::new(DiagnosisCause::Corrupt, reason, self.restore_stores_step()).with_last_resort(
-            self.loss_condition(),
+            self.last_resort_condition(),
             step,
             CORRUPT_ENTRIES,
         )
@@ -383,7 +387,7 @@ impl<'a> GroupAnalysis<'a> {
             self.start_absent_step(),
         );
         Some(diagnosis.with_last_resort(
-            self.loss_condition(),
+            self.last_resort_condition(),
             solo_take_over_step(first),
             self.describe_loss(first),
         ))
@@ -477,7 +481,7 @@ impl<'a> GroupAnalysis<'a> {
         }
     }
 
-    fn loss_condition(&self) -> String {
+    fn last_resort_condition(&self) -> String {
         let lost = Vec::from_iter(
             self.absent.iter().map(|peer| peer.node).chain(self.without_store.iter().copied()),
         );

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::light_records::add_light_events;
 use crate::commit_log::{IndexedProperties, StoredRecord};
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity, offset_after_gap};
+use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, OffsetSource, offset_after_power_cut_gap};
 use crate::error::StoreError;
 use crate::index::{IndexEntry, TimeSpan};
 use crate::light::LightBatch;
@@ -28,8 +28,9 @@ const SLOTS: usize = 2 * RECORDS_MAX;
 
 /// Whether the message belongs in a consume queue. Half and rolled back messages do not, and have queue offset 0. With
 /// any other offset, such flags are corrupt.
-pub(crate) fn is_queued(record: &StoredRecord<'_>, continuity: Continuity) -> bool {
-    record.is_queued() || (continuity == Continuity::Replayed && record.queue_offset > 0)
+pub(crate) fn has_consume_queue_entry(record: &StoredRecord<'_>, offset_source: OffsetSource) -> bool {
+    record.has_consume_queue_entry()
+        || (offset_source == OffsetSource::RecoveryScan && record.queue_offset > 0)
 }
 
 pub(crate) fn build_unit(
@@ -38,7 +39,7 @@ pub(crate) fn build_unit(
     queue: &ConsumeQueue,
     delay_levels: &[Duration],
 ) -> ConsumeQueueUnit {
-    let tags_code = properties.tags_code(queue.is_schedule(), record.store_timestamp, delay_levels);
+    let tags_code = properties.tags_code(queue.is_delay_level_queue(), record.store_timestamp, delay_levels);
     ConsumeQueueUnit { physical_offset: record.physical_offset, bytes: record.bytes.len() as u32, tags_code }
 }
 
@@ -46,16 +47,16 @@ pub(crate) fn build_unit(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DispatchResult {
     /// Each message had its queue's next offset.
-    Continues,
+    InSequence,
     /// Messages of these topics had unexpected offsets, and were enqueued anyway.
-    Forced(BTreeSet<Arc<str>>),
+    OutOfSequence(BTreeSet<Arc<str>>),
     /// A part of the entry cannot be read. The rest is applied.
     Unreadable,
 }
 
 pub(crate) struct DispatchBatch<'a> {
     state: &'a StoreState,
-    continuity: Continuity,
+    offset_source: OffsetSource,
     queues: Vec<Arc<ConsumeQueue>>,
     /// Index in `queues` of the last record's queue. Adjacent records belong to few queues, often round-robin.
     recent: usize,
@@ -71,7 +72,7 @@ pub(crate) struct DispatchBatch<'a> {
     /// From this position on the log records topic deletions, so no queue restarts without one.
     deletions_from: Option<u64>,
     /// The topics of messages whose offset was not their queue's next one.
-    forced: BTreeSet<Arc<str>>,
+    out_of_sequence_topics: BTreeSet<Arc<str>>,
 }
 
 struct DispatchedUnit {
@@ -82,10 +83,10 @@ struct DispatchedUnit {
 }
 
 impl<'a> DispatchBatch<'a> {
-    pub(crate) fn new(state: &'a StoreState, continuity: Continuity) -> Self {
+    pub(crate) fn new(state: &'a StoreState, offset_source: OffsetSource) -> Self {
         Self {
             state,
-            continuity,
+            offset_source,
             queues: Vec::new(),
             recent: 0,
             slots: Vec::new(),
@@ -95,7 +96,7 @@ impl<'a> DispatchBatch<'a> {
             indexed: None,
             records: 0,
             deletions_from: None,
-            forced: BTreeSet::new(),
+            out_of_sequence_topics: BTreeSet::new(),
         }
     }
 
@@ -105,7 +106,7 @@ impl<'a> DispatchBatch<'a> {
         add_light_events(&mut self.light, record, || properties.tags_hash());
         let Some(at) = self.find_queue(record)? else { return Ok(()) };
         let queue = &self.queues[at];
-        if self.state.index.is_some() && record.is_indexed() {
+        if self.state.index.is_some() && record.has_key_index_entries() {
             let keys = &mut self.keys;
             properties.for_each_key(queue.topic_hash(), |hash| {
                 keys.push(IndexEntry { hash, physical_offset: record.physical_offset });
@@ -114,7 +115,7 @@ impl<'a> DispatchBatch<'a> {
             let first = self.indexed.map_or(stored, |(times, _)| times.first);
             self.indexed = Some((TimeSpan { first, last: stored }, record.physical_offset));
         }
-        if is_queued(record, self.continuity) {
+        if has_consume_queue_entry(record, self.offset_source) {
             let unit = build_unit(record, &properties, queue, &self.state.config.delay_levels);
             let committed_half_offset = record.committed_half_offset();
             let queued = QueuedUnit { offset: record.queue_offset, unit, committed_half_offset };
@@ -124,16 +125,16 @@ impl<'a> DispatchBatch<'a> {
     }
 
     /// Records a Raft entry with metadata changes. An unreadable one, as in an older format, may have deleted any topic.
-    pub(crate) fn record_changes(&mut self, position: u64, is_readable: bool) {
+    pub(crate) fn record_metadata_entry(&mut self, position: u64, is_readable: bool) {
         self.deletions_from = is_readable.then(|| self.deletions_from.unwrap_or(position));
     }
 
     /// Whether each message so far had its queue's next offset, or was already enqueued.
     pub(crate) fn result(&self) -> DispatchResult {
-        if self.forced.is_empty() {
-            DispatchResult::Continues
+        if self.out_of_sequence_topics.is_empty() {
+            DispatchResult::InSequence
         } else {
-            DispatchResult::Forced(self.forced.clone())
+            DispatchResult::OutOfSequence(self.out_of_sequence_topics.clone())
         }
     }
 
@@ -153,12 +154,13 @@ impl<'a> DispatchBatch<'a> {
             let queue = &self.queues[*queue];
             let before = queue.max_offset();
             let is_raft_log = self.deletions_from.is_some_and(|from| before > 0 && queue.log_end() > from);
-            let continuity = if is_raft_log { Continuity::Required } else { self.continuity };
-            queue.extend(queued.offset, queued.unit, continuity)?;
+            let offset_source = if is_raft_log { OffsetSource::RaftLeader } else { self.offset_source };
+            queue.extend(queued.offset, queued.unit, offset_source)?;
             // The offset that the message actually got (its logical offset) may differ from the one in its record.
             let end = queue.max_offset();
-            if end != before && queued.offset != before && queued.offset != offset_after_gap(before) {
-                self.forced.insert(Arc::clone(queue.topic()));
+            if end != before && queued.offset != before && queued.offset != offset_after_power_cut_gap(before)
+            {
+                self.out_of_sequence_topics.insert(Arc::clone(queue.topic()));
             }
             queued.offset = if end > before { end - 1 } else { queued.offset };
         }

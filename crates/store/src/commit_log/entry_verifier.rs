@@ -20,7 +20,7 @@ use protocol::message::{
     physical_offset, record_head,
 };
 
-use super::log_reader::SPACER;
+use super::log_reader::PADDING_RECORD;
 use super::record::{read_u32, read_u64};
 use crate::error::StoreError;
 
@@ -258,18 +258,18 @@ fn is_filler(segments: &Segments, position: u64) -> Result<bool, StoreError> {
         || matches!(record_head(&segments.salvage(position, FILLER_BYTES_MIN)?), RecordHead::Filler { .. }))
 }
 
-/// Whether this segment starts with a classic record or a `SPACER` (padding in an imported log). A single bit flip leaves
+/// Whether this segment starts with a classic record or a `PADDING_RECORD` (padding in an imported log). A single bit flip leaves
 /// either the magic or the position intact.
 fn starts_with_record(segments: &Segments, start: u64) -> Result<bool, StoreError> {
     if start >= segments.end() {
         return Ok(false);
     }
-    let head = segments.salvage(start, SPACER.len())?;
+    let head = segments.salvage(start, PADDING_RECORD.len())?;
     Ok(match record_head(&head) {
         RecordHead::Message { .. } => true,
         RecordHead::Unknown { magic, .. } if magic != MAGIC_ENTRY => {
-            head.starts_with(&SPACER[..FILLER_BYTES_MIN])
-                || head.ends_with(&SPACER[FILLER_BYTES_MIN..])
+            head.starts_with(&PADDING_RECORD[..FILLER_BYTES_MIN])
+                || head.ends_with(&PADDING_RECORD[FILLER_BYTES_MIN..])
                 || physical_offset(&head) == Some(start)
         }
         _ => false,

@@ -25,12 +25,12 @@ const WALK_BATCH_EVENTS: usize = 1024;
 /// Fills in the light queue offsets of the record at `position`. Returns whether it has placeholders for any.
 #[inline]
 pub(crate) fn assign_light_offsets(state: &StoreState, record: &mut [u8], position: u64) -> bool {
-    if !light_queue::is_reserved(record) {
+    if !light_queue::has_offset_placeholders(record) {
         return false;
     }
     let properties_at =
         record.len() - StoredRecord::parse(record).map_or(0, |record| record.properties.len());
-    light_queue::stamp(&mut record[properties_at..], position, |name| {
+    light_queue::fill_placeholders(&mut record[properties_at..], position, |name| {
         state.light.assign(name, position, || first_offset(state, name, position))
     });
     true
@@ -59,7 +59,7 @@ pub(crate) fn add_light_events(
     }
     let tags_code = tags_code();
     let unit = ConsumeQueueUnit { physical_offset, bytes: record.bytes.len() as u32, tags_code };
-    for (name, offset) in light_offsets.filter(|_| record.is_queued()) {
+    for (name, offset) in light_offsets.filter(|_| record.has_consume_queue_entry()) {
         batch.add_message(name, offset.min(light_queue::OFFSET_MAX), unit, record.store_timestamp);
     }
 }
@@ -80,7 +80,8 @@ pub(crate) fn scan_light_events(
     mut on_batch: impl FnMut(&mut LightBatch) -> Result<(), StoreError>,
 ) -> Result<bool, StoreError> {
     let mut batch = LightBatch::default();
-    let mut reader = LogReader::new(segments, from.max(segments.start()).min(to), to).repair_or_skip();
+    let mut reader =
+        LogReader::new(segments, from.max(segments.start()).min(to), to).repair_or_skip_corrupt();
     reader.walk(&mut |record| {
         add_light_events(&mut batch, record, || record.tags_code());
         if batch.len() >= WALK_BATCH_EVENTS {

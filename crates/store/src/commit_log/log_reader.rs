@@ -1,6 +1,6 @@
 //! Sequential reader for a commit log, in RocketMQ's plain ("classic") format or made of Raft entries. A scan is a *walk*.
 //!
-//! It enters Raft entries that hold messages, and skips other entries, fillers (segment padding) and [`SPACER`]s. Each
+//! It enters Raft entries that hold messages, and skips other entries, fillers (segment padding) and [`PADDING_RECORD`]s. Each
 //! message's magic, lengths, position and checksums are verified. Where a crash may have torn writes, the unchecksummed
 //! parts are checked for tearing too. Scans that rebuild derived data also verify each entry's checksum.
 //!
@@ -13,13 +13,13 @@ use bytes::Bytes;
 use disk::{Bug, Segments, planted};
 use protocol::light_queue;
 use protocol::message::{
-    ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_CHANGES, ENTRY_KIND_MESSAGES, FILLER_BYTES_MIN,
+    ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_MESSAGES, ENTRY_KIND_METADATA_CHANGES, FILLER_BYTES_MIN,
     MAGIC_ENTRY, RecordHead, physical_offset, record_head,
 };
 
 use super::corruption::find_resync_point;
 use super::entry_verifier::{handle_corrupt_entry, is_intact_entry};
-use super::record::{HEAD_BYTES, StoredRecord};
+use super::record::{RECORD_HEAD_BYTES, StoredRecord};
 use crate::error::StoreError;
 
 /// How much of the log is read at once; a longer record is read whole.
@@ -27,12 +27,13 @@ const READ_BYTES: usize = 1 << 20;
 /// No message is longer, whatever `maxMessageSize` says.
 pub(crate) const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes the head of the next record or entry needs.
-const PEEK_BYTES: usize = if ENTRY_HEADER_BYTES > HEAD_BYTES { ENTRY_HEADER_BYTES } else { HEAD_BYTES };
+const PEEK_BYTES: usize =
+    if ENTRY_HEADER_BYTES > RECORD_HEAD_BYTES { ENTRY_HEADER_BYTES } else { RECORD_HEAD_BYTES };
 
 /// Replaces an entry header in a log imported from DLedger, so that messages keep their physical offsets
 /// (docs/adr/0046-import.md). It starts with a size and a magic like any record, and has no zeros that could pass for a
 /// lost write.
-pub const SPACER: [u8; 48] = *b"\0\0\0\x30TRIS........................................";
+pub const PADDING_RECORD: [u8; 48] = *b"\0\0\0\x30TRIS........................................";
 
 /// What a walk finds.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ pub(crate) struct LogReader<'a> {
     at: usize,
     /// An earlier walk found no intact record between the corruption that ended it and this position.
     scanned_to: u64,
-    has_size_mismatch: bool,
+    has_segment_size_mismatch: bool,
     corrupt_positions: Vec<u64>,
     first_entry: Option<u64>,
     /// Whether to yield entries with metadata changes instead of skipping them.
@@ -93,7 +94,7 @@ impl<'a> LogReader<'a> {
             bytes: Bytes::new(),
             at: 0,
             scanned_to: 0,
-            has_size_mismatch: false,
+            has_segment_size_mismatch: false,
             corrupt_positions: Vec::new(),
             first_entry: None,
             includes_changes: false,
@@ -107,7 +108,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Like `skip_corrupt`, but requests a repair and fails if another replica may have the corrupt data.
-    pub(crate) fn repair_or_skip(self) -> Self {
+    pub(crate) fn repair_or_skip_corrupt(self) -> Self {
         Self { awaits_repair: !planted(Bug::RebuildUnverified), ..self.skip_corrupt() }
     }
 
@@ -133,8 +134,8 @@ impl<'a> LogReader<'a> {
     }
 
     /// Whether the walk ended because the log was written with another segment size.
-    pub(crate) fn has_size_mismatch(&self) -> bool {
-        self.has_size_mismatch
+    pub(crate) fn has_segment_size_mismatch(&self) -> bool {
+        self.has_segment_size_mismatch
     }
 
     /// Whether the walk skipped corruption or ended at it.
@@ -196,7 +197,7 @@ impl<'a> LogReader<'a> {
             match record_head(self.rest()) {
                 // Also buffer the next record's head, which shows whether this record is complete.
                 RecordHead::Message { len } => {
-                    self.fill_buffer((len as usize).min(RECORD_BYTES_MAX as usize) + HEAD_BYTES)?;
+                    self.fill_buffer((len as usize).min(RECORD_BYTES_MAX as usize) + RECORD_HEAD_BYTES)?;
                 }
                 RecordHead::Unknown { magic: MAGIC_ENTRY, len } => self.visit_entry(len)?,
                 _ => {}
@@ -226,7 +227,7 @@ impl<'a> LogReader<'a> {
                     self.first_entry = self.first_entry.or_else(|| step.map(|_| self.position));
                     step
                 }
-                RecordHead::Unknown { .. } if rest.starts_with(&SPACER) => Some(SPACER.len()),
+                RecordHead::Unknown { .. } if rest.starts_with(&PADDING_RECORD) => Some(PADDING_RECORD.len()),
                 // An entry may leave too little space in its segment for a filler.
                 RecordHead::End if self.left() < FILLER_BYTES_MIN && self.end == self.segment_end() => {
                     Some(self.left())
@@ -255,7 +256,7 @@ impl<'a> LogReader<'a> {
 
     /// Whether the current entry holds metadata changes that the walk must yield.
     fn should_read_changes(&self) -> bool {
-        self.includes_changes && self.rest().get(ENTRY_KIND_AT) == Some(&ENTRY_KIND_CHANGES)
+        self.includes_changes && self.rest().get(ENTRY_KIND_AT) == Some(&ENTRY_KIND_METADATA_CHANGES)
     }
 
     /// Moves to the segment that holds `position`; false at the end of the log.
@@ -284,7 +285,7 @@ impl<'a> LogReader<'a> {
     fn skip_corruption(&mut self) -> Result<bool, StoreError> {
         let (from, head) = (self.position, self.rest());
         // In the torn range, zeros mark the log's end. Avoid scanning the gigabytes of zeros that usually follow.
-        let is_unwritten = || head.iter().take(HEAD_BYTES).all(|byte| *byte == 0);
+        let is_unwritten = || head.iter().take(RECORD_HEAD_BYTES).all(|byte| *byte == 0);
         if self.awaits_repair && self.segments.request_repair(from) {
             return Err(StoreError::RepairPending { position: from });
         }
@@ -297,8 +298,8 @@ impl<'a> LogReader<'a> {
         let Some(next) = find_resync_point(self.segments, scan_from, limit, self.torn_from)? else {
             return Ok(false);
         };
-        self.has_size_mismatch = self.is_size_mismatch(next);
-        if self.has_size_mismatch {
+        self.has_segment_size_mismatch = self.is_size_mismatch(next);
+        if self.has_segment_size_mismatch {
             return Ok(false);
         }
         tracing::error!(
@@ -365,7 +366,7 @@ impl<'a> LogReader<'a> {
         match record_head(after) {
             RecordHead::Message { .. } => physical_offset(after) == Some(position),
             RecordHead::Filler { len } => position + u64::from(len) == self.segment_end(),
-            RecordHead::Unknown { .. } | RecordHead::End => after.starts_with(&SPACER),
+            RecordHead::Unknown { .. } | RecordHead::End => after.starts_with(&PADDING_RECORD),
         }
     }
 
@@ -383,7 +384,7 @@ impl<'a> LogReader<'a> {
 
 /// The positions of corrupt entries and records in a range of an offline log.
 pub fn find_corruption(segments: &Segments, positions: Range<u64>) -> Result<Vec<u64>, StoreError> {
-    let mut reader = LogReader::new(segments, positions.start, positions.end).repair_or_skip();
+    let mut reader = LogReader::new(segments, positions.start, positions.end).repair_or_skip_corrupt();
     reader.walk(&mut |_| Ok(true))?;
     reader.corrupt_positions.dedup();
     Ok(reader.corrupt_positions)
@@ -404,7 +405,7 @@ mod tests {
 
     use bytes::BytesMut;
     use doubles::MemDisk;
-    use protocol::message::{MessageFields, encode_filler, encode_record, patch_record};
+    use protocol::message::{MessageFields, encode_filler, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -432,7 +433,7 @@ mod tests {
             let host = "127.0.0.1:1".parse().unwrap();
             let mut out = BytesMut::new();
             encode_record(&MessageFields::new("T", 0, b"body", host, host), &mut out).unwrap();
-            patch_record(&mut out, 0, at, 0);
+            set_offsets_and_store_time(&mut out, 0, at, 0);
             out.to_vec()
         }
 

@@ -24,13 +24,13 @@ pub(crate) use entry_verifier::{Enclosing, EntryVerifier, VerifiedEntry, handle_
 pub(crate) use flush_marker::FlushMarker;
 pub use light_records::LIGHT_DELETIONS_QUEUE;
 pub(crate) use light_records::{assign_light_offsets, scan_light_events};
-pub(crate) use log_files::{LogFile, list as list_files, prepare as prepare_files};
+pub(crate) use log_files::{LogFile, list as list_files, prepare as detect_size_and_fill_gaps};
 pub(crate) use log_reader::{LogItem, LogReader, RECORD_BYTES_MAX};
-pub use log_reader::{SPACER, find_corruption};
+pub use log_reader::{PADDING_RECORD, find_corruption};
 pub(crate) use page_checksums::{PAGE_BYTES, PageChecksums};
 pub use put::{OnPut, Put, PutCallback, PutResult, PutSource, PutStatus};
 pub use record::StoredRecord;
 pub(crate) use record::{
-    HEAD_BYTES, IndexedProperties, body_crc_of, fill_checksum, properties_of, queue_offset,
+    IndexedProperties, RECORD_HEAD_BYTES, body_crc_of, fill_checksum, properties_of, queue_offset,
     set_physical_offset, set_queue_offset, store_timestamp,
 };

@@ -29,7 +29,7 @@ impl<T> PendingSends<T> {
     }
 
     /// Whether a new send may be written at once to a log that ends at `end`. It may already be overdue, after a stalled write.
-    pub(super) fn can_bypass(
+    pub(super) fn can_write_at_once(
         &self,
         arrived_at: Instant,
         end: u64,

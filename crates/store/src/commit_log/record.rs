@@ -136,7 +136,7 @@ impl<'a> StoredRecord<'a> {
     }
 
     /// Whether the message is in a consume queue: half and rolled back messages are in none.
-    pub(crate) fn is_queued(&self) -> bool {
+    pub(crate) fn has_consume_queue_entry(&self) -> bool {
         let transaction = sys_flag::transaction(self.sys_flag);
         transaction != sys_flag::TRANSACTION_PREPARED && transaction != sys_flag::TRANSACTION_ROLLBACK
     }
@@ -184,7 +184,7 @@ impl<'a> StoredRecord<'a> {
     }
 
     /// Whether it can be found by key.
-    pub(crate) fn is_indexed(&self) -> bool {
+    pub(crate) fn has_key_index_entries(&self) -> bool {
         sys_flag::transaction(self.sys_flag) != sys_flag::TRANSACTION_ROLLBACK
     }
 }
@@ -221,11 +221,11 @@ impl<'a> IndexedProperties<'a> {
     /// The tags code for the consume queue: the hash of the tags, or the due time in a delay level's queue.
     pub(crate) fn tags_code(
         &self,
-        is_schedule: bool,
+        is_delay_level_queue: bool,
         store_timestamp: i64,
         delay_levels: &[Duration],
     ) -> i64 {
-        if is_schedule && let Some(level) = self.delay_level(delay_levels.len()) {
+        if is_delay_level_queue && let Some(level) = self.delay_level(delay_levels.len()) {
             let delay = delay_levels[level - 1].as_millis();
             return store_timestamp.saturating_add(i64::try_from(delay).unwrap_or(i64::MAX));
         }
@@ -284,8 +284,8 @@ pub(crate) fn store_timestamp(head: &[u8]) -> Option<i64> {
 }
 
 /// This many bytes of a record contain its store time, whatever the size of its addresses.
-pub(crate) const HEAD_BYTES: usize = BORN_HOST_AT + 20 + 8;
-const _: () = assert!(HEAD_BYTES <= RECORD_BYTES_MIN, "every record has a head");
+pub(crate) const RECORD_HEAD_BYTES: usize = BORN_HOST_AT + 20 + 8;
+const _: () = assert!(RECORD_HEAD_BYTES <= RECORD_BYTES_MIN, "every record has a head");
 
 /// The field's offset in a record with this `sysFlag`. A host takes 8 bytes with IPv4, and 20 with IPv6.
 fn store_timestamp_at(flag: i32) -> usize {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use disk::{Disk, bak_path, read_file, replace_file};
 
-use super::queue::buffered::BufferedUnits;
+use super::queue::buffered::UnitsInCheckpoint;
 use crate::error::StoreError;
 
 /// "TRIQEND" and the version of the format; the log's position follows.
@@ -43,7 +43,7 @@ pub(crate) struct QueueEnds {
     pub(crate) position: u64,
     pub(crate) queues: Vec<QueueEnd>,
     /// The newest units of queues whose files end earlier.
-    pub(crate) buffered: BufferedUnits,
+    pub(crate) buffered: UnitsInCheckpoint,
     pub(crate) crc: u32,
 }
 
@@ -87,7 +87,11 @@ pub(crate) struct EncodedEnds {
 
 impl EncodedEnds {
     /// Encodes the ends by topic: name length, name, queue count, then the queues.
-    pub(crate) fn new(position: u64, ends: &[QueueEnd], BufferedUnits(buffered): &BufferedUnits) -> Self {
+    pub(crate) fn new(
+        position: u64,
+        ends: &[QueueEnd],
+        UnitsInCheckpoint(buffered): &UnitsInCheckpoint,
+    ) -> Self {
         let head_bytes = MAGIC.len() + 2 * 8 + buffered.len();
         let mut bytes = Vec::with_capacity(head_bytes + ends.len() * (ENTRY_BYTES + 8) + CRC_BYTES);
         bytes.extend_from_slice(if buffered.is_empty() { &MAGIC } else { &MAGIC_BUFFERED });
@@ -127,7 +131,7 @@ fn decode(bytes: &[u8], expected_crc: Option<u32>) -> Option<QueueEnds> {
         MAGIC_BUFFERED => (take_u64(&mut rest)?, take_u64(&mut rest)?),
         _ => return None,
     };
-    let buffered = BufferedUnits(rest.split_off(..usize::try_from(buffered_bytes).ok()?)?.to_vec());
+    let buffered = UnitsInCheckpoint(rest.split_off(..usize::try_from(buffered_bytes).ok()?)?.to_vec());
     let mut ends = Vec::with_capacity(rest.len() / ENTRY_BYTES);
     while !rest.is_empty() {
         let topic_len = take_u32(&mut rest)? as usize;
@@ -167,7 +171,7 @@ mod tests {
     }
 
     fn store(file: &QueueEndsFile, ends: &[QueueEnd]) -> u32 {
-        let encoded = EncodedEnds::new(77, ends, &BufferedUnits::default());
+        let encoded = EncodedEnds::new(77, ends, &UnitsInCheckpoint::default());
         file.store(&encoded).unwrap();
         encoded.crc
     }
@@ -194,7 +198,7 @@ mod tests {
     fn the_ends_of_an_older_version_are_read() {
         let disk = MemDisk::new();
         let file = QueueEndsFile::new(Arc::new(disk.clone()), Path::new("/"));
-        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)], &BufferedUnits::default());
+        let EncodedEnds { bytes, .. } = EncodedEnds::new(77, &[end("A", 3)], &UnitsInCheckpoint::default());
         let mut old = [&MAGIC_OLD[..], &bytes[16..bytes.len() - CRC_BYTES]].concat();
         let crc = crc32fast::hash(&old);
         old.extend_from_slice(&crc.to_be_bytes());

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use crate::read_request::PropertiesFilter;
 
 /// Messages per bitmap word. A call must stay within one aligned word.
-pub(crate) const WORD_MESSAGES: u64 = u64::BITS as u64;
+pub(crate) const BITMAP_WORD_MESSAGES: u64 = u64::BITS as u64;
 const PAGE_WORDS: usize = 16;
-const PAGE_MESSAGES: u64 = WORD_MESSAGES * PAGE_WORDS as u64;
+const PAGE_MESSAGES: u64 = BITMAP_WORD_MESSAGES * PAGE_WORDS as u64;
 /// Pages per filter: 256 KiB, for a million messages.
 const PAGES_MAX: usize = 1024;
 /// Cached filters per queue.
@@ -81,7 +81,7 @@ impl FilterBitmaps {
             return None;
         }
         let (word, shift) = self.bitmap(name)?.word(offset)?;
-        debug_assert!(shift + count as u64 <= WORD_MESSAGES, "a lookup stays within one word");
+        debug_assert!(shift + count as u64 <= BITMAP_WORD_MESSAGES, "a lookup stays within one word");
         let bits = low_bits(count);
         (word.evaluated >> shift & bits == bits).then_some(word.matched >> shift & bits)
     }
@@ -93,7 +93,7 @@ impl FilterBitmaps {
         }
         let Some(bitmap) = self.bitmap(name) else { return };
         let (word, shift) = word_and_bit(offset);
-        debug_assert!(shift + count as u64 <= WORD_MESSAGES, "the results stay within one word");
+        debug_assert!(shift + count as u64 <= BITMAP_WORD_MESSAGES, "the results stay within one word");
         let word = &mut bitmap.page(offset).words[word];
         word.evaluated |= low_bits(count) << shift;
         word.matched |= (matched & low_bits(count)) << shift;
@@ -166,12 +166,12 @@ impl FilterBitmap {
 
 /// The word of a message in its page, and its bit there.
 fn word_and_bit(offset: u64) -> (usize, u64) {
-    ((offset % PAGE_MESSAGES / WORD_MESSAGES) as usize, offset % WORD_MESSAGES)
+    ((offset % PAGE_MESSAGES / BITMAP_WORD_MESSAGES) as usize, offset % BITMAP_WORD_MESSAGES)
 }
 
 fn low_bits(count: usize) -> u64 {
-    debug_assert!((1..=WORD_MESSAGES as usize).contains(&count));
-    u64::MAX >> (WORD_MESSAGES as usize - count)
+    debug_assert!((1..=BITMAP_WORD_MESSAGES as usize).contains(&count));
+    u64::MAX >> (BITMAP_WORD_MESSAGES as usize - count)
 }
 
 #[cfg(test)]

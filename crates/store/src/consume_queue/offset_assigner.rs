@@ -31,7 +31,7 @@ impl QueueOffsetAssigner {
         let queue = successor.as_deref().unwrap_or(queue);
         let mut first = queue.next_offset();
         // A queue's first message after a power cut skips the offsets that consumers may have seen for lost messages.
-        let cut_at = self.queues.power_cut_at.load(Ordering::Relaxed);
+        let cut_at = self.queues.log_end_at_power_cut.load(Ordering::Relaxed);
         if cut_at > 0 && first == queue.max_offset() {
             first = queue.offset_after_power_cut(cut_at).unwrap_or(first);
         }

@@ -25,8 +25,8 @@ pub(crate) type QueueBounds = BTreeMap<(Arc<str>, u32), u64>;
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct OffsetBounds {
-    /// `Disk::mount_epoch` when `exposed` was written. If it has changed, unsynced messages may be lost.
-    pub(crate) mount_epoch: Option<u128>,
+    /// `Disk::boot_and_mount_id` when `exposed` was written. If it has changed, unsynced messages may be lost.
+    pub(crate) boot_and_mount_id: Option<u128>,
     /// Consumers may have seen offsets below these bounds. Some of them may belong to lost messages.
     pub(crate) exposed: QueueBounds,
     /// Offsets below these bounds were issued, whatever the log contains.
@@ -63,8 +63,8 @@ impl OffsetBoundsFile {
 
 fn encode(bounds: &OffsetBounds) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.push(u8::from(bounds.mount_epoch.is_some()));
-    bytes.extend_from_slice(&bounds.mount_epoch.unwrap_or_default().to_be_bytes());
+    bytes.push(u8::from(bounds.boot_and_mount_id.is_some()));
+    bytes.extend_from_slice(&bounds.boot_and_mount_id.unwrap_or_default().to_be_bytes());
     for part in [&bounds.exposed, &bounds.issued] {
         bytes.extend_from_slice(&(part.len() as u32).to_be_bytes());
         for ((topic, queue_id), bound) in part {
@@ -83,11 +83,11 @@ fn decode(bytes: &[u8]) -> Option<OffsetBounds> {
     if crc32fast::hash(content) != u32::from_be_bytes(*crc) {
         return None;
     }
-    let (has_mount_epoch, rest) = content.strip_prefix(&MAGIC)?.split_first()?;
-    let (mount_epoch, mut rest) = rest.split_first_chunk()?;
-    let mount_epoch = (*has_mount_epoch == 1).then_some(u128::from_be_bytes(*mount_epoch));
+    let (has_boot_and_mount_id, rest) = content.strip_prefix(&MAGIC)?.split_first()?;
+    let (boot_and_mount_id, mut rest) = rest.split_first_chunk()?;
+    let boot_and_mount_id = (*has_boot_and_mount_id == 1).then_some(u128::from_be_bytes(*boot_and_mount_id));
     let (exposed, issued) = (take_bounds(&mut rest)?, take_bounds(&mut rest)?);
-    Some(OffsetBounds { mount_epoch, exposed, issued })
+    Some(OffsetBounds { boot_and_mount_id, exposed, issued })
 }
 
 fn take_bounds(rest: &mut &[u8]) -> Option<QueueBounds> {
@@ -117,9 +117,9 @@ mod tests {
         let bounds = |names: &[(&str, u32, u64)]| -> QueueBounds {
             names.iter().map(|(topic, queue, bound)| ((Arc::from(*topic), *queue), *bound)).collect()
         };
-        for mount_epoch in [None, Some(7)] {
+        for boot_and_mount_id in [None, Some(7)] {
             let (exposed, issued) = (bounds(&[("Bäume", 3, 500), ("A", 0, 1)]), bounds(&[("A", 1, 9)]));
-            let stored = OffsetBounds { mount_epoch, exposed, issued };
+            let stored = OffsetBounds { boot_and_mount_id, exposed, issued };
             file.store(&stored).unwrap();
             assert_eq!(file.load().unwrap(), stored);
         }

@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use super::ends::QueueEnd;
 use super::open_files::OpenFiles;
 use super::queue::ConsumeQueue;
-use super::queue::buffered::BufferedUnits;
+use super::queue::buffered::UnitsInCheckpoint;
 use crate::config::StoreConfig;
 use crate::error::StoreError;
 
@@ -80,7 +80,7 @@ pub(crate) struct QueueTable {
     /// reach before their removal.
     retired: Mutex<BTreeMap<Arc<str>, u64>>,
     /// Where the log of a Raft group ended after the last power cut that may have lost entries; 0 for none.
-    pub(crate) power_cut_at: AtomicU64,
+    pub(crate) log_end_at_power_cut: AtomicU64,
 }
 
 impl QueueTable {
@@ -94,7 +94,7 @@ impl QueueTable {
             deleting: Mutex::default(),
             removed: Condvar::new(),
             retired: Mutex::default(),
-            power_cut_at: AtomicU64::new(0),
+            log_end_at_power_cut: AtomicU64::new(0),
         }
     }
 
@@ -136,7 +136,7 @@ impl QueueTable {
     pub(crate) fn restore(
         &self,
         ends: &[QueueEnd],
-        buffered: &BufferedUnits,
+        buffered: &UnitsInCheckpoint,
         may_be_torn: bool,
         is_trimmed: bool,
         is_replica: bool,
@@ -237,7 +237,7 @@ impl QueueTable {
 
     /// Applies the Raft entry that deletes a topic and ends at `position`. The files are removed after a checkpoint. Messages
     /// that were in flight may follow the deletion in the log; they continue the old queues' offsets.
-    pub(crate) fn retire_topic(&self, topic: &str, position: u64) {
+    pub(crate) fn delete_topic_keeping_files(&self, topic: &str, position: u64) {
         let Some((topic, queues)) = self.take_topic(topic) else { return };
         queues.iter().for_each(|queue| queue.abandon_files());
         self.create_successors(&queues);
@@ -246,7 +246,7 @@ impl QueueTable {
     }
 
     /// Removes the files of the topics that were retired up to `position`. After an error, the next startup retries.
-    pub(crate) fn remove_retired(&self, position: u64) {
+    pub(crate) fn remove_deleted_topic_files(&self, position: u64) {
         let topics: Vec<Arc<str>> = self.retired.lock().keys().cloned().collect();
         for topic in topics {
             let mut deleting = self.wait_for_removal(&topic);
@@ -337,7 +337,7 @@ impl QueueTable {
     /// An empty queue in a sibling directory, for rebuilding `queue`.
     pub(crate) fn create_for_rebuild(&self, queue: &ConsumeQueue) -> ConsumeQueue {
         let name = format!("{}.{REBUILD_EXTENSION}", queue.queue_id());
-        self.create_in(&name, queue.topic().clone(), queue.queue_id(), queue.raw_files.file_bytes())
+        self.create_in(&name, queue.topic().clone(), queue.queue_id(), queue.unchecked_files.file_bytes())
     }
 
     fn create(&self, topic: Arc<str>, queue_id: u32) -> ConsumeQueue {

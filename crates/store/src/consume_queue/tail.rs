@@ -14,7 +14,7 @@ pub(super) struct Tail {
     /// How many of the units are holes (offsets without a message).
     pub(super) holes: usize,
     /// Whether a duplicate offset was found and logged for this queue.
-    pub(super) is_shifted: bool,
+    pub(super) has_logged_duplicate: bool,
     /// The end was found by searching the files, so later units may be missing.
     pub(super) is_end_inferred: bool,
     /// During a replay: an out-of-sequence message and its stored offset, held until the next message.

@@ -5,7 +5,7 @@ pub const UNIT_BYTES: u64 = 8 + 4 + 8;
 
 /// The size field of a hole, such as the units before the first message of a queue that starts above 0. Source:
 /// RocketMQ `ConsumeQueue.fillPreBlank`.
-const PREFILL_BYTES: u32 = 0x7FFF_FFFF;
+const HOLE_BYTES: u32 = 0x7FFF_FFFF;
 
 /// One entry of a consume queue: a pointer to a message in the commit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,19 +20,19 @@ pub struct ConsumeQueueUnit {
 
 impl ConsumeQueueUnit {
     /// A hole: the unit of an offset without a message, such as those before a queue's first message.
-    pub const PREFILL: Self = Self { physical_offset: 0, bytes: PREFILL_BYTES, tags_code: 0 };
+    pub const HOLE: Self = Self { physical_offset: 0, bytes: HOLE_BYTES, tags_code: 0 };
 
     /// A unit that was never written.
     pub const UNWRITTEN: Self = Self { physical_offset: 0, bytes: 0, tags_code: 0 };
 
     /// Whether the unit stands for a message, not for a hole or for a file's unwritten rest.
     pub fn is_message(&self) -> bool {
-        self.bytes != 0 && self.bytes != PREFILL_BYTES
+        self.bytes != 0 && self.bytes != HOLE_BYTES
     }
 
     /// Whether the unit stands for an offset that has no message.
     pub fn is_hole(&self) -> bool {
-        self.bytes == PREFILL_BYTES
+        self.bytes == HOLE_BYTES
     }
 
     /// Whether nothing was ever written here.
@@ -64,7 +64,7 @@ impl ConsumeQueueUnit {
         let [p0, p1, p2, p3, p4, p5, p6, p7, s0, s1, s2, s3, tags @ ..] = *bytes;
         let physical_offset = u64::from_be_bytes([p0, p1, p2, p3, p4, p5, p6, p7]);
         let size = u32::from_be_bytes([s0, s1, s2, s3]);
-        let written = physical_offset <= i64::MAX as u64 && size <= PREFILL_BYTES;
+        let written = physical_offset <= i64::MAX as u64 && size <= HOLE_BYTES;
         Self {
             physical_offset: if written { physical_offset } else { 0 },
             bytes: if written { size } else { 0 },
@@ -84,14 +84,14 @@ mod tests {
         let unit = ConsumeQueueUnit { physical_offset: 0x0102, bytes: 0x0304, tags_code: 2_598_919 };
         let expected = [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 3, 4, 0, 0, 0, 0, 0, 0x27, 0xA8, 0x07];
         assert_eq!(unit.encode(), expected);
-        assert_eq!(ConsumeQueueUnit::PREFILL.encode()[8..12], [0x7F, 0xFF, 0xFF, 0xFF]);
+        assert_eq!(ConsumeQueueUnit::HOLE.encode()[8..12], [0x7F, 0xFF, 0xFF, 0xFF]);
     }
 
     #[test]
     fn bytes_that_no_message_can_have_read_as_blank() {
         assert!(ConsumeQueueUnit::decode(&[0xFF; 20]).is_unwritten());
         assert!(ConsumeQueueUnit::decode(&[0; 20]).is_unwritten());
-        assert!(!ConsumeQueueUnit::PREFILL.is_message() && !ConsumeQueueUnit::PREFILL.is_unwritten());
+        assert!(!ConsumeQueueUnit::HOLE.is_message() && !ConsumeQueueUnit::HOLE.is_unwritten());
     }
 
     proptest! {

@@ -17,14 +17,14 @@ const BITS_SET: u32 = 8;
 
 /// A hash table over the unsealed entries, which stay in the order of the log.
 #[derive(Debug)]
-pub(super) struct RunTable {
+pub(super) struct RunHashTable {
     /// The newest entry of each bucket.
     newest: Box<[u32]>,
     /// For each entry the previous one of its bucket.
     previous: Vec<u32>,
 }
 
-impl RunTable {
+impl RunHashTable {
     pub(super) fn new(run: &[IndexEntry]) -> Self {
         let buckets = BUCKETS.into_iter().find(|buckets| run.len() <= *buckets).unwrap_or(BUCKETS_MAX);
         let mut table = Self { newest: vec![NONE; buckets].into(), previous: Vec::new() };
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_table_grows_with_its_run_and_keeps_all_entries() {
         let run: Vec<IndexEntry> = (0..10_000).map(entry).collect();
-        let mut table = RunTable::new(&[]);
+        let mut table = RunHashTable::new(&[]);
         for (len, buckets) in [(0, 1_024), (1_024, 1_024), (1_025, 8_192), (5_000, 8_192), (10_000, 65_536)] {
             let run = &run[..len];
             table.extend(run);
@@ -154,10 +154,10 @@ mod tests {
     fn a_table_finds_the_entries_of_a_hash_newest_first() {
         let run: Vec<IndexEntry> =
             (0..30).map(|nth| IndexEntry { physical_offset: nth, ..entry(nth % 10) }).collect();
-        let found = |table: &RunTable, run: &[IndexEntry], number| -> Vec<u64> {
+        let found = |table: &RunHashTable, run: &[IndexEntry], number| -> Vec<u64> {
             table.find(run, entry(number).hash).map(|entry| entry.physical_offset).collect()
         };
-        let mut table = RunTable::new(&run[..15]);
+        let mut table = RunHashTable::new(&run[..15]);
         table.extend(&run);
         assert_eq!((found(&table, &run, 3), found(&table, &run, 10)), (vec![23, 13, 3], vec![]));
         table.reset(&run[20..]);

@@ -11,7 +11,7 @@ use disk::{Disk, DiskError, DiskFile, OpenMode};
 use parking_lot::{Mutex, RwLock};
 
 use super::file::{ENTRY_BYTES, IndexEntry, IndexFile, TimeSpan};
-use super::in_memory::{BloomFilter, RunTable};
+use super::in_memory::{BloomFilter, RunHashTable};
 use super::key_hash::KeyHash;
 use crate::error::{StoreError, ignore_disk_full};
 
@@ -23,7 +23,7 @@ const COPIED_ENTRIES_MAX: usize = 16 * 1024;
 
 /// A topic's deduplication window: the keys in it are looked up for every send.
 #[derive(Debug, Clone)]
-pub struct KeyWindow {
+pub struct DeduplicationWindow {
     /// The topic.
     pub topic: Arc<str>,
     /// The earliest store time that a lookup covers, in ms.
@@ -49,7 +49,7 @@ pub(crate) struct IndexQuery {
 pub(crate) struct KeyIndex {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    run_max: usize,
+    memory_entries_max: usize,
     inner: RwLock<Inner>,
     /// Held while entries are persisted.
     persisting: Mutex<PersistState>,
@@ -65,8 +65,8 @@ struct PersistState {
 #[derive(Debug)]
 struct Inner {
     run: Vec<IndexEntry>,
-    table: RunTable,
-    /// Whether any [`KeyWindow`] is in use, so that a new sealed file needs a Bloom filter.
+    table: RunHashTable,
+    /// Whether any [`DeduplicationWindow`] is in use, so that a new sealed file needs a Bloom filter.
     has_windows: bool,
     run_times: TimeSpan,
     /// Times of the entries that were added since the run was last copied.
@@ -110,7 +110,7 @@ impl KeyIndex {
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         root: &Path,
-        run_max: usize,
+        memory_entries_max: usize,
         log_end: u64,
         checkpoint: &IndexCheckpoint,
     ) -> Result<(Self, bool), StoreError> {
@@ -126,7 +126,7 @@ impl KeyIndex {
         let newest =
             (0, run.last().map_or_else(|| sealed_end.saturating_sub(1), |entry| entry.physical_offset));
         let inner = Inner {
-            table: RunTable::new(&run),
+            table: RunHashTable::new(&run),
             run,
             has_windows: false,
             run_times: TimeSpan::ALL,
@@ -138,7 +138,7 @@ impl KeyIndex {
         // The next checkpoint rewrites the run's file. Until then it keeps the truncated entries, and a restart
         // truncates them again.
         let (inner, persisting) = (RwLock::new(inner), Mutex::default());
-        Ok((Self { disk, directory, run_max, inner, persisting }, is_intact))
+        Ok((Self { disk, directory, memory_entries_max, inner, persisting }, is_intact))
     }
 
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
@@ -154,7 +154,11 @@ impl KeyIndex {
     }
 
     /// Writes entries that precede all in-memory entries to a sealed file of their own.
-    pub(crate) fn add_sealed(&self, entries: &mut [IndexEntry], times: TimeSpan) -> Result<(), StoreError> {
+    pub(crate) fn write_index_file(
+        &self,
+        entries: &mut [IndexEntry],
+        times: TimeSpan,
+    ) -> Result<(), StoreError> {
         let Some(first) = entries.iter().map(|entry| entry.physical_offset).min() else { return Ok(()) };
         entries.sort_unstable();
         let file = IndexFile::seal(&self.disk, self.sealed_path(first), entries, times)?;
@@ -163,8 +167,8 @@ impl KeyIndex {
     }
 
     /// The number of entries at which the run is sealed.
-    pub(crate) fn run_max(&self) -> usize {
-        self.run_max
+    pub(crate) fn memory_entries_max(&self) -> usize {
+        self.memory_entries_max
     }
 
     /// Adds the entries of messages stored at `times`; `position` is the last of them.
@@ -180,7 +184,7 @@ impl KeyIndex {
 
     /// Whether there are enough entries in memory to seal a file.
     pub(crate) fn is_full(&self) -> bool {
-        self.inner.read().run.len() >= self.run_max
+        self.inner.read().run.len() >= self.memory_entries_max
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -258,9 +262,9 @@ impl KeyIndex {
 
     /// Loads the Bloom filters that `may_contain` needs for these windows, and frees the others. The newest files get
     /// complete filters of `bytes_max` together. Older files get filters of only the windows' topics, up to `bytes_max` too.
-    pub(crate) fn cache(
+    pub(crate) fn load_bloom_filters(
         &self,
-        windows: &[KeyWindow],
+        windows: &[DeduplicationWindow],
         bytes_max: usize,
         find_positions: &FindPositions<'_>,
     ) -> Result<(), StoreError> {
@@ -709,9 +713,10 @@ mod tests {
         let disk = MemDisk::new();
         let index = open(&disk, u64::MAX);
         let topic = KeyHash::for_topic("T");
-        let windows = [KeyWindow { topic: "T".into(), since_ms: 0 }];
-        let cache =
-            |bytes_max| index.cache(&windows, bytes_max, &|_, range| Ok(Some(range.collect()))).unwrap();
+        let windows = [DeduplicationWindow { topic: "T".into(), since_ms: 0 }];
+        let load_bloom_filters = |bytes_max| {
+            index.load_bloom_filters(&windows, bytes_max, &|_, range| Ok(Some(range.collect()))).unwrap()
+        };
         let hash = |n: u64| topic.hash_key(&n.to_string());
         let add = |numbers: std::ops::Range<u64>| {
             for n in numbers {
@@ -725,10 +730,10 @@ mod tests {
         };
         add(0..25);
         assert!(index.may_contain(hash(99), topic, 0), "nothing is cached");
-        cache(usize::MAX);
+        load_bloom_filters(usize::MAX);
         add(25..45);
         for (bytes_max, is_exact) in [(usize::MAX, true), (BloomFilter::bytes(10), false)] {
-            cache(bytes_max);
+            load_bloom_filters(bytes_max);
             assert!(
                 (0..45).all(|n| index.may_contain(hash(n), topic, 0) && found(&index, hash(n), 0, 99) == [n])
             );

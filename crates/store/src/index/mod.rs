@@ -7,5 +7,5 @@ mod key_index;
 
 pub(crate) use file::{IndexEntry, TimeSpan};
 pub(crate) use key_hash::KeyHash;
-pub use key_index::KeyWindow;
+pub use key_index::DeduplicationWindow;
 pub(crate) use key_index::{IndexCheckpoint, IndexQuery, KeyIndex};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::light_queue;
-use runtime::mix;
+use runtime::hash_u64;
 
 use super::memtable::LightUnit;
 use super::sharded_map::ShardedMap;
@@ -113,8 +113,8 @@ impl LightEnds {
 
     /// Updates the totals. An end of 0 means no queue.
     fn update_totals(&mut self, name: &str, before: u64, after: u64) {
-        let name_hash = mix(u64::from(crc32fast::hash(name.as_bytes())));
-        let hash = |end: u64| if end == 0 { 0 } else { mix(name_hash.wrapping_add(end)) };
+        let name_hash = hash_u64(u64::from(crc32fast::hash(name.as_bytes())));
+        let hash = |end: u64| if end == 0 { 0 } else { hash_u64(name_hash.wrapping_add(end)) };
         self.hash = self.hash.wrapping_sub(hash(before)).wrapping_add(hash(after));
         self.offsets = self.offsets.wrapping_sub(before).wrapping_add(after);
         if before > 0 && after > 0 {

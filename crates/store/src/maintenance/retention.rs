@@ -23,11 +23,11 @@ pub struct RetentionConfig {
     /// time.
     pub retains_unread: bool,
     /// `diskMaxUsedSpaceRatio`, 75 %: above it, expired segments are deleted at any hour.
-    pub used_percent_max: u8,
+    pub delete_expired_above_percent: u8,
     /// `diskSpaceCleanForciblyRatio`, 85 %: above it, the oldest segments are deleted before they expire.
-    pub used_percent_forced: u8,
+    pub delete_early_above_percent: u8,
     /// `diskSpaceWarningLevelRatio`, 90 %: above it, messages are rejected.
-    pub used_percent_refused: u8,
+    pub reject_sends_above_percent: u8,
     /// `cleanFileForciblyEnable`, true.
     pub is_forced_cleaning_enabled: bool,
     /// `deleteFileBatchMax`, 10: segments deleted in one pass. On a full disk or at an operator's request, all
@@ -41,9 +41,9 @@ impl Default for RetentionConfig {
             delete_when: vec![4],
             reserved_hours: 72,
             retains_unread: true,
-            used_percent_max: 75,
-            used_percent_forced: 85,
-            used_percent_refused: 90,
+            delete_expired_above_percent: 75,
+            delete_early_above_percent: 85,
+            reject_sends_above_percent: 90,
             is_forced_cleaning_enabled: true,
             segments_per_pass: 10,
         }
@@ -62,9 +62,9 @@ impl RetentionConfig {
             });
         }
         for (key, percent) in [
-            ("diskMaxUsedSpaceRatio", self.used_percent_max),
-            ("diskSpaceCleanForciblyRatio", self.used_percent_forced),
-            ("diskSpaceWarningLevelRatio", self.used_percent_refused),
+            ("diskMaxUsedSpaceRatio", self.delete_expired_above_percent),
+            ("diskSpaceCleanForciblyRatio", self.delete_early_above_percent),
+            ("diskSpaceWarningLevelRatio", self.reject_sends_above_percent),
         ] {
             if !(1..=100).contains(&percent) {
                 violations.push(ConfigViolation {
@@ -81,7 +81,7 @@ impl RetentionConfig {
     }
 
     /// `fileReservedTime` in ms.
-    pub(super) fn reserved_ms(&self) -> i64 {
+    pub(super) fn retention_ms(&self) -> i64 {
         i64::try_from(self.reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX)
     }
 
@@ -145,13 +145,13 @@ impl SpaceShortage {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RetentionView<'a> {
+pub(crate) struct RetentionInput<'a> {
     /// Now, in ms.
     pub now: i64,
     /// The hour of the local day.
     pub hour: u8,
     pub level: DiskLevel,
-    /// Bytes to delete until the usage is at most `used_percent_forced`; 0 while the [`SpaceShortage`] is new.
+    /// Bytes to delete until the usage is at most `delete_early_above_percent`; 0 while the [`SpaceShortage`] is new.
     pub excess_bytes: u64,
     /// An operator requested an immediate deletion (`DELETE_EXPIRED_COMMITLOG`).
     pub is_manual: bool,
@@ -167,10 +167,10 @@ pub(crate) struct RetentionView<'a> {
     pub reclaim_before: u64,
 }
 
-impl RetentionView<'_> {
+impl RetentionInput<'_> {
     /// The end of the expired segments; 0 without any.
     pub(super) fn expired_before(&self, config: &RetentionConfig) -> u64 {
-        let is_expired = |pair: &&[(u64, i64)]| self.now >= pair[0].1.saturating_add(config.reserved_ms());
+        let is_expired = |pair: &&[(u64, i64)]| self.now >= pair[0].1.saturating_add(config.retention_ms());
         self.segments.windows(2).take_while(is_expired).last().map_or(0, |pair| pair[1].0)
     }
 }
@@ -180,10 +180,10 @@ pub(crate) struct RetentionDecision {
     /// Delete the segments before this position.
     pub delete_before: Option<u64>,
     /// How many of them have not expired: they are deleted because the disk is full.
-    pub early: usize,
+    pub unexpired_segments: usize,
 }
 
-pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> RetentionDecision {
+pub(crate) fn decide(config: &RetentionConfig, view: RetentionInput<'_>) -> RetentionDecision {
     let forced = config.deletes_early(view.level);
     let first = view.segments.first().map_or(0, |segment| segment.0);
     let ends = || view.segments.iter().skip(1).map(|segment| segment.0);
@@ -201,12 +201,12 @@ pub(crate) fn decide(config: &RetentionConfig, view: RetentionView<'_>) -> Reten
     };
     // Segments that have not expired are deleted only as far as the disk needs it; RocketMQ deletes a whole batch.
     let excess_end = ends().find(|end| end - first >= view.excess_bytes).unwrap_or(u64::MAX);
-    let forced_before = if forced && view.excess_bytes > 0 { excess_end.min(deletion_limit) } else { 0 };
-    let before = expiry.delete_before().max(forced_before).min(view.retain_from);
+    let must_delete_before = if forced && view.excess_bytes > 0 { excess_end.min(deletion_limit) } else { 0 };
+    let before = expiry.delete_before().max(must_delete_before).min(view.retain_from);
     let deleted = || ends().take_while(|end| *end <= before);
     RetentionDecision {
         delete_before: deleted().last(),
-        early: deleted().filter(|end| *end > expired_before).count(),
+        unexpired_segments: deleted().filter(|end| *end > expired_before).count(),
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
     const NOW: i64 = 1_000 * HOUR;
-    const VIEW: RetentionView<'_> = RetentionView {
+    const VIEW: RetentionInput<'_> = RetentionInput {
         now: NOW,
         hour: 9,
         level: DiskLevel::Normal,
@@ -237,7 +237,7 @@ mod tests {
 
     fn decided(ages: &[i64], hour: u8, used_ratio: f64) -> (Option<u64>, bool) {
         let segments = segments(ages);
-        let view = RetentionView {
+        let view = RetentionInput {
             hour,
             level: usage(used_ratio).level(),
             excess_bytes: u64::MAX,
@@ -334,14 +334,14 @@ mod tests {
     #[test]
     fn a_disk_under_pressure_gets_all_that_it_needs_in_one_pass() {
         let segments = segments(&[100; 30]);
-        let view = RetentionView { segments: &segments, unread_from: 0, reclaim_before: 1_500, ..VIEW };
+        let view = RetentionInput { segments: &segments, unread_from: 0, reclaim_before: 1_500, ..VIEW };
         assert_eq!(decide(&RetentionConfig::default(), view).delete_before, Some(1_500));
     }
 
     #[test]
     fn pinned_segments_stay_even_when_the_disk_is_full() {
         let segments = segments(&[100, 100, 100]);
-        let mut view = RetentionView {
+        let mut view = RetentionInput {
             hour: 4,
             level: usage(0.99).level(),
             excess_bytes: u64::MAX,
@@ -359,7 +359,7 @@ mod tests {
     fn no_more_is_deleted_early_than_the_disk_needs() {
         let segments = segments(&[200, 3, 2, 1, 0]);
         for (excess_bytes, before) in [(1, 100), (100, 100), (101, 200), (250, 300), (10_000, 400)] {
-            let view = RetentionView {
+            let view = RetentionInput {
                 hour: 9,
                 level: usage(0.87).level(),
                 excess_bytes,
@@ -378,7 +378,7 @@ mod tests {
     #[test]
     fn segments_deleted_early_are_counted_separately_from_expired_ones() {
         let segments = segments(&[200, 100, 3, 2, 0]);
-        let view = RetentionView {
+        let view = RetentionInput {
             hour: 9,
             level: usage(0.87).level(),
             excess_bytes: 300,
@@ -387,13 +387,13 @@ mod tests {
             ..VIEW
         };
         let decision = decide(&RetentionConfig::default(), view);
-        assert_eq!((decision.delete_before, decision.early), (Some(300), 1));
+        assert_eq!((decision.delete_before, decision.unexpired_segments), (Some(300), 1));
     }
 
     #[test]
     fn an_operator_can_delete_expired_segments_at_any_hour() {
         let segments = segments(&[100, 1]);
-        let view = RetentionView {
+        let view = RetentionInput {
             hour: 9,
             level: usage(0.1).level(),
             excess_bytes: 0,
@@ -408,7 +408,7 @@ mod tests {
     fn without_forced_cleaning_a_full_disk_keeps_what_has_not_expired() {
         let config = RetentionConfig { is_forced_cleaning_enabled: false, ..RetentionConfig::default() };
         let segments = segments(&[3, 2, 1]);
-        let view = RetentionView {
+        let view = RetentionInput {
             hour: 9,
             level: usage(0.95).level(),
             excess_bytes: u64::MAX,
@@ -416,7 +416,7 @@ mod tests {
             segments: &segments,
             ..VIEW
         };
-        assert_eq!(decide(&config, view), RetentionDecision { delete_before: None, early: 0 });
+        assert_eq!(decide(&config, view), RetentionDecision { delete_before: None, unexpired_segments: 0 });
     }
 
     #[test]
@@ -424,7 +424,7 @@ mod tests {
         let config = RetentionConfig { is_forced_cleaning_enabled: false, ..RetentionConfig::default() };
         let segments = segments(&[[100; 20], [1; 20]].concat());
         for used_ratio in [0.1, 0.8, 0.95] {
-            let view = RetentionView {
+            let view = RetentionInput {
                 hour: 9,
                 level: usage(used_ratio).level(),
                 excess_bytes: u64::MAX,
@@ -432,7 +432,10 @@ mod tests {
                 segments: &segments,
                 ..VIEW
             };
-            assert_eq!(decide(&config, view), RetentionDecision { delete_before: Some(2000), early: 0 });
+            assert_eq!(
+                decide(&config, view),
+                RetentionDecision { delete_before: Some(2000), unexpired_segments: 0 }
+            );
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::state::StoreState;
 
 /// How often timeouts are checked while puts may be waiting.
-const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often timeouts are checked when idle, unless a configured timeout is shorter.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unused files are closed.
@@ -51,11 +51,11 @@ impl Work for TimeoutWork {
         // Pick up puts that their caller meant to append itself, and has not yet.
         queue.wake_if_pending();
         let has_grown = std::mem::replace(&mut self.written, self.state.written()) != self.written;
-        if self.state.expire(now) || (has_grown && self.state.puts_may_wait()) {
-            return NextStep::At(now + EXPIRE_INTERVAL);
+        if self.state.time_out_puts(now) || (has_grown && self.state.puts_may_wait()) {
+            return NextStep::At(now + TIMEOUT_CHECK_INTERVAL);
         }
         let timeout = self.state.config.sync_flush_timeout.min(self.state.config.slave_timeout);
-        NextStep::At(now + timeout.clamp(EXPIRE_INTERVAL, IDLE_INTERVAL))
+        NextStep::At(now + timeout.clamp(TIMEOUT_CHECK_INTERVAL, IDLE_INTERVAL))
     }
 }
 
@@ -95,7 +95,7 @@ impl MaintenanceWork {
 
     fn clean_if_due(&mut self, now: Instant) -> Result<(), StoreError> {
         // A burst can fill a small disk between two periodic checks.
-        let is_requested = self.state.take_check_request() && self.state.reclaimable_bytes() > 0;
+        let is_requested = self.state.take_retention_check_request() && self.state.reclaimable_bytes() > 0;
         if now < self.clean_at && !is_requested {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl MaintenanceWork {
         }
         self.write_out_at = now + self.state.config.queue_flush_interval;
         self.maintenance.write_out_large_queues(WRITE_OUT_UNITS)?;
-        self.state.raise_bounds()?;
+        self.state.raise_exposed_offset_bounds()?;
         self.maintenance.prepare_segment()
     }
 

@@ -68,7 +68,7 @@ pub(crate) struct Checkpoint {
     /// unclean stop, but can get lost.
     pub(crate) is_closed: bool,
     /// Whether the directory of the light queues must be there.
-    pub(crate) has_light: bool,
+    pub(crate) has_light_queues: bool,
     /// Whether the light queues have all messages of the log. An earlier release may have copied or skipped some.
     pub(crate) is_light_indexed: bool,
     /// Clock rollbacks before `position`.
@@ -89,7 +89,7 @@ impl Checkpoint {
             let flags = flag(self.is_raft_log, FLAG_RAFT_LOG)
                 | flag(self.is_corrupt, FLAG_CORRUPT)
                 | flag(self.is_closed, FLAG_CLOSED)
-                | flag(self.has_light, FLAG_HAS_LIGHT)
+                | flag(self.has_light_queues, FLAG_HAS_LIGHT)
                 | flag(self.is_light_indexed, FLAG_LIGHT_INDEXED)
                 | flag(self.buffered_since.is_some(), FLAG_BUFFERS_UNITS | FLAG_CORRUPT);
             let clock_rollbacks: Vec<ClockRollback> = self.clock_rollbacks.before(position).collect();
@@ -165,7 +165,7 @@ impl Checkpoint {
             is_raft_log: number(7) & FLAG_RAFT_LOG != 0,
             is_corrupt: number(7) & FLAG_CORRUPT != 0 && !buffers_units,
             is_closed: number(7) & FLAG_CLOSED != 0,
-            has_light: number(7) & FLAG_HAS_LIGHT != 0,
+            has_light_queues: number(7) & FLAG_HAS_LIGHT != 0,
             is_light_indexed: number(7) & FLAG_LIGHT_INDEXED != 0,
             clock_rollbacks: ClockRollbacks::new(clock_rollbacks),
         })
@@ -228,7 +228,7 @@ mod tests {
             index: IndexCheckpoint { sealed_crc: 1, run_len: 2, run_crc: 3 },
             is_raft_log: true,
             is_corrupt: false,
-            has_light: true,
+            has_light_queues: true,
             is_light_indexed: true,
             is_closed: true,
             clock_rollbacks: ClockRollbacks::new(entries),

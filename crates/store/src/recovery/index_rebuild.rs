@@ -38,7 +38,7 @@ impl IndexRebuild {
         state.is_index_complete.store(false, Ordering::Release);
         let position = state.segments.start();
         if position < end {
-            disk::record_branch(disk::Rare::IndexRebuild);
+            disk::record_coverage(disk::RareBranch::IndexRebuild);
             tracing::warn!(from = position, to = end, "rebuilding the index from the log");
         }
         Ok(Self { state: state.clone(), position, end, entries: Vec::new(), times: None })
@@ -54,12 +54,12 @@ impl IndexRebuild {
         let Some(index) = &state.index else { return Ok(false) };
         let has_work = self.position < self.end || !self.entries.is_empty();
         // Write entries left over from a full disk first, so that they do not pile up.
-        if self.position < self.end && self.entries.len() < index.run_max() {
+        if self.position < self.end && self.entries.len() < index.memory_entries_max() {
             self.read()?;
         }
         let is_done = self.position >= self.end;
-        if is_done || self.entries.len() >= index.run_max() {
-            index.add_sealed(&mut self.entries, self.times.unwrap_or(TimeSpan::ALL))?;
+        if is_done || self.entries.len() >= index.memory_entries_max() {
+            index.write_index_file(&mut self.entries, self.times.unwrap_or(TimeSpan::ALL))?;
             self.entries.clear();
             self.times = None;
         }
@@ -76,7 +76,8 @@ impl IndexRebuild {
         // Retention may have removed files meanwhile.
         self.position = self.position.max(self.state.segments.start());
         let limit = self.end.min(self.position.saturating_add(STEP_BYTES));
-        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip();
+        let mut reader =
+            LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip_corrupt();
         let (entries, times) = (&mut self.entries, &mut self.times);
         let walked = reader.walk(&mut |record| {
             let is_in_step = record.physical_offset < limit;
@@ -96,7 +97,7 @@ impl IndexRebuild {
 }
 
 fn add(record: &StoredRecord<'_>, entries: &mut Vec<IndexEntry>, times: &mut Option<TimeSpan>) {
-    if record.is_indexed() {
+    if record.has_key_index_entries() {
         let topic = KeyHash::for_topic(record.topic_text());
         let physical_offset = record.physical_offset;
         IndexedProperties::parse(record.properties)

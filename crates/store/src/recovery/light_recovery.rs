@@ -14,7 +14,7 @@ pub(crate) fn has_messages(segments: &Segments) -> bool {
     tracing::info!("searching the log once for messages of light queues");
     let mut is_found = false;
     let mut reader = LogReader::new(segments, segments.start(), segments.end())
-        .repair_or_skip()
+        .repair_or_skip_corrupt()
         .with_progress_log("searching the log");
     let walked = reader.walk(&mut |record| {
         is_found = light_queue::queue_offsets(record.properties, record.physical_offset).is_some();

@@ -14,7 +14,7 @@ use disk::{Disk, DiskError, OpenMode};
 
 use super::checkpoint::CheckpointFile;
 use crate::commit_log::store_times::CLOCK_TOLERANCE_MS;
-use crate::commit_log::{FlushMarker, HEAD_BYTES, LogFile, StoredRecord, list_files};
+use crate::commit_log::{FlushMarker, LogFile, RECORD_HEAD_BYTES, StoredRecord, list_files};
 use crate::config::StoreConfig;
 use crate::error::StoreError;
 
@@ -67,7 +67,7 @@ pub fn log_mismatch(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Option
     };
     // Only checked outside the root directory: a log inside it was put there by an operator.
     if checkpoint.is_closed && checkpoint.position == Some(0) && !directory.starts_with(&config.root) {
-        let head = read(&**disk, &directory, first, first.start..first.start + HEAD_BYTES as u64)?;
+        let head = read(&**disk, &directory, first, first.start..first.start + RECORD_HEAD_BYTES as u64)?;
         return Ok(head.iter().any(|byte| *byte != 0).then_some(LogMismatch::UnexpectedMessages));
     }
     if checkpoint.timestamp == 0 || last_record >= position {

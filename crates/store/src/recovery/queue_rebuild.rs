@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::startup::trim_queue;
-use crate::commit_log::dispatch::{build_unit, is_queued};
+use crate::commit_log::dispatch::{build_unit, has_consume_queue_entry};
 use crate::commit_log::{IndexedProperties, LogReader, StoredRecord};
-use crate::consume_queue::{ConsumeQueue, Continuity, QueueEnd};
+use crate::consume_queue::{ConsumeQueue, OffsetSource, QueueEnd};
 use crate::error::StoreError;
 use crate::state::StoreState;
-use crate::state::group_commit::UNWRITTEN_UNITS_MAX;
+use crate::state::group_commit::IN_MEMORY_UNITS_MAX;
 
 const STEP_BYTES: u64 = 8 << 20;
 
@@ -44,7 +44,7 @@ impl QueueRebuild {
             return None;
         }
         let mut rebuild = Self { state: state.clone(), queues: HashMap::new(), position: 0, end: 0 };
-        disk::record_branch(disk::Rare::QueueRebuild);
+        disk::record_coverage(disk::RareBranch::QueueRebuild);
         tracing::warn!(queues = corrupt.len(), "rebuilding corrupt queues from the log");
         for queue in corrupt {
             rebuild.add(queue, 0);
@@ -66,7 +66,8 @@ impl QueueRebuild {
         // Retention may have removed files meanwhile.
         self.position = self.position.max(self.state.segments.start());
         let limit = self.end.min(self.position.saturating_add(STEP_BYTES));
-        let mut reader = LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip();
+        let mut reader =
+            LogReader::new(&self.state.segments, self.position, self.end).repair_or_skip_corrupt();
         let (queues, delay_levels) = (&self.queues, &self.state.config.delay_levels);
         let walked = reader.walk(&mut |record| {
             let is_in_step = record.physical_offset < limit;
@@ -113,20 +114,22 @@ impl RebuiltQueue {
         record: &StoredRecord<'_>,
         delay_levels: &[std::time::Duration],
     ) -> Result<(), StoreError> {
-        if record.physical_offset >= self.target.log_end || !is_queued(record, Continuity::Replayed) {
+        if record.physical_offset >= self.target.log_end
+            || !has_consume_queue_entry(record, OffsetSource::RecoveryScan)
+        {
             return Ok(());
         }
         let properties = IndexedProperties::parse(record.properties);
         let unit = build_unit(record, &properties, &self.queue, delay_levels);
-        self.queue.extend(record.queue_offset + self.shift, unit, Continuity::Replayed)?;
-        if self.queue.unwritten() >= UNWRITTEN_UNITS_MAX / 8 { self.queue.write_out() } else { Ok(()) }
+        self.queue.extend(record.queue_offset + self.shift, unit, OffsetSource::RecoveryScan)?;
+        if self.queue.in_memory_units() >= IN_MEMORY_UNITS_MAX / 8 { self.queue.write_out() } else { Ok(()) }
     }
 
     /// Replaces the corrupt queue's files. The last messages may be lost, but their offsets are not reissued.
     fn install(&self) -> Result<(), StoreError> {
         let target = self.target.end;
         if self.queue.max_offset() == 0 {
-            self.queue.set_end(target)?;
+            self.queue.clear_and_set_end(target)?;
         } else {
             self.queue.skip_to(target)?;
         }

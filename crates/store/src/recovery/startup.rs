@@ -8,19 +8,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::{Bug, Rare, Segments, planted, record_branch};
+use disk::{Bug, RareBranch, Segments, planted, record_coverage};
 use protocol::message::{RecordHead, physical_offset, record_head};
 use runtime::Runtime;
 
 use super::checkpoint::Checkpoint;
 use crate::commit_log::dispatch::DispatchBatch;
 use crate::commit_log::store_times::CLOCK_TOLERANCE_MS;
-use crate::commit_log::{HEAD_BYTES, LogReader, SPACER, StoredRecord, has_missing_write};
+use crate::commit_log::{LogReader, PADDING_RECORD, RECORD_HEAD_BYTES, StoredRecord, has_missing_write};
 use crate::consume_queue::{
-    BufferedUnits, ConsumeQueue, ConsumeQueueUnit, Continuity, QueueEnd, QueueEnds, QueueTable,
+    ConsumeQueue, ConsumeQueueUnit, OffsetSource, QueueEnd, QueueEnds, QueueTable, UnitsInCheckpoint,
 };
 use crate::error::{StoreError, ignore_disk_full};
-use crate::state::group_commit::{UNWRITTEN_UNITS_MAX, log_end_after_record};
+use crate::state::group_commit::{IN_MEMORY_UNITS_MAX, log_end_after_record};
 use crate::state::{LogEnd, StoreState};
 
 /// The safety margin for the timestamps in a checkpoint of RocketMQ (Java). Source: RocketMQ
@@ -40,7 +40,7 @@ pub(crate) struct RecoveryStart {
     /// Everything before is on the disk, in log, queues and index.
     pub(crate) end: LogEnd,
     /// Whether this is the checkpoint's position, with the queues restored from it and not searched or rebuilt.
-    pub(crate) is_exact: bool,
+    pub(crate) is_from_checkpoint: bool,
     /// The log was durable up to here, so earlier corruption does not end it. Later bytes may be torn.
     pub(crate) durable: u64,
 }
@@ -48,7 +48,7 @@ pub(crate) struct RecoveryStart {
 pub(crate) struct RecoveredQueues {
     pub(crate) start: RecoveryStart,
     /// Queue ends from a checkpoint that cannot be used directly. Offsets below them are not reissued.
-    pub(crate) lost: Vec<QueueEnd>,
+    pub(crate) known_ends: Vec<QueueEnd>,
 }
 
 /// What startup knows of the store before it reads the log.
@@ -58,7 +58,7 @@ pub(crate) struct RecoveryInput<'a> {
     /// Where the queues ended at the checkpoint.
     pub(crate) ends: Option<Vec<QueueEnd>>,
     /// The units that the checkpoint holds.
-    pub(crate) buffered: BufferedUnits,
+    pub(crate) buffered: UnitsInCheckpoint,
     /// The newest known ends, which are less certain: RocketMQ may have written to the store since.
     pub(crate) newest: QueueEnds,
     pub(crate) is_writer: bool,
@@ -70,22 +70,23 @@ pub(crate) struct RecoveryInput<'a> {
 
 /// Restores the queues from the checkpoint, and checks as many of them as time allows. Without a usable checkpoint, the
 /// queues are recovered from their files, or rebuilt from the whole log.
-pub(crate) fn find_queues(
+pub(crate) fn recover_queues(
     queues: &QueueTable,
     input: RecoveryInput<'_>,
     runtime: &Runtime,
 ) -> Result<RecoveredQueues, StoreError> {
     let RecoveryInput { segments, checkpoint, is_writer, is_crash, .. } = input;
-    let exact = if checkpoint.is_corrupt { None } else { exact_start(segments, checkpoint, is_writer)? };
+    let exact = if checkpoint.is_corrupt { None } else { checkpoint_start(segments, checkpoint, is_writer)? };
     let (Some(end), Some(ends)) = (exact, &input.ends) else {
         let start = search_queues(queues, &input)?;
         let is_from_java = checkpoint.position.is_none() && checkpoint.timestamp > 0;
         let newest = if is_from_java { Vec::new() } else { input.newest.queues };
-        return Ok(RecoveredQueues { start, lost: input.ends.unwrap_or(newest) });
+        return Ok(RecoveredQueues { start, known_ends: input.ends.unwrap_or(newest) });
     };
     let is_trimmed = checkpoint.log_start != segments.start();
     let is_any_missing = queues.restore(ends, &input.buffered, is_crash, is_trimmed, !is_writer)?;
-    let start = RecoveryStart { end, is_exact: true, durable: end.position.max(input.newest.position) };
+    let start =
+        RecoveryStart { end, is_from_checkpoint: true, durable: end.position.max(input.newest.position) };
     // Segments that were missing at an earlier startup are back, but the queues have dropped their units.
     let has_grown = segments.start() < segments.segment_start(checkpoint.log_start);
     if !has_grown
@@ -94,13 +95,16 @@ pub(crate) fn find_queues(
     {
         // The newest checkpoint may be lost while the queue ends that were stored with it are not.
         let is_newer = input.newest.position > end.position;
-        return Ok(RecoveredQueues { start, lost: if is_newer { input.newest.queues } else { Vec::new() } });
+        return Ok(RecoveredQueues {
+            start,
+            known_ends: if is_newer { input.newest.queues } else { Vec::new() },
+        });
     }
-    record_branch(Rare::AllQueuesRebuild);
+    record_coverage(RareBranch::AllQueuesRebuild);
     tracing::warn!("rebuilding all queues from the log");
     queues.clear()?;
-    let start = RecoveryStart { end: log_start_point(segments), is_exact: false, ..start };
-    Ok(RecoveredQueues { start, lost: input.ends.unwrap_or_default() })
+    let start = RecoveryStart { end: log_start_point(segments), is_from_checkpoint: false, ..start };
+    Ok(RecoveredQueues { start, known_ends: input.ends.unwrap_or_default() })
 }
 
 /// Checks the first queues' files; on a master or slave, as many as time allows. `QueueRebuild` repairs corrupt ones.
@@ -147,7 +151,7 @@ fn log_start_point(segments: &Segments) -> LogEnd {
 }
 
 /// The checkpoint's position, if the log does not contradict it.
-fn exact_start(
+fn checkpoint_start(
     segments: &Segments,
     checkpoint: &Checkpoint,
     is_writer: bool,
@@ -179,7 +183,7 @@ fn search_queues(queues: &QueueTable, input: &RecoveryInput<'_>) -> Result<Recov
     let are_lost =
         checkpoint.is_corrupt || (found == 0 && (checkpoint.queues > 0 || checkpoint.position.is_none()));
     let durable = if is_writer { durable_end(input)? } else { u64::MAX };
-    let from_log_start = RecoveryStart { end: log_start_point(segments), is_exact: false, durable };
+    let from_log_start = RecoveryStart { end: log_start_point(segments), is_from_checkpoint: false, durable };
     let start = if are_lost {
         from_log_start
     } else if checkpoint.position.is_some() || !is_writer {
@@ -189,7 +193,7 @@ fn search_queues(queues: &QueueTable, input: &RecoveryInput<'_>) -> Result<Recov
         let position = last_segment_before_time(segments, checkpoint.timestamp.saturating_sub(MARGIN_MS))?;
         RecoveryStart {
             end: LogEnd { position, last_record: position, timestamp: 0 },
-            is_exact: false,
+            is_from_checkpoint: false,
             durable,
         }
     };
@@ -236,8 +240,8 @@ fn log_ends_at(segments: &Segments, end: &LogEnd) -> Result<bool, StoreError> {
     }
     let segment_left = segments.segment_bytes() - end.last_record % segments.segment_bytes();
     let last = segments.read(end.last_record, segment_left.min(end.position - end.last_record) as usize);
-    if last.as_ref().is_ok_and(|bytes| **bytes == SPACER) {
-        // A log restored from tiered storage may have only a `SPACER` (padding) before its first message.
+    if last.as_ref().is_ok_and(|bytes| **bytes == PADDING_RECORD) {
+        // A log restored from tiered storage may have only a `PADDING_RECORD` (padding) before its first message.
         return Ok(true);
     }
     if last.is_err_and(|error| error.is_unreadable()) {
@@ -372,7 +376,7 @@ pub(crate) fn replay(
         .include_corrupt()
         .torn_from(start.durable)
         .with_progress_log("recovering the log");
-    let mut batch = DispatchBatch::new(state, Continuity::Replayed);
+    let mut batch = DispatchBatch::new(state, OffsetSource::RecoveryScan);
     reader.walk(&mut |record| {
         batch.add(record)?;
         let next = log_end_after_record(record);
@@ -433,7 +437,7 @@ pub(crate) fn replay(
 /// Dispatches a batch, and writes out long queues: memory must not grow with the log.
 fn flush_batch(state: &StoreState, batch: &mut DispatchBatch<'_>) -> Result<(), StoreError> {
     batch.finish()?;
-    for queue in batch.queues().iter().filter(|queue| queue.unwritten() >= UNWRITTEN_UNITS_MAX / 8) {
+    for queue in batch.queues().iter().filter(|queue| queue.in_memory_units() >= IN_MEMORY_UNITS_MAX / 8) {
         ignore_disk_full(queue.write_out(), "consume queue entries")?;
     }
     if let Some(index) = state.index.as_ref().filter(|index| index.is_full()) {
@@ -445,12 +449,12 @@ fn flush_batch(state: &StoreState, batch: &mut DispatchBatch<'_>) -> Result<(), 
 
 /// Resumes queues at their known ends even if the log lost their last messages, because consumers have seen those
 /// offsets.
-pub(crate) fn resume_offsets(queues: &QueueTable, lost: &[QueueEnd]) -> Result<(), StoreError> {
-    for QueueEnd { topic, queue_id, end, .. } in lost {
+pub(crate) fn resume_offsets(queues: &QueueTable, known_ends: &[QueueEnd]) -> Result<(), StoreError> {
+    for QueueEnd { topic, queue_id, end, .. } in known_ends {
         let queue = queues.get_or_create(topic, *queue_id)?;
         let found = queue.max_offset();
         if found == 0 {
-            queue.set_end(*end)?;
+            queue.clear_and_set_end(*end)?;
         } else if found < *end {
             tracing::warn!(%topic, queue_id, found, end, "messages are missing from the log; the queue continues after them");
             queue.skip_to(*end)?;
@@ -462,7 +466,7 @@ pub(crate) fn resume_offsets(queues: &QueueTable, lost: &[QueueEnd]) -> Result<(
 
 /// Restores the ends at `position` of a replica's queues whose messages have all expired. A rebuild from the log cannot
 /// find them, but the other replicas have them.
-pub(crate) fn resume_expired(
+pub(crate) fn restore_expired_queue_ends(
     state: &StoreState,
     mut ends: Vec<QueueEnd>,
     position: u64,
@@ -479,7 +483,7 @@ fn has_trailing_bytes(segments: &Segments, position: u64) -> Result<bool, StoreE
     for at in [position, next] {
         if at < segments.end() {
             let left = segments.segment_bytes() - at % segments.segment_bytes();
-            if is_written(segments, at, at + left.min(HEAD_BYTES as u64))? {
+            if is_written(segments, at, at + left.min(RECORD_HEAD_BYTES as u64))? {
                 return Ok(true);
             }
         }

@@ -8,7 +8,7 @@ use super::group_commit::log_end_after_record;
 use crate::commit_log::StoredRecord;
 use crate::commit_log::dispatch::{DispatchBatch, DispatchResult};
 use crate::commit_log::{LogItem, LogReader};
-use crate::consume_queue::{ConsumeQueue, Continuity};
+use crate::consume_queue::{ConsumeQueue, OffsetSource};
 use crate::error::StoreError;
 use crate::state::{LogEnd, StoreState};
 
@@ -27,8 +27,8 @@ impl StoreState {
             &mut |_| true,
         )?;
         self.scanned_to.store(limit, Ordering::Relaxed);
-        if reader.has_size_mismatch() {
-            self.reject_raw_from(end.position);
+        if reader.has_segment_size_mismatch() {
+            self.reject_master_bytes_from(end.position);
         }
         Ok(())
     }
@@ -45,7 +45,7 @@ impl StoreState {
         let mut end = self.group_commit.applying.lock();
         self.page_checksums.interrupt();
         let mut reader = LogReader::new(&self.segments, from, to)
-            .repair_or_skip()
+            .repair_or_skip_corrupt()
             .with_progress_log("rebuilding the consume queues");
         // The next offsets are assigned by the leader.
         self.dispatch_log(&mut end, &mut reader, &|_| {}, deleted_topics, is_intact)?;
@@ -63,7 +63,7 @@ impl StoreState {
         deleted_topics: &dyn Fn(&[u8]) -> Option<Vec<String>>,
         is_intact: &mut dyn FnMut(u64) -> bool,
     ) -> Result<(), StoreError> {
-        let mut batch = DispatchBatch::new(self, Continuity::Restored);
+        let mut batch = DispatchBatch::new(self, OffsetSource::LogScan);
         let mut last = *end;
         let mut publish = |batch: &mut DispatchBatch<'_>, last: LogEnd| {
             batch.finish()?;
@@ -84,7 +84,7 @@ impl StoreState {
                 }
                 LogItem::Changes { position, changes } => {
                     let topics = deleted_topics(changes);
-                    batch.record_changes(position, topics.is_some());
+                    batch.record_metadata_entry(position, topics.is_some());
                     if let Some(topics) = topics.filter(|topics| !topics.is_empty()) {
                         publish(&mut batch, last)?;
                         self.clear_deleted_queues(&topics, position)?;
@@ -109,7 +109,7 @@ impl StoreState {
     /// Makes the records of `bytes`, which lie at `position` of the log, visible.
     pub(crate) fn apply(&self, position: u64, bytes: &[u8]) -> Result<DispatchResult, StoreError> {
         let mut end = self.group_commit.applying.lock();
-        let mut batch = DispatchBatch::new(self, Continuity::Required);
+        let mut batch = DispatchBatch::new(self, OffsetSource::RaftLeader);
         let mut last = *end;
         let (mut at, mut is_readable) = (0, true);
         while at < bytes.len() {

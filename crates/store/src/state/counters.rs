@@ -58,7 +58,7 @@ pub struct StoreStats {
     /// Puts by time to completion: <1, <10, <50, <100, <200, <500 ms, <1, <2, <3, <4, <5, <10 s, longer.
     pub put_times: [u64; 13],
     /// Put latencies in the finer buckets.
-    pub put_times_fine: PutTimes,
+    pub put_time_histogram: PutTimes,
     /// Messages read since the start.
     pub get_messages: u64,
     /// Reads that found something.
@@ -168,15 +168,15 @@ impl Counters {
     /// The counters' values; all other fields are left at their defaults.
     pub(crate) fn stats(&self, now: Instant) -> StoreStats {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let put_times_fine = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
+        let put_time_histogram = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
         StoreStats {
             put_messages: value(&self.put_messages),
             put_bytes: value(&self.put_bytes),
             put_failed: value(&self.put_failed),
             deleted_early: value(&self.deleted_early),
             put_time_max: Duration::from_nanos(value(&self.put_nanos_max)),
-            put_times: to_buckets(&put_times_fine),
-            put_times_fine,
+            put_times: to_buckets(&put_time_histogram),
+            put_time_histogram,
             get_messages: value(&self.get_messages),
             get_found: value(&self.get_found),
             get_missed: value(&self.get_missed),

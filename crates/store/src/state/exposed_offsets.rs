@@ -23,7 +23,7 @@ const AHEAD_MAX: u64 = 1 << 18;
 pub(crate) struct ExposedOffsets {
     file: OffsetBoundsFile,
     /// Changes when the machine boots or the file system is mounted, after which unsynced data may be lost.
-    mount_epoch: Option<u128>,
+    boot_and_mount_id: Option<u128>,
     /// The file's content.
     persisted: Mutex<OffsetBounds>,
 }
@@ -32,17 +32,17 @@ impl ExposedOffsets {
     /// Loads the bounds. After a possible power cut, all exposed offsets count as issued.
     pub(crate) fn open(
         file: OffsetBoundsFile,
-        mount_epoch: Option<u128>,
+        boot_and_mount_id: Option<u128>,
         is_crash: bool,
     ) -> Result<Self, StoreError> {
         let mut persisted = file.load()?;
-        if is_crash && (mount_epoch.is_none() || persisted.mount_epoch != mount_epoch) {
+        if is_crash && (boot_and_mount_id.is_none() || persisted.boot_and_mount_id != boot_and_mount_id) {
             for (queue, bound) in &persisted.exposed {
                 let known = persisted.issued.entry(queue.clone()).or_default();
                 *known = (*bound).max(*known);
             }
         }
-        Ok(Self { file, mount_epoch, persisted: Mutex::new(persisted) })
+        Ok(Self { file, boot_and_mount_id, persisted: Mutex::new(persisted) })
     }
 
     /// Resumes queues above all issued offsets.
@@ -61,7 +61,7 @@ impl ExposedOffsets {
     }
 
     /// Persists the offsets that a master has issued.
-    pub(crate) fn record_issued_offsets(
+    pub(crate) fn record_master_queue_ends(
         &self,
         issued: QueueBounds,
         queues: &QueueTable,
@@ -101,7 +101,7 @@ impl ExposedOffsets {
             return Ok(());
         }
         let mut next = OffsetBounds {
-            mount_epoch: self.mount_epoch,
+            boot_and_mount_id: self.boot_and_mount_id,
             exposed: QueueBounds::new(),
             issued: persisted.issued.clone(),
         };
@@ -120,7 +120,7 @@ impl ExposedOffsets {
         remove_reached(&mut next.issued, queues);
         self.replace(&mut persisted, next)?;
         for (queue, end, bound) in raised {
-            queue.exposed_end.store(end, Ordering::Relaxed);
+            queue.end_at_last_bound.store(end, Ordering::Relaxed);
             queue.exposed_bound.store(bound, Ordering::SeqCst);
         }
         Ok(())
@@ -167,7 +167,7 @@ impl StoreState {
     }
 
     /// Raises the bounds that their queues are approaching, so that no reader has to wait for the sync.
-    pub(crate) fn raise_bounds(&self) -> Result<(), StoreError> {
+    pub(crate) fn raise_exposed_offset_bounds(&self) -> Result<(), StoreError> {
         let is_near = || !self.queues.filter(|queue| queue.is_near_exposed_bound()).is_empty();
         match &self.exposed {
             Some(exposed) if is_near() => exposed.raise(&self.queues, self.flushed(), &|| false),

@@ -16,7 +16,7 @@ use crate::commit_log::StoredRecord;
 use crate::commit_log::{AppendQueue, AppendRequest, AppendedBy, RawCallback};
 use crate::commit_log::{PutCallback, PutResult, PutSource, PutStatus};
 use crate::config::FlushDiskType;
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, Continuity};
+use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, OffsetSource};
 use crate::error::StoreError;
 use crate::hooks::Arrival;
 use crate::index::{IndexEntry, TimeSpan};
@@ -25,7 +25,7 @@ use crate::state::{LogEnd, StoreState};
 
 /// A consume queue with this many units (entries) in memory is written to its files at once. Maintenance normally does
 /// so much earlier.
-pub(crate) const UNWRITTEN_UNITS_MAX: usize = 65_536;
+pub(crate) const IN_MEMORY_UNITS_MAX: usize = 65_536;
 
 /// How long a put other than a producer's send waits for the slave. It succeeds without the slave too, and a client
 /// that times out (3 s) would store a duplicate.
@@ -214,7 +214,7 @@ impl StoreState {
     }
 
     /// Makes them visible in order, and acknowledges their puts.
-    pub(crate) fn advance(&self) {
+    pub(crate) fn apply_confirmed_batches(&self) {
         let mut end = self.group_commit.applying.lock();
         let mut is_unchanged = true;
         loop {
@@ -316,14 +316,14 @@ impl StoreState {
 
     fn extend_queue(&self, queue: &ConsumeQueue, units: &[QueuedUnit]) -> Result<(), StoreError> {
         for queued in units {
-            queue.extend(queued.offset, queued.unit, Continuity::Appended)?;
+            queue.extend(queued.offset, queued.unit, OffsetSource::LocalAppend)?;
         }
         self.write_out_if_large(queue)
     }
 
     /// Writes a queue's in-memory units to its files if there are too many.
     pub(crate) fn write_out_if_large(&self, queue: &ConsumeQueue) -> Result<(), StoreError> {
-        if queue.unwritten() < UNWRITTEN_UNITS_MAX || queue.is_corrupt() {
+        if queue.in_memory_units() < IN_MEMORY_UNITS_MAX || queue.is_corrupt() {
             return Ok(());
         }
         match queue.write_out() {
@@ -423,7 +423,7 @@ impl StoreState {
     }
 
     /// Times out overdue puts. Returns whether others still wait.
-    pub(crate) fn expire(&self, now: Instant) -> bool {
+    pub(crate) fn time_out_puts(&self, now: Instant) -> bool {
         let mut timed_out = Vec::new();
         let mut has_pending = false;
         for batch in self.group_commit.pending.lock().iter_mut() {

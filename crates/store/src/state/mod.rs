@@ -31,8 +31,8 @@ use crate::light::{LightBatch, LightQueues};
 use crate::maintenance::retention::RetentionConfig;
 use crate::state::group_commit::GroupCommit;
 use crate::state::read::cold_reads::ColdReads;
-use crate::state::read::lookup::FirstMessage;
-use crate::state::read::verified::RecentEnds;
+use crate::state::read::lookup::FirstMessageCache;
+use crate::state::read::verified::RecentLogEnds;
 
 /// Called with the position up to which slaves may read the log, each time it advances.
 pub(crate) struct OnReadable(pub(crate) Box<dyn Fn(u64) + Send + Sync>);
@@ -63,7 +63,7 @@ pub(crate) struct StoreState {
     /// Recent reads that missed the page cache, for read-ahead.
     pub(crate) cold_reads: Mutex<ColdReads>,
     /// Tells which messages are so new that reads need not verify them.
-    pub(crate) recent_ends: Mutex<RecentEnds>,
+    pub(crate) recent_log_ends: Mutex<RecentLogEnds>,
     pub(crate) queues: Arc<QueueTable>,
     /// RocketMQ's LMQ.
     pub(crate) light: LightQueues,
@@ -99,11 +99,11 @@ pub(crate) struct StoreState {
     pub(crate) maintenance_wake: Wake,
     pub(crate) on_disk_pressure: OnceLock<OnDiskPressure>,
     /// The position of the first pending message, as of the last check that found space scarce.
-    pub(crate) last_pin: AtomicU64,
+    pub(crate) last_known_pending_position: AtomicU64,
     pub(crate) read_limits: RwLock<ReadLimits>,
     pub(crate) retention: RwLock<RetentionConfig>,
     pub(crate) clock_rollbacks: RwLock<ClockRollbacks>,
-    pub(crate) first_message: Mutex<FirstMessage>,
+    pub(crate) first_message: Mutex<FirstMessageCache>,
     /// The last checkpoint's position and queue ends, while a replica rebuilds all its queues.
     pub(crate) checkpoint_ends: Mutex<Option<(u64, Vec<QueueEnd>)>>,
     pub(crate) is_raft_log: AtomicBool,
@@ -115,7 +115,7 @@ pub(crate) struct StoreState {
     /// On a slave: the position up to which dispatch has scanned the master's bytes.
     pub(crate) scanned_to: AtomicU64,
     /// The start of the last segment that was logged as partly unreadable.
-    pub(crate) unreadable_file: AtomicU64,
+    pub(crate) last_unreadable_segment: AtomicU64,
     /// One more than the highest position at which a read has skipped a corrupt message; 0 if none has.
     pub(crate) corrupt_before: AtomicU64,
     is_failed: AtomicBool,
@@ -146,7 +146,7 @@ impl StoreState {
             entry_verifier: EntryVerifier::new(&segments),
             page_checksums: PageChecksums::new(Arc::clone(&disk), Arc::clone(&segments), &config.root),
             cold_reads: Mutex::default(),
-            recent_ends: Mutex::default(),
+            recent_log_ends: Mutex::default(),
             config,
             disk,
             segments,
@@ -170,10 +170,10 @@ impl StoreState {
             check_at: AtomicU64::new(u64::MAX),
             maintenance_wake: Wake::default(),
             on_disk_pressure: OnceLock::new(),
-            last_pin: AtomicU64::new(0),
+            last_known_pending_position: AtomicU64::new(0),
             readable: OnceLock::new(),
             scanned_to: AtomicU64::new(0),
-            unreadable_file: AtomicU64::new(u64::MAX),
+            last_unreadable_segment: AtomicU64::new(u64::MAX),
             corrupt_before: AtomicU64::new(0),
             is_failed: AtomicBool::new(false),
             size_mismatch_at: AtomicU64::new(u64::MAX),
@@ -182,13 +182,13 @@ impl StoreState {
 
     /// Stops accepting bytes from a master with another segment size, detected at `position`. Earlier messages stay
     /// readable. A restart truncates the rest and requests it again.
-    pub(crate) fn reject_raw_from(&self, position: u64) {
+    pub(crate) fn reject_master_bytes_from(&self, position: u64) {
         if self.size_mismatch_at.swap(position, Ordering::AcqRel) == u64::MAX {
-            tracing::error!("{}", self.size_mismatch_error(position));
+            tracing::error!("{}", self.segment_size_mismatch_error(position));
         }
     }
 
-    pub(crate) fn size_mismatch_error(&self, position: u64) -> StoreError {
+    pub(crate) fn segment_size_mismatch_error(&self, position: u64) -> StoreError {
         StoreError::SegmentSizeMismatch { position, segment_bytes: self.segments.segment_bytes() }
     }
 
@@ -251,7 +251,7 @@ impl StoreState {
 
     /// Notifies the threads that send the log to slaves that more of it is confirmed. Called before dispatch, so that
     /// slaves get the bytes as early as possible.
-    pub(crate) fn notify_readable(&self) {
+    pub(crate) fn notify_readable_by_slaves(&self) {
         if let Some(readable) = self.readable.get() {
             (readable.0)(self.confirmed());
         }
@@ -277,13 +277,13 @@ impl StoreState {
         }
     }
 
-    pub(crate) fn request_check(&self) {
+    pub(crate) fn request_retention_check(&self) {
         self.check_at.store(0, Ordering::Relaxed);
         self.maintenance_wake.wake();
     }
 
     /// Whether a retention check was requested since the last call, or the log has entered another segment.
-    pub(crate) fn take_check_request(&self) -> bool {
+    pub(crate) fn take_retention_check_request(&self) -> bool {
         let applied = self.applied();
         let next = self.segments.segment_start(applied) + self.segments.segment_bytes();
         applied >= self.check_at.swap(next, Ordering::Relaxed)

@@ -14,7 +14,7 @@ use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
 use crate::light::LightEnds;
 use crate::maintenance::periodic::pressure::expired_before;
-use crate::maintenance::retention::{RetentionConfig, RetentionDecision, RetentionView, decide};
+use crate::maintenance::retention::{RetentionConfig, RetentionDecision, RetentionInput, decide};
 use crate::pending::{PinnedSegments, QueuePositions};
 use crate::recovery::startup::matches_log;
 use crate::state::StoreState;
@@ -44,7 +44,7 @@ impl StoreState {
 
     /// The first segment with an unread message; `u64::MAX` without any. It precedes the local log if only tiered
     /// storage has that message.
-    pub(crate) fn unconsumed_from(&self) -> u64 {
+    pub(crate) fn first_unread_segment(&self) -> u64 {
         match self.hooks.unread.as_ref().map_or(u64::MAX, |unread| unread.first_position(self)) {
             u64::MAX => u64::MAX,
             position => self.segments.segment_start(position),
@@ -52,7 +52,7 @@ impl StoreState {
     }
 
     /// Reports the unread messages that disk pressure is about to delete.
-    pub(crate) fn report_unconsumed_before(&self, position: u64) {
+    pub(crate) fn report_unread_deletion(&self, position: u64) {
         // Uploaded messages stay readable until they expire.
         let position = if self.is_tiered() { expired_before(self, position) } else { position };
         if let Some(unread) = self.hooks.unread.as_ref().filter(|_| position > 0) {
@@ -78,23 +78,23 @@ impl StoreState {
     pub(crate) fn decide_with_pin(
         &self,
         config: &RetentionConfig,
-        view: &mut RetentionView<'_>,
+        view: &mut RetentionInput<'_>,
     ) -> RetentionDecision {
         if config.retains_unread && decide(config, *view).delete_before.is_some() {
-            view.unread_from = self.unconsumed_from();
+            view.unread_from = self.first_unread_segment();
         }
         // The horizon: how far any number of passes could delete now.
         let all_passes = RetentionConfig { segments_per_pass: usize::MAX, ..config.clone() };
         let reclaim_before = if view.reclaim_before > 0 { u64::MAX } else { 0 };
         let horizon = decide(
             &all_passes,
-            RetentionView { excess_bytes: u64::MAX, is_manual: true, reclaim_before, ..*view },
+            RetentionInput { excess_bytes: u64::MAX, is_manual: true, reclaim_before, ..*view },
         );
         self.retention_horizon.store(horizon.delete_before.unwrap_or(0), Relaxed);
         let desired = decide(config, *view).delete_before;
         let pin = desired.map_or(u64::MAX, |_| self.first_pending_position());
         self.pinned_before.store(desired.filter(|before| pin < *before).unwrap_or(0), Relaxed);
-        let decision = decide(config, RetentionView { retain_from: view.retain_from.min(pin), ..*view });
+        let decision = decide(config, RetentionInput { retain_from: view.retain_from.min(pin), ..*view });
         debug_assert!(
             decision.delete_before.is_none_or(|before| before <= pin),
             "retention deletes no pending message"

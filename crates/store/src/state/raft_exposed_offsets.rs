@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::consume_queue::{ConsumeQueue, GAP_MIN, exposure_limit};
+use crate::consume_queue::{ConsumeQueue, POWER_CUT_GAP_MIN, exposure_limit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
@@ -17,8 +17,8 @@ impl StoreState {
             queue.exposed_bound.store(u64::MAX, Ordering::SeqCst);
             return Ok(());
         }
-        // An earlier durable message suffices too, because its bound lies at least `GAP_MIN` ahead.
-        let ends = [next, next.saturating_sub(GAP_MIN / 2).max(queue.min_offset() + 1)];
+        // An earlier durable message suffices too, because its bound lies at least `POWER_CUT_GAP_MIN` ahead.
+        let ends = [next, next.saturating_sub(POWER_CUT_GAP_MIN / 2).max(queue.min_offset() + 1)];
         if ends.into_iter().any(|end| self.raise_bound_if_durable(queue, end)) {
             return Ok(());
         }
@@ -37,8 +37,8 @@ impl StoreState {
     }
 
     /// Whether an offset beyond the queue's end lies in the gap before its next message.
-    pub(crate) fn is_in_pending_gap(&self, queue: &ConsumeQueue, offset: u64) -> bool {
-        let cut_at = self.queues.power_cut_at.load(Ordering::Relaxed);
+    pub(crate) fn is_in_power_cut_gap(&self, queue: &ConsumeQueue, offset: u64) -> bool {
+        let cut_at = self.queues.log_end_at_power_cut.load(Ordering::Relaxed);
         queue.offset_after_power_cut(cut_at).is_some_and(|next| offset <= next)
     }
 
@@ -78,6 +78,6 @@ impl StoreState {
 
 /// Records that a queue is durable up to `end`.
 fn raise_bound(queue: &ConsumeQueue, end: u64) {
-    queue.exposed_end.fetch_max(end, Ordering::Relaxed);
+    queue.end_at_last_bound.fetch_max(end, Ordering::Relaxed);
     queue.exposed_bound.fetch_max(exposure_limit(end), Ordering::SeqCst);
 }

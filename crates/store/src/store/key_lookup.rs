@@ -9,7 +9,7 @@ use protocol::{properties, topic};
 use crate::commit_log::PutStatus;
 use crate::consume_queue::ConsumeQueueUnit;
 use crate::error::StoreError;
-use crate::index::{KeyHash, KeyWindow};
+use crate::index::{DeduplicationWindow, KeyHash};
 use crate::state::read::cold_reads::READ_AHEAD_REQUESTS;
 use crate::state::read::key_scope::KeyScope;
 use crate::state::read::lookup::{KeyQuery, KeyResult};
@@ -22,9 +22,13 @@ impl MessageStore {
     /// Loads the Bloom filters that [`Self::may_have_key`] needs for these deduplication windows, and frees the others.
     /// Filters for the newest keys of all topics may take `bytes_max`, and those for older keys of the windows' topics as
     /// much again. May read from the disk for a long time.
-    pub fn cache_keys(&self, windows: &[KeyWindow], bytes_max: usize) -> Result<(), StoreError> {
+    pub fn load_key_filters(
+        &self,
+        windows: &[DeduplicationWindow],
+        bytes_max: usize,
+    ) -> Result<(), StoreError> {
         let Some(index) = &self.state.index else { return Ok(()) };
-        index.cache(windows, bytes_max, &|topics, range| self.positions_sent_to(topics, &range))
+        index.load_bloom_filters(windows, bytes_max, &|topics, range| self.positions_sent_to(topics, &range))
     }
 
     /// False means that no message with this key was sent to the topic at or after this time, whether delayed or not. Reads only

@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use disk::{Bug, DiskError, DiskLock, GroupFlush, Rare, planted, record_branch};
+use disk::{Bug, DiskError, DiskLock, GroupFlush, RareBranch, planted, record_coverage};
 use parking_lot::Mutex;
 use runtime::Worker;
 
@@ -32,11 +32,11 @@ use crate::commit_log::{
     self, AppendQueue, AppendRequest, AppendedBy, CommitLogAppender, FlushMarker, LogReader, Put, PutSource,
 };
 use crate::config::ReadLimits;
-use crate::consume_queue::{ConsumeQueue, HOLE_MAX};
+use crate::consume_queue::{CONSECUTIVE_HOLES_MAX, ConsumeQueue};
 use crate::error::{StoreError, ignore_disk_full};
 use crate::maintenance::periodic::Maintenance;
 use crate::maintenance::retention::RetentionConfig;
-use crate::pending::AdmissionClass;
+use crate::pending::DiskAdmissionClass;
 use crate::state::counters::StoreStats;
 use crate::state::read::key_scope::KeyScope;
 use crate::state::read::lookup::{KeyQuery, KeyResult};
@@ -129,13 +129,13 @@ impl MessageStore {
 
     /// Stores messages. `done` is called exactly once for a put that is accepted, and never for one that is rejected here.
     pub fn put(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, AppendedBy::AppendThread, AdmissionClass::Send, PutSource::Producer)
+        self.try_put(put, AppendedBy::AppendThread, DiskAdmissionClass::Send, PutSource::Producer)
             .map_err(|(error, _)| error)
     }
 
     /// Like `put`, but does not wake the append thread. The caller must call `append_inline` after its last put.
     pub fn put_deferred(&self, put: Put) -> Result<(), StoreError> {
-        self.try_put(put, AppendedBy::Caller, AdmissionClass::Send, PutSource::Producer)
+        self.try_put(put, AppendedBy::Caller, DiskAdmissionClass::Send, PutSource::Producer)
             .map_err(|(error, _)| error)
     }
 
@@ -151,7 +151,7 @@ impl MessageStore {
     /// `append_inline` soon.
     pub fn put_with_admission(
         &self,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         source: PutSource,
         put: Put,
         is_inline: bool,
@@ -166,7 +166,7 @@ impl MessageStore {
         &self,
         put: Put,
         appended_by: AppendedBy,
-        admission: AdmissionClass,
+        admission: DiskAdmissionClass,
         source: PutSource,
     ) -> Result<(), (StoreError, AppendRequest)> {
         let request = AppendRequest::Put { put, source, started_at: self.state.now() };
@@ -217,9 +217,9 @@ impl MessageStore {
 
     /// Registers a callback for each advance of [`Self::readable`]. It runs on the store's threads and blocks them.
     /// Only the first registration counts.
-    pub fn on_readable(&self, readable: impl Fn(u64) + Send + Sync + 'static) {
+    pub fn on_readable_by_slaves(&self, readable: impl Fn(u64) + Send + Sync + 'static) {
         if self.state.readable.set(OnReadable(Box::new(readable))).is_ok() {
-            self.state.notify_readable();
+            self.state.notify_readable_by_slaves();
         }
     }
 
@@ -258,7 +258,7 @@ impl MessageStore {
     pub fn messages_since(&self, from: u64, visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         // Verify the first entry here: the walk may start inside it, and checks only entries that it enters.
         self.message_at(from)?;
-        self.walk_since(from, LogReader::repair_or_skip, visit)
+        self.walk_since(from, LogReader::repair_or_skip_corrupt, visit)
     }
 
     /// Like [`Self::messages_since`], but skips all corruption.
@@ -321,9 +321,11 @@ impl MessageStore {
             return Ok(());
         }
         if self.writer.is_none() {
-            topics.iter().for_each(|topic| self.state.queues.retire_topic(topic, self.applied()));
+            topics
+                .iter()
+                .for_each(|topic| self.state.queues.delete_topic_keeping_files(topic, self.applied()));
             if planted(Bug::DeletionBeforeEntry) {
-                self.state.queues.remove_retired(u64::MAX);
+                self.state.queues.remove_deleted_topic_files(u64::MAX);
             }
             return Ok(());
         }
@@ -370,13 +372,13 @@ impl MessageStore {
                 continue;
             }
             if found == 0 {
-                record_branch(Rare::ExpiredQueueRestored);
+                record_coverage(RareBranch::ExpiredQueueRestored);
             } else {
                 tracing::info!(%topic, queue_id, found, end, "correcting the queue's max offset");
             }
             // A store that was a master's or slave's may have lost a queue's last messages. Retain the earlier ones.
-            let keeps_messages = found > 0 && found < end && end - found <= HOLE_MAX;
-            if keeps_messages { queue.skip_to(end) } else { queue.set_end(end) }?;
+            let keeps_messages = found > 0 && found < end && end - found <= CONSECUTIVE_HOLES_MAX;
+            if keeps_messages { queue.skip_to(end) } else { queue.clear_and_set_end(end) }?;
         }
         Ok(())
     }
@@ -410,8 +412,8 @@ impl MessageStore {
     }
 
     /// Times out the puts that are overdue at `now`, as a background thread does periodically.
-    pub fn expire(&self, now: Instant) {
-        self.state.expire(now);
+    pub fn time_out_puts(&self, now: Instant) {
+        self.state.time_out_puts(now);
     }
 
     /// Whether messages are rejected because the disk is full.

@@ -50,7 +50,7 @@ impl MessageStore {
     ) -> Result<Arc<Self>, StoreError> {
         check(&config)?;
         let directory = config.commit_log_directory();
-        let segment_bytes = commit_log::prepare_files(&disk, &directory, config.segment_bytes)?;
+        let segment_bytes = commit_log::detect_size_and_fill_gaps(&disk, &directory, config.segment_bytes)?;
         let segments = Segments::open_only_copy(disk.clone(), directory, segment_bytes)?;
         Self::start(Arc::new(segments), config, disk, hooks, lock, true)
     }
@@ -116,11 +116,11 @@ impl MessageStore {
         // format version that every replica must support rules that out.
         let is_light_indexed =
             !is_writer || checkpoint.is_light_indexed || segments.start() == segments.end();
-        let uses_light = config.light_enabled || checkpoint.has_light;
+        let uses_light = config.light_enabled || checkpoint.has_light_queues;
         let has_unindexed = !is_light_indexed && uses_light && light_recovery::has_messages(&segments);
         let (mut light, loaded) =
-            LightQueues::open(disk.clone(), &config.root, checkpoint.has_light || has_unindexed);
-        light.is_indexed = is_light_indexed || uses_light;
+            LightQueues::open(disk.clone(), &config.root, checkpoint.has_light_queues || has_unindexed);
+        light.covers_whole_log = is_light_indexed || uses_light;
         let needs_light_rebuild =
             has_unindexed || !light_recovery::catch_up(&light, loaded, &segments, checkpoint.position);
         let input = RecoveryInput {
@@ -133,15 +133,20 @@ impl MessageStore {
             is_crash,
             needs_light_rebuild,
         };
-        let RecoveredQueues { start, lost } = startup::find_queues(&queues, input, &hooks.runtime)?;
-        if needs_light_rebuild || !start.is_exact {
+        let RecoveredQueues { start, known_ends } = startup::recover_queues(&queues, input, &hooks.runtime)?;
+        if needs_light_rebuild || !start.is_from_checkpoint {
             light_recovery::rebuild(&light, &segments, &start)?;
         }
         let (index, is_index_intact) = if config.index_enabled {
             let (root, log_end) = (&config.root, start.end.position);
-            let opened =
-                KeyIndex::open(disk.clone(), root, config.index_run_max, log_end, &checkpoint.index)?;
-            (Some(opened.0), opened.1 && start.is_exact)
+            let opened = KeyIndex::open(
+                disk.clone(),
+                root,
+                config.index_memory_entries_max,
+                log_end,
+                &checkpoint.index,
+            )?;
+            (Some(opened.0), opened.1 && start.is_from_checkpoint)
         } else {
             (None, true)
         };
@@ -150,10 +155,10 @@ impl MessageStore {
         if is_writer {
             let root = &state.config.root;
             let file = OffsetBoundsFile::new(disk.clone(), root);
-            state.exposed = Some(ExposedOffsets::open(file, disk.mount_epoch(root), is_crash)?);
+            state.exposed = Some(ExposedOffsets::open(file, disk.boot_and_mount_id(root), is_crash)?);
         }
         let state = Arc::new(state);
-        if start.is_exact {
+        if start.is_from_checkpoint {
             *state.clock_rollbacks.write() = checkpoint.clock_rollbacks.clone();
         }
         state.is_raft_log.store(checkpoint.is_raft_log, Ordering::Release);
@@ -164,19 +169,19 @@ impl MessageStore {
             if is_index_intact { None } else { Some(IndexRebuild::start(&state, start.end.position)?) };
         let end = if is_writer {
             let end = startup::replay(&state, &start, is_crash, flushed)?;
-            startup::resume_offsets(&state.queues, &lost)?;
+            startup::resume_offsets(&state.queues, &known_ends)?;
             state.exposed.iter().try_for_each(|exposed| exposed.resume_queues(&state.queues))?;
             end
         } else {
             // The replica applies the rest of the log itself.
-            if !start.is_exact {
+            if !start.is_from_checkpoint {
                 *state.checkpoint_ends.lock() = checkpoint.position.zip(checkpoint_ends);
-                startup::resume_expired(&state, lost, ends_position)?;
+                startup::restore_expired_queue_ends(&state, known_ends, ends_position)?;
             }
             start.end
         };
         state.restart_at(end);
-        *state.unchecked_queues.lock() = state.queues.filter(|queue| !queue.is_verified());
+        *state.unchecked_queues.lock() = state.queues.filter(|queue| !queue.are_files_verified());
         let deadline = state.now() + STARTUP_CHECK_TIMEOUT;
         // Rebuild the index for a short time here; a background thread does the rest.
         while let Some(work) = &mut rebuild
@@ -195,7 +200,7 @@ impl MessageStore {
         let files = CheckpointFiles { checkpoint: file, queue_ends };
         let maintenance = Arc::new(Maintenance::new(state.clone(), flush, files, checkpoint));
         ignore_disk_full(maintenance.mark_open(), "a checkpoint")?;
-        if !start.is_exact {
+        if !start.is_from_checkpoint {
             // On a full disk the old checkpoint stays valid, and maintenance retries.
             ignore_disk_full(maintenance.checkpoint(), "a checkpoint")?;
         }

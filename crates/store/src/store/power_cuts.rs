@@ -22,7 +22,7 @@ impl MessageStore {
     pub fn resume_after_power_cut(&self, position: u64) {
         // Ignore (0) a power cut before the log's start: a queue restored from a snapshot has no log position to compare it with.
         let position = if position < self.commit_log_min() { 0 } else { position };
-        self.state.queues.power_cut_at.store(position, Ordering::Relaxed);
+        self.state.queues.log_end_at_power_cut.store(position, Ordering::Relaxed);
     }
 
     /// The offset that a queue's next message gets: beyond its end if it continues after lost messages. Call it before
@@ -38,7 +38,7 @@ impl MessageStore {
         let pending = self.state.queues.filter(|queue| queue.is_lost_offset(queue.max_offset() + 1));
         let (empty, filled): (Vec<_>, Vec<_>) =
             pending.iter().partition(|queue| queue.min_offset() == queue.max_offset());
-        empty.iter().try_for_each(|queue| queue.set_end(queue.next_offset()))?;
+        empty.iter().try_for_each(|queue| queue.clear_and_set_end(queue.next_offset()))?;
         Ok(!filled.is_empty())
     }
 

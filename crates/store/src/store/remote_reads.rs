@@ -46,7 +46,7 @@ impl MessageStore {
     /// Resumes a locally empty queue after its uploaded messages. Call it before the store accepts messages.
     pub fn resume_queue(&self, topic: &str, queue_id: u32, end: u64) -> Result<(), StoreError> {
         let queue = self.queue(topic, queue_id)?;
-        if queue.max_offset() == 0 { queue.set_end(end) } else { Ok(()) }
+        if queue.max_offset() == 0 { queue.clear_and_set_end(end) } else { Ok(()) }
     }
 
     pub(super) fn tiered<'a>(&'a self, topic: &'a str, queue_id: u32) -> Option<TieredQueue<'a>> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use protocol::message::physical_offset;
 
 use super::MessageStore;
-use crate::commit_log::{HEAD_BYTES, StoredRecord, body_crc_of, next_record_after, store_timestamp};
+use crate::commit_log::{RECORD_HEAD_BYTES, StoredRecord, body_crc_of, next_record_after, store_timestamp};
 use crate::error::StoreError;
 
 impl MessageStore {
@@ -47,7 +47,7 @@ impl MessageStore {
             return Ok(false);
         }
         let own = self.state.segments.salvage(position, copy.len())?;
-        let head = &own[..HEAD_BYTES];
+        let head = &own[..RECORD_HEAD_BYTES];
         // A log that has diverged from this one has another message there, with another time and another body.
         let is_other_message = physical_offset(head) == Some(position)
             && store_timestamp(head).is_some_and(|time| time > 0 && Some(time) != store_timestamp(copy))
@@ -65,6 +65,6 @@ impl MessageStore {
             unreadable.push((part.start, segments.salvage(part.start, (part.end - part.start) as usize)?));
         }
         let parts: Vec<_> = unreadable.iter().chain(copies).map(|(at, bytes)| (*at, &bytes[..])).collect();
-        Ok(segments.repair_parts(&parts)?)
+        Ok(segments.repair_ranges(&parts)?)
     }
 }

@@ -17,8 +17,8 @@ use crate::error::StoreError;
 use crate::index::KeyIndex;
 use crate::maintenance::ends_snapshot::EndsSnapshot;
 use crate::maintenance::periodic::pressure::{DiskPressure, expired_before, segment_start_time};
-use crate::pending::AdmissionClass;
-use crate::recovery::startup::resume_expired;
+use crate::pending::DiskAdmissionClass;
+use crate::recovery::startup::restore_expired_queue_ends;
 use crate::state::LogEnd;
 use crate::state::group_commit::ReplicationMode;
 use crate::store::MessageStore;
@@ -51,7 +51,7 @@ impl MessageStore {
             state.trimmed_to.store(position, Ordering::Release);
             *state.clock_rollbacks.write() = ClockRollbacks::default();
             if let Some((known_at, ends)) = &previous {
-                resume_expired(state, ends.clone(), *known_at)?;
+                restore_expired_queue_ends(state, ends.clone(), *known_at)?;
             }
             *state.checkpoint_ends.lock() = previous;
             Ok(())
@@ -207,14 +207,14 @@ impl MessageStore {
         done: Box<dyn FnOnce(Result<u64, StoreError>) + Send>,
     ) -> Result<(), StoreError> {
         if let Some(position) = self.state.size_mismatch_at() {
-            return Err(self.state.size_mismatch_error(position));
+            return Err(self.state.segment_size_mismatch_error(position));
         }
         // If delayed or half messages pin this log, accept bytes even on a nearly full disk: only the master's copies
         // of them can unpin it.
         match self.rejection_error(if self.pinned_before().is_some() {
-            AdmissionClass::Move
+            DiskAdmissionClass::Move
         } else {
-            AdmissionClass::Send
+            DiskAdmissionClass::Send
         }) {
             Some(error) => Err(error),
             None => self.push(AppendRequest::Raw { position, parts, done }, AppendedBy::AppendThread),
@@ -223,7 +223,7 @@ impl MessageStore {
 
     /// Persists where the master's queues end (slave mode), even if this log is missing their messages. If this store later
     /// becomes a master, it reissues no offset that consumers saw on the old one.
-    pub fn record_issued_offsets(
+    pub fn record_master_queue_ends(
         &self,
         ends: impl IntoIterator<Item = (Arc<str>, u32, u64)>,
     ) -> Result<(), StoreError> {
@@ -231,7 +231,7 @@ impl MessageStore {
         self.state
             .exposed
             .as_ref()
-            .map_or(Ok(()), |exposed| exposed.record_issued_offsets(ends, &self.state.queues))
+            .map_or(Ok(()), |exposed| exposed.record_master_queue_ends(ends, &self.state.queues))
     }
 
     /// Raw log bytes for slaves: at most `len_max`, within one segment and up to [`Self::readable`]; empty at the end.

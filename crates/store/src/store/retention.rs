@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::StoreError;
 use crate::maintenance::periodic::disk_usage::DiskUsage;
-use crate::pending::{AdmissionClass, PinnedSegments, QueuePositions};
+use crate::pending::{DiskAdmissionClass, PinnedSegments, QueuePositions};
 use crate::state::OnDiskPressure;
 use crate::store::MessageStore;
 use crate::unread::LocalQueues;
@@ -28,8 +28,8 @@ impl MessageStore {
     }
 
     /// Triggers a retention check after pending messages have moved, to free their segments at once.
-    pub fn on_pending_moved(&self) {
-        self.state.request_check();
+    pub fn on_pending_messages_moved(&self) {
+        self.state.request_retention_check();
     }
 
     /// The position up to which the last retention check wanted to delete, if pending messages prevented that.
@@ -48,13 +48,13 @@ impl MessageStore {
     }
 
     /// The first segment with an unread message; `u64::MAX` without any. It visits all consumer offsets.
-    pub fn unconsumed_from(&self) -> u64 {
-        self.state.unconsumed_from()
+    pub fn first_unread_segment(&self) -> u64 {
+        self.state.first_unread_segment()
     }
 
     /// Reports the unread messages that disk pressure is about to delete (Raft mode). Visits all consumer offsets.
-    pub fn report_unconsumed_before(&self, position: u64) {
-        self.state.report_unconsumed_before(position);
+    pub fn report_unread_deletion(&self, position: u64) {
+        self.state.report_unread_deletion(position);
     }
 
     /// The bytes of expired segments that may stay for unread messages until there is disk pressure, as of the last
@@ -88,7 +88,7 @@ impl MessageStore {
     /// in tiered storage: those are retained as far as the disk could hold them now. It visits all consumer offsets.
     pub fn tiered_retain_from(&self) -> Result<u64, StoreError> {
         let (start, keeps_unread) = (self.state.segments.start(), self.state.retention.read().retains_unread);
-        if !keeps_unread || start == 0 || self.unconsumed_from() >= start {
+        if !keeps_unread || start == 0 || self.first_unread_segment() >= start {
             return Ok(start);
         }
         let headroom = self.disk_usage()?.headroom_bytes;
@@ -97,12 +97,12 @@ impl MessageStore {
 
     /// Whether the disk has space for an append of this class.
     #[inline]
-    pub fn admits(&self, admission: AdmissionClass) -> bool {
+    pub fn admits(&self, admission: DiskAdmissionClass) -> bool {
         !self.is_disk_full()
             || match admission {
-                AdmissionClass::Send => false,
-                AdmissionClass::Delivery => self.has_space_for_deliveries(),
-                AdmissionClass::Move => true,
+                DiskAdmissionClass::Send => false,
+                DiskAdmissionClass::Delivery => self.has_space_for_deliveries(),
+                DiskAdmissionClass::Move => true,
             }
     }
 
@@ -117,7 +117,7 @@ impl MessageStore {
     }
 
     /// The error for an append of this class, if it must be rejected.
-    pub(super) fn rejection_error(&self, admission: AdmissionClass) -> Option<StoreError> {
+    pub(super) fn rejection_error(&self, admission: DiskAdmissionClass) -> Option<StoreError> {
         if self.state.is_failed() {
             return Some(StoreError::ShuttingDown);
         }

@@ -55,7 +55,7 @@ impl MessageStore {
     /// Verifies a segment's messages. At corruption that another replica can repair, requests the repair and fails.
     pub fn check_segment(&self, positions: Range<u64>) -> Result<(), StoreError> {
         LogReader::new(&self.state.segments, positions.start, positions.end)
-            .repair_or_skip()
+            .repair_or_skip_corrupt()
             .walk(&mut |_| Ok(true))
     }
 

@@ -56,7 +56,7 @@ mod tests {
 
     use bytes::BytesMut;
     use doubles::MemDisk;
-    use protocol::message::{MessageFields, encode_record, patch_record};
+    use protocol::message::{MessageFields, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -71,7 +71,7 @@ mod tests {
         for time in times {
             let mut record = BytesMut::new();
             encode_record(&MessageFields::new("T", 0, &body, host, host), &mut record).unwrap();
-            patch_record(&mut record, 0, end, time);
+            set_offsets_and_store_time(&mut record, 0, end, time);
             segments.write_at(end, &[IoSlice::new(&record)]).unwrap();
             positions.push(end);
             end += record.len() as u64;

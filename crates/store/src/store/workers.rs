@@ -38,10 +38,10 @@ impl MessageStore {
             open.workers
                 .push(runtime.spawn(name, &state.maintenance_wake, maintenance).map_err(failed(name))?);
             let name = "store-timeouts";
-            let expire = TimeoutWork::new(state.clone(), queue);
-            open.workers.push(runtime.spawn(name, &Wake::default(), expire).map_err(failed(name))?);
+            let time_out_puts = TimeoutWork::new(state.clone(), queue);
+            open.workers.push(runtime.spawn(name, &Wake::default(), time_out_puts).map_err(failed(name))?);
             let name = "store-release";
-            open.release = Some(state.segments.spawn_releaser(runtime, name).map_err(failed(name))?);
+            open.release = Some(state.segments.spawn_space_reclaimer(runtime, name).map_err(failed(name))?);
         }
         Ok(())
     }
@@ -64,9 +64,9 @@ pub(super) fn start_writer(state: &Arc<StoreState>, end: LogEnd) -> Result<LogWr
         Ok(position) => {
             synced_state.flushed.store(position, Ordering::Release);
             if synced_state.config.flush == FlushDiskType::Sync {
-                synced_state.notify_readable();
+                synced_state.notify_readable_by_slaves();
             }
-            synced_state.advance();
+            synced_state.apply_confirmed_batches();
             marker.record(position);
         }
         Err(error) => synced_state.fail(&error.into()),

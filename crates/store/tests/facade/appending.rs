@@ -309,9 +309,9 @@ fn an_unresponsive_slave_costs_a_timeout_and_a_missing_one_nothing() {
     let waits = fixture.put("T", 0, record("T", 0, b"waits", ""));
     let no_wait = fixture.try_put("T", 0, record("T", 0, b"marks the end", ""), false).unwrap();
     no_wait.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap();
-    fixture.store().expire(Instant::now());
+    fixture.store().time_out_puts(Instant::now());
     assert!(waits.try_recv().is_err());
-    fixture.store().expire(Instant::now() + Duration::from_secs(3));
+    fixture.store().time_out_puts(Instant::now() + Duration::from_secs(3));
     assert_eq!(waits.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap().status, PutStatus::FlushSlaveTimeout);
     fixture.store().set_replication(ReplicationMode::Unavailable);
     assert_eq!(fixture.send("T", 0, b"alone").status, PutStatus::SlaveNotAvailable);
@@ -339,7 +339,7 @@ fn a_refused_write_leaves_neither_bytes_nor_a_hole_in_the_offsets() {
     let end = fixture.store().commit_log_max();
     // The disk took the bytes of the record and then said that it is full.
     let mut partial = record("T", 0, b"refused", "");
-    protocol::message::patch_record(&mut partial, 1, end, 1);
+    protocol::message::set_offsets_and_store_time(&mut partial, 1, end, 1);
     let file = fixture.disk.open("/store/commitlog/00000000000000000000".as_ref(), OpenMode::Write).unwrap();
     file.write_at(end, &partial).unwrap();
     fixture.disk.fail_write(1, FULL);

@@ -129,7 +129,7 @@ fn a_queue_that_starts_later_has_rocketmqs_blanks_before_its_first_message() {
         .unwrap();
     let units: Vec<_> =
         file.as_chunks::<{ UNIT_BYTES as usize }>().0.iter().map(ConsumeQueueUnit::decode).collect();
-    assert_eq!(units[..3], [ConsumeQueueUnit::PREFILL; 3]);
+    assert_eq!(units[..3], [ConsumeQueueUnit::HOLE; 3]);
     assert_eq!(units[3], first);
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, OpenMode, RealDisk, Segments};
-use protocol::message::{ENTRY_HEADER_BYTES, patch_record};
+use protocol::message::{ENTRY_HEADER_BYTES, set_offsets_and_store_time};
 use runtime::Runtime;
 use store::{MessageStore, NoopListener, StoreConfig, StoreError, StoreHooks};
 use tempfile::TempDir;
@@ -50,7 +50,7 @@ impl Backlog {
             for queue_id in 0..QUEUES {
                 let at = position + (ENTRY_HEADER_BYTES + records.len()) as u64;
                 let mut one = record(topic, queue_id, &[7; 1024], "colour\u{1}red\u{2}");
-                patch_record(&mut one, offset, at, 0);
+                set_offsets_and_store_time(&mut one, offset, at, 0);
                 records.extend_from_slice(&one);
                 sent.extend((topic == "T" && queue_id == 7).then(|| (at, one.to_vec())));
             }

@@ -13,8 +13,8 @@ use doubles::MemDisk;
 use protocol::message::MessageView;
 use runtime::{Clock, Runtime};
 use store::{
-    AdmissionClass, FlushDiskType, GetStatus, KeyQuery, MessageStore, Put, PutResult, PutSource, StoreError,
-    StoreHooks,
+    DiskAdmissionClass, FlushDiskType, GetStatus, KeyQuery, MessageStore, Put, PutResult, PutSource,
+    StoreError, StoreHooks,
 };
 
 use crate::fixture::{HOUR, RESPONSE_TIMEOUT, StoreFixture, record, request};
@@ -325,7 +325,7 @@ fn a_queue_found_corrupt_at_runtime_blocks_no_other_and_is_intact_after_a_restar
     let done = Box::new(move |result: Result<PutResult, StoreError>| drop(sender.send(result)));
     let queue = fixture.store().queue("C", 0).unwrap();
     let put = Put { queue, records: record("C", 0, b"next", ""), wait: true, done };
-    fixture.store().put_with_admission(AdmissionClass::Send, PutSource::Other, put, false);
+    fixture.store().put_with_admission(DiskAdmissionClass::Send, PutSource::Other, put, false);
     assert_eq!(stored.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap().queue_offset, 40);
     assert_eq!(fixture.read("C", 0, 40).count, 1);
     fixture.store().write_out_queues().unwrap();

@@ -141,7 +141,7 @@ fn a_raft_replica_skips_nothing_that_another_one_has() {
     let (store, mut position) = (store.unwrap(), 0);
     for offset in 0..10 {
         let mut message = record("T", 0, b"body", "");
-        protocol::message::patch_record(&mut message, offset, position, 0);
+        protocol::message::set_offsets_and_store_time(&mut message, offset, position, 0);
         segments.write_at(position, &[std::io::IoSlice::new(&message)]).unwrap();
         store.apply(position, &message).unwrap();
         position += message.len() as u64;

@@ -70,7 +70,7 @@ impl StoreFixture {
         let mut config = StoreConfig::new("/store");
         config.segment_bytes = 4096;
         config.queue_file_bytes = 20 * 20;
-        config.index_run_max = 64;
+        config.index_memory_entries_max = 64;
         config.flush = flush;
         config.maintenance_paused = true;
         config.clean_interval = Duration::ZERO;

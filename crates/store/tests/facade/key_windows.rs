@@ -1,7 +1,7 @@
 //! Tests that in-memory filters rule out a topic's new keys, however many keys other topics store.
 
 use protocol::topic::{SCHEDULE, TIMER};
-use store::{FlushDiskType, KeyQuery, KeyWindow};
+use store::{DeduplicationWindow, FlushDiskType, KeyQuery};
 
 use crate::fixture::{RESPONSE_TIMEOUT, StoreFixture, record};
 
@@ -31,8 +31,8 @@ fn filled() -> StoreFixture {
 
 fn cache(fixture: &StoreFixture, topics: &[&str]) {
     let windows: Vec<_> =
-        topics.iter().map(|topic| KeyWindow { topic: (*topic).into(), since_ms: 0 }).collect();
-    fixture.store().cache_keys(&windows, BYTES_MAX).unwrap();
+        topics.iter().map(|topic| DeduplicationWindow { topic: (*topic).into(), since_ms: 0 }).collect();
+    fixture.store().load_key_filters(&windows, BYTES_MAX).unwrap();
 }
 
 fn query<'a>(topic: &'a str, key: &'a str) -> KeyQuery<'a> {

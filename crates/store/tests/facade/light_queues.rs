@@ -17,7 +17,7 @@ const DIRECTORY: &str = "/store/light";
 
 fn put(fixture: &StoreFixture, topic: &str, body: &[u8], queues: &[&str]) -> PutResult {
     let mut text = String::new();
-    light_queue::reserve(&mut text, queues);
+    light_queue::append_placeholders(&mut text, queues);
     fixture.put(topic, 0, record(topic, 0, body, &text)).recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap()
 }
 
@@ -222,7 +222,7 @@ fn the_queues_are_those_of_the_log_after_a_power_cut_at_any_step() {
         let mut fixture = StoreFixture::new(FlushDiskType::Sync);
         let mut model: BTreeMap<String, Vec<(u64, u64)>> = BTreeMap::new();
         for step in 0..250 {
-            let draw = runtime::mix(seed << 32 | step);
+            let draw = runtime::hash_u64(seed << 32 | step);
             let name = format!("%LMQ%{}", (draw >> 8) % 4);
             match (draw % 25, fixture.store().light().get(&name)) {
                 (0, Some(queue)) => {

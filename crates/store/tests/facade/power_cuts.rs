@@ -106,7 +106,7 @@ fn a_slave_that_becomes_a_master_resumes_above_the_offsets_that_its_master_issue
         let ends = [("T", 0, 7), ("Idle", 2, 5), ("Copied", 0, 0)];
         fixture
             .store()
-            .record_issued_offsets(ends.map(|(topic, queue, end)| (Arc::from(topic), queue, end)))
+            .record_master_queue_ends(ends.map(|(topic, queue, end)| (Arc::from(topic), queue, end)))
             .unwrap();
         for _ in 0..again {
             fixture.kill();

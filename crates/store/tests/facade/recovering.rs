@@ -263,7 +263,12 @@ fn write_unsynced(fixture: &StoreFixture, position: u64, bytes: &[u8]) {
 /// A record as the append thread would have stored it.
 fn stored(position: u64, queue_offset: u64, body: &[u8]) -> bytes::BytesMut {
     let mut one = record("T", 0, body, "");
-    protocol::message::patch_record(&mut one, queue_offset, position, 1_000 * crate::fixture::HOUR);
+    protocol::message::set_offsets_and_store_time(
+        &mut one,
+        queue_offset,
+        position,
+        1_000 * crate::fixture::HOUR,
+    );
     one
 }
 

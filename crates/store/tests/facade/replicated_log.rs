@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use disk::{Disk, Segments};
-use protocol::message::{ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_MESSAGES, MAGIC_ENTRY, patch_record};
+use protocol::message::{
+    ENTRY_HEADER_BYTES, ENTRY_KIND_AT, ENTRY_KIND_MESSAGES, MAGIC_ENTRY, set_offsets_and_store_time,
+};
 use store::{ConsumeQueue, FlushDiskType, KeyQuery, MessageStore, ReadRequest, StoreError};
 
 use crate::fixture::{RESPONSE_TIMEOUT, StoreFixture, record};
@@ -241,7 +243,7 @@ fn readers_of_the_log_are_notified_of_every_confirmed_byte_and_of_no_other() {
         let fixture = StoreFixture::new(flush);
         let notified = Arc::new(AtomicU64::new(u64::MAX));
         let shared = notified.clone();
-        fixture.store().on_readable(move |end| shared.store(end, Ordering::SeqCst));
+        fixture.store().on_readable_by_slaves(move |end| shared.store(end, Ordering::SeqCst));
         assert_eq!(notified.load(Ordering::SeqCst), 0);
         for _ in 0..3 {
             fixture.send("T", 0, b"x");
@@ -277,7 +279,12 @@ fn write_entry_of(
     let mut bytes = Vec::new();
     for n in 0..count {
         let mut one = record("T", queue_id, b"replicated", "");
-        patch_record(&mut one, first + n, position + ENTRY_HEADER_BYTES as u64 + bytes.len() as u64, 1_000);
+        set_offsets_and_store_time(
+            &mut one,
+            first + n,
+            position + ENTRY_HEADER_BYTES as u64 + bytes.len() as u64,
+            1_000,
+        );
         bytes.extend_from_slice(&one);
     }
     let header = entry_header(position, &bytes);
@@ -465,22 +472,25 @@ fn on_a_raft_log_a_message_that_does_not_follow_its_queue_is_kept_and_reported()
     store.apply(base, &bytes).unwrap();
     assert_eq!(
         store.apply(base, &bytes).unwrap(),
-        store::DispatchResult::Continues,
+        store::DispatchResult::InSequence,
         "what is known already is no difference"
     );
     let mut end = base + bytes.len() as u64;
     // Backwards, and past a hole.
     for (found, logical) in [(0, 3), (6, 6)] {
         let mut one = record("T", 0, b"replicated", "");
-        patch_record(&mut one, found, end, 1_000);
+        set_offsets_and_store_time(&mut one, found, end, 1_000);
         segments.write_at(end, &[std::io::IoSlice::new(&one)]).unwrap();
-        assert_eq!(store.apply(end, &one).unwrap(), store::DispatchResult::Forced(["T".into()].into()));
+        assert_eq!(
+            store.apply(end, &one).unwrap(),
+            store::DispatchResult::OutOfSequence(["T".into()].into())
+        );
         end += one.len() as u64;
         assert_eq!((store.max_offset("T", 0), store.applied()), (logical + 1, end));
     }
     assert_eq!(store.apply(end, b"no record").unwrap(), store::DispatchResult::Unreadable);
     let mut one = record("T", 0, b"replicated", "");
-    patch_record(&mut one, 0, end, 1_000);
+    set_offsets_and_store_time(&mut one, 0, end, 1_000);
     segments.write_at(end, &[std::io::IoSlice::new(&one)]).unwrap();
     store
         .apply_log(end, end + one.len() as u64, &|_| None)
@@ -504,7 +514,7 @@ fn rebuilt_queues_restart_where_a_classic_store_had_deleted_the_topic() {
     }
     let other = record("Kept", 0, b"kept", "");
     let (mut retained, base) = (other, position);
-    patch_record(&mut retained, 0, base, 1_000);
+    set_offsets_and_store_time(&mut retained, 0, base, 1_000);
     segments.write_at(base, &[std::io::IoSlice::new(&retained)]).unwrap();
     store.apply(base, &retained).unwrap();
     position += retained.len() as u64;
@@ -588,7 +598,7 @@ fn messages_that_are_applied_together_are_found_by_key_at_the_time_of_each() {
     let mut bytes = Vec::new();
     for n in 0..3 {
         let mut one = record("T", n, b"replicated", &format!("KEYS\u{1}k{n}\u{2}"));
-        patch_record(&mut one, 0, bytes.len() as u64, 1_000 * i64::from(n));
+        set_offsets_and_store_time(&mut one, 0, bytes.len() as u64, 1_000 * i64::from(n));
         bytes.extend_from_slice(&one);
     }
     segments.write_at(0, &[std::io::IoSlice::new(&bytes)]).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::{Disk, OpenMode, Segments};
 use doubles::MemDisk;
-use protocol::message::{ENTRY_HEADER_BYTES, MessageView, patch_record};
+use protocol::message::{ENTRY_HEADER_BYTES, MessageView, set_offsets_and_store_time};
 use protocol::tags::tags_code;
 use runtime::Runtime;
 use store::{
@@ -67,7 +67,7 @@ impl TestReplica {
             let (nth, at) = (self.sent.len(), position + records.len() as u64);
             let mut one =
                 record("T", nth as u32 % 2, body, &format!("TAGS\u{1}TagB\u{2}KEYS\u{1}k{nth:03}\u{2}"));
-            patch_record(&mut one, nth as u64 / 2, at, 1_000 * nth as i64);
+            set_offsets_and_store_time(&mut one, nth as u64 / 2, at, 1_000 * nth as i64);
             records.extend_from_slice(&one);
             self.sent.push((at, one.freeze()));
         }

@@ -13,7 +13,7 @@ use disk::{Disk, OpenMode};
 use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::object_list::ObjectList;
-use crate::object_store::{ObjectStore, RANGE_BYTES};
+use crate::object_store::{ObjectStore, REQUEST_BYTES_MAX};
 
 /// The copies take at most this share of their disk.
 const PERCENT_MAX: u64 = 5;
@@ -53,8 +53,8 @@ impl ObjectStore {
         for object in missing.iter().take(if has_space { usize::MAX } else { 0 }) {
             let copy = async {
                 let file = disk.open(&unfinished, OpenMode::CreateNew)?;
-                for from in (object.index_at..object.bytes).step_by(RANGE_BYTES as usize) {
-                    let bytes = self.get(object, from..object.bytes.min(from + RANGE_BYTES)).await?;
+                for from in (object.index_at..object.bytes).step_by(REQUEST_BYTES_MAX as usize) {
+                    let bytes = self.get(object, from..object.bytes.min(from + REQUEST_BYTES_MAX)).await?;
                     file.write_at(from - object.index_at, &bytes)?;
                 }
                 Ok::<_, TieredError>(disk.rename(&unfinished, &directory.join(object.name()))?)
@@ -64,7 +64,7 @@ impl ObjectStore {
                 copied => copied?,
             }
         }
-        self.copied_before_revision.store(catalog_revision, Relaxed);
+        self.first_uncached_revision.store(catalog_revision, Relaxed);
         Ok(IndexCopyState { list, spare_bytes })
     }
 
@@ -79,19 +79,19 @@ impl ObjectStore {
         disk.create_dir_all_unsynced(directory)?;
         let bytes_max = disk.space(directory)?.total / 100 * PERCENT_MAX;
         let (mut newest, mut bytes) = (Vec::new(), 0);
-        'parts: for part in list.parts(0..u64::MAX).iter().rev() {
-            for object in self.load_part(part).await?.iter().rev() {
+        'pages_and_tail: for part in list.pages_and_tail(0..u64::MAX).iter().rev() {
+            for object in self.load_listed_objects(part).await?.iter().rev() {
                 // A tenth is left for the next uploads.
                 if !newest.is_empty()
                     && (bytes + index_bytes(object) > bytes_max / 10 * 9 || newest.len() == FILES_MAX)
                 {
-                    break 'parts;
+                    break 'pages_and_tail;
                 }
                 bytes += index_bytes(object);
                 newest.push(*object);
             }
         }
-        self.local_from.store(newest.last().map_or(0, |object| object.segment), Relaxed);
+        self.first_cached_segment.store(newest.last().map_or(0, |object| object.segment), Relaxed);
         let mut missing: HashSet<String> = newest.iter().map(SegmentObject::name).collect();
         for entry in disk.list(directory)? {
             if !missing.remove(&entry.name) {

@@ -24,7 +24,7 @@ use crate::error::TieredError;
 use crate::layout::{QueueSummary, Section, parse_summary_key};
 
 /// The limit on bytes per background request.
-pub(crate) const RANGE_BYTES: u64 = 8 << 20;
+pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// How many objects' queue directories or footers are read concurrently.
 pub(crate) const READ_CONCURRENCY: usize = 16;
 
@@ -50,9 +50,9 @@ pub struct ObjectStore {
     /// The disk and the directory of the local index copies.
     pub(crate) local: Option<(Arc<dyn Disk>, PathBuf)>,
     /// Objects of earlier segments have no local index copy.
-    pub(crate) local_from: AtomicU64,
+    pub(crate) first_cached_segment: AtomicU64,
     /// Objects uploaded at this catalog revision or later have no local index copy.
-    pub(crate) copied_before_revision: AtomicU64,
+    pub(crate) first_uncached_revision: AtomicU64,
     /// Whether a read has found a local index copy missing or corrupt.
     is_index_missing: AtomicBool,
     /// The requests so far.
@@ -62,12 +62,12 @@ pub struct ObjectStore {
 impl ObjectStore {
     /// Wraps a bucket. `local` is the disk and the directory in which to cache the objects' indexes.
     pub fn new(bucket: Arc<dyn Bucket>, local: Option<(Arc<dyn Disk>, PathBuf)>) -> Self {
-        let (local_from, is_index_missing, metrics) = Default::default();
+        let (first_cached_segment, is_index_missing, metrics) = Default::default();
         Self {
             bucket,
             local,
-            local_from,
-            copied_before_revision: AtomicU64::new(u64::MAX),
+            first_cached_segment,
+            first_uncached_revision: AtomicU64::new(u64::MAX),
             is_index_missing,
             metrics,
         }
@@ -84,19 +84,19 @@ impl ObjectStore {
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<String>, TieredError> {
-        self.metered(0, self.bucket.list(directory)).await
+        self.with_metrics(0, self.bucket.list(directory)).await
     }
 
     /// Writes an object with one request, and verifies it by reading it back.
     pub(crate) async fn put_and_verify(&self, key: &str, bytes: Bytes) -> Result<(), TieredError> {
-        self.metered(bytes.len(), self.bucket.put(key, bytes.clone())).await?;
-        let is_stored = self.metered(0, self.bucket.get(key, None)).await? == bytes;
+        self.with_metrics(bytes.len(), self.bucket.put(key, bytes.clone())).await?;
+        let is_stored = self.with_metrics(0, self.bucket.get(key, None)).await? == bytes;
         if is_stored { Ok(()) } else { Err(TieredError::Corrupt { object: self.display_name(key), at: 0 }) }
     }
 
     /// Deletes the object with this key.
     pub async fn delete(&self, key: &str) -> Result<(), TieredError> {
-        self.metered(0, self.bucket.delete(key)).await
+        self.with_metrics(0, self.bucket.delete(key)).await
     }
 
     /// Checks that the bucket has an object.
@@ -154,8 +154,10 @@ impl ObjectStore {
         let footer = self.load(object, &[object.footer]).await?.remove(0);
         for pointers in section_pointers(&footer, section) {
             let pointers = self.load(object, &[pointers]).await?.remove(0);
-            sections
-                .push(group_adjacent((0..pointers.len()).map(|nth| pointers.pointer(nth).0), RANGE_BYTES));
+            sections.push(group_adjacent(
+                (0..pointers.len()).map(|nth| pointers.pointer(nth).0),
+                REQUEST_BYTES_MAX,
+            ));
         }
         Ok(sections)
     }
@@ -193,7 +195,7 @@ impl ObjectStore {
 
     /// Reads exactly this range.
     pub(crate) async fn get(&self, object: &SegmentObject, range: Range<u64>) -> Result<Bytes, TieredError> {
-        let bytes = self.metered(0, self.bucket.get(&object.key(), Some(range.clone()))).await?;
+        let bytes = self.with_metrics(0, self.bucket.get(&object.key(), Some(range.clone()))).await?;
         self.metrics.downloaded.fetch_add(bytes.len() as u64, Relaxed);
         if bytes.len() as u64 == range.end - range.start {
             Ok(bytes)
@@ -212,7 +214,7 @@ impl ObjectStore {
     }
 
     /// Runs a request that uploads `bytes`, and updates the metrics.
-    pub(crate) async fn metered<T>(
+    pub(crate) async fn with_metrics<T>(
         &self,
         bytes: usize,
         request: impl Future<Output = Result<T, BucketError>>,
@@ -232,8 +234,8 @@ impl ObjectStore {
 
     /// A block of an object's index, if the local disk has it.
     pub(crate) fn local_block(&self, object: &SegmentObject, handle: BlockHandle) -> Option<Block> {
-        let is_copied = object.segment >= self.local_from.load(Relaxed)
-            && object.revision < self.copied_before_revision.load(Relaxed);
+        let is_copied = object.segment >= self.first_cached_segment.load(Relaxed)
+            && object.revision < self.first_uncached_revision.load(Relaxed);
         let (disk, directory) = self.local.as_ref().filter(|_| is_copied && !object.is_page)?;
         let at = handle.at.checked_sub(object.index_at)?;
         let (path, mut stored) = (directory.join(object.name()), vec![0; handle.bytes as usize]);
@@ -247,7 +249,7 @@ impl ObjectStore {
     }
 
     /// Whether a read has found a local index copy missing or corrupt since the last call.
-    pub fn take_index_missing(&self) -> bool {
+    pub fn take_index_copy_missing(&self) -> bool {
         self.is_index_missing.swap(false, Relaxed)
     }
 }

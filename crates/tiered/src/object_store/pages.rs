@@ -11,7 +11,7 @@ use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::grace;
 use crate::object_list::{
-    ListPage, ListPart, ObjectList, PAGE_OBJECTS_MAX, TAIL_MAX, TAIL_RETAINED, apply_edit,
+    ListPage, ObjectList, PAGE_OBJECTS_MAX, PageOrTail, TAIL_MAX, TAIL_RETAINED, apply_edit,
 };
 use crate::object_store::{ObjectStore, READ_CONCURRENCY};
 
@@ -46,7 +46,7 @@ impl ListDiff {
     /// The objects of the second list with messages that the first list never had. `end` is where the first list ends.
     pub fn missing(&self, end: u64) -> Vec<SegmentObject> {
         let is_missing = |object: &SegmentObject| {
-            self.own.get(&object.segment).map_or(object.segment >= end, |own| !own.has_same_source(object))
+            self.own.get(&object.segment).map_or(object.segment >= end, |own| !own.has_same_messages(object))
         };
         self.other.values().copied().filter(is_missing).collect()
     }
@@ -60,10 +60,10 @@ impl ObjectStore {
         positions: Range<u64>,
     ) -> Result<Vec<SegmentObject>, TieredError> {
         let mut found = Vec::new();
-        for part in list.parts(positions.clone()) {
+        for part in list.pages_and_tail(positions.clone()) {
             let overlaps =
                 |object: &&SegmentObject| positions.start < object.end && object.segment < positions.end;
-            found.extend(self.load_part(&part).await?.iter().filter(overlaps));
+            found.extend(self.load_listed_objects(&part).await?.iter().filter(overlaps));
         }
         Ok(found)
     }
@@ -92,10 +92,13 @@ impl ObjectStore {
         Ok(None)
     }
 
-    pub(crate) async fn load_part(&self, part: &ListPart) -> Result<Arc<Vec<SegmentObject>>, TieredError> {
+    pub(crate) async fn load_listed_objects(
+        &self,
+        part: &PageOrTail,
+    ) -> Result<Arc<Vec<SegmentObject>>, TieredError> {
         match part {
-            ListPart::Tail(tail) => Ok(Arc::clone(tail)),
-            ListPart::Page(page) => self.load_page(page).await.map(Arc::new),
+            PageOrTail::Tail(tail) => Ok(Arc::clone(tail)),
+            PageOrTail::Page(page) => self.load_page(page).await.map(Arc::new),
         }
     }
 
@@ -182,7 +185,7 @@ impl ObjectStore {
         segment_bytes: u64,
     ) -> Result<Option<u64>, TieredError> {
         let Some(last) = lost.last().filter(|page| page.end > local_log_start) else { return Ok(None) };
-        let retained = grace::retained_objects(self, last.end).await?;
+        let retained = grace::objects_in_saved_catalogs(self, last.end).await?;
         let first_in = |page: &ListPage| {
             (page.segment.max(local_log_start)..page.end).step_by(segment_bytes as usize).find(|segment| {
                 let mut versions = retained.get(segment).into_iter().flatten().chain(other.get(segment));
@@ -217,7 +220,7 @@ impl ObjectStore {
         if missing.is_empty() && lost.is_empty() {
             return Ok(ListEdit::default());
         }
-        let mut versions = grace::retained_objects(self, u64::MAX).await?;
+        let mut versions = grace::objects_in_saved_catalogs(self, u64::MAX).await?;
         for object in other.values() {
             versions.entry(object.segment).or_default().insert(0, *object);
         }
@@ -246,7 +249,7 @@ impl ObjectStore {
         chosen: &BTreeMap<u64, SegmentObject>,
     ) -> Result<Option<SegmentObject>, TieredError> {
         let mut versions: Vec<SegmentObject> =
-            candidates.iter().copied().filter(|one| one.has_same_source(object)).collect();
+            candidates.iter().copied().filter(|one| one.has_same_messages(object)).collect();
         versions.sort_by_key(|version| std::cmp::Reverse(version.bytes));
         for version in versions {
             if chosen.get(&version.segment) == Some(&version) {

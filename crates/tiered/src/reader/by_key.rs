@@ -10,7 +10,7 @@ use store::{KeyQuery, StoreError};
 use super::TieredReader;
 use crate::catalog::SegmentObject;
 use crate::layout::{Section, summary_key};
-use crate::object_list::ListPart;
+use crate::object_list::PageOrTail;
 
 /// How many objects are searched concurrently.
 const SEARCH_CONCURRENCY: usize = 32;
@@ -23,18 +23,18 @@ impl TieredReader {
     /// The matching messages in the objects before a log position, newest first, and the error that ended the search early,
     /// if any. May block on the local disk.
     pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> (Vec<Bytes>, Option<StoreError>) {
-        let mut parts = self.catalog().objects.parts(0..before);
+        let mut pages_and_tail = self.catalog().objects.pages_and_tail(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
-        parts.retain(|part| match part {
-            ListPart::Page(page) => may_have(page.first_ms, page.last_ms),
-            ListPart::Tail(_) => true,
+        pages_and_tail.retain(|part| match part {
+            PageOrTail::Page(page) => may_have(page.first_ms, page.last_ms),
+            PageOrTail::Tail(_) => true,
         });
         let (mut found, mut searched) = (Vec::new(), 0);
         let search = async {
             while let Some(part) =
-                parts.pop().filter(|_| self.serves_reads() && found.len() < query.count_max)
+                pages_and_tail.pop().filter(|_| self.serves_reads() && found.len() < query.count_max)
             {
-                let mut objects = retry_until_loaded(|| self.load_part_objects(&part)).await?;
+                let mut objects = retry_until_loaded(|| self.listed_objects(&part)).await?;
                 objects.retain(|object| object.segment < before && may_have(object.first_ms, object.last_ms));
                 objects.reverse();
                 let searches = stream::iter(objects)
@@ -59,10 +59,10 @@ impl TieredReader {
         (found, outcome.err())
     }
 
-    fn load_part_objects(&self, part: &ListPart) -> Result<Vec<SegmentObject>, StoreError> {
+    fn listed_objects(&self, part: &PageOrTail) -> Result<Vec<SegmentObject>, StoreError> {
         match part {
-            ListPart::Tail(tail) => Ok(tail.to_vec()),
-            ListPart::Page(page) => {
+            PageOrTail::Tail(tail) => Ok(tail.to_vec()),
+            PageOrTail::Page(page) => {
                 let block = self.index()?.0.block(&page.object(), page.block)?;
                 Ok(page.objects(&block, 0).collect())
             }

@@ -210,31 +210,31 @@ impl RemoteLog for TieredReader {
     fn read(
         &self,
         queue: RemoteQueue<'_>,
-        position_of: PositionHint<'_>,
+        position_hint: PositionHint<'_>,
         from: u64,
         count: usize,
         tag_filter: Option<&dyn Fn(i64) -> bool>,
         take: &mut dyn FnMut(RemoteMessage) -> bool,
     ) -> Result<(), StoreError> {
-        self.queue(queue, position_of)?.read(from, count, tag_filter, take)
+        self.queue(queue, position_hint)?.read(from, count, tag_filter, take)
     }
 
     fn offset_by_time(
         &self,
         queue: RemoteQueue<'_>,
-        position_of: PositionHint<'_>,
+        position_hint: PositionHint<'_>,
         is_before: &dyn Fn(i64) -> bool,
     ) -> Result<Option<u64>, StoreError> {
-        self.queue(queue, position_of)?.offset_by_time(is_before)
+        self.queue(queue, position_hint)?.offset_by_time(is_before)
     }
 
     fn store_time(
         &self,
         queue: RemoteQueue<'_>,
-        position_of: PositionHint<'_>,
+        position_hint: PositionHint<'_>,
         offset: u64,
     ) -> Result<Option<i64>, StoreError> {
-        self.queue(queue, position_of)?.store_time(offset)
+        self.queue(queue, position_hint)?.store_time(offset)
     }
 
     fn message_at(&self, position: u64) -> Result<Option<Bytes>, StoreError> {

@@ -47,7 +47,7 @@ pub(super) struct RemoteQueueReader<'a> {
     /// The queue's offsets in those objects, as far as the catalog knows.
     offsets: Range<u64>,
     /// Guesses the log position of the message at an offset; may be wrong.
-    position_of: PositionHint<'a>,
+    position_hint: PositionHint<'a>,
     summary_key: SummaryKey,
     /// The section with the queue's entries.
     entries: Section,
@@ -58,7 +58,7 @@ impl TieredReader {
     pub(super) fn queue<'a>(
         &'a self,
         name: RemoteQueue<'a>,
-        position_of: PositionHint<'a>,
+        position_hint: PositionHint<'a>,
     ) -> Result<RemoteQueueReader<'a>, StoreError> {
         let catalog = self.catalog();
         let (range, offsets, key, (directory, entries)) = match name {
@@ -84,7 +84,7 @@ impl TieredReader {
             objects: catalog.objects.clone(),
             range,
             offsets,
-            position_of,
+            position_hint,
             summary_key: SummaryKey { directory, key: key.into() },
             entries,
             gaps: Arc::clone(&self.gaps.lock()),
@@ -336,7 +336,7 @@ impl RemoteQueueReader<'_> {
         let (mut low_bytes, mut middle_bytes) = (0, 0);
         // The end of the last object whose summary `is_before`.
         let mut ruled_out_end = low;
-        let mut hint = (self.position_of)(offsets.start);
+        let mut hint = (self.position_hint)(offsets.start);
         while low < high {
             let hinted = hint.take().filter(|position| (low..high).contains(position));
             let position = hinted.unwrap_or(if is_low_turn { low } else { gap.end });
@@ -388,7 +388,7 @@ impl RemoteQueueReader<'_> {
                 if offsets.is_empty() && (found.is_some() || offsets.start == self.offsets.end) {
                     return Ok(found);
                 }
-                hint = (self.position_of)(offsets.start.midpoint(offsets.end));
+                hint = (self.position_hint)(offsets.start.midpoint(offsets.end));
             }
             if gap.start <= low {
                 low = low.max(gap.end);
@@ -416,7 +416,7 @@ impl RemoteQueueReader<'_> {
         while let Some(object) = self.next_object(position)? {
             match self.summary_or_gap(position, &object) {
                 Ok((Some(summary), _)) if offset < summary.end => return Ok(Some((object, summary))),
-                Ok((None, _)) if (self.position_of)(offset).is_some() => return self.find_summary(offset),
+                Ok((None, _)) if (self.position_hint)(offset).is_some() => return self.find_summary(offset),
                 Ok((_, end)) => position = end,
                 Err(_) => return self.find_summary(offset),
             }

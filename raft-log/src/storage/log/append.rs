@@ -7,14 +7,14 @@ use crate::error::LogError;
 use crate::storage::append_plan::AppendPlan;
 use crate::storage::entry::NewEntry;
 use crate::storage::flush::FlushMode;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 
 impl LocalLog {
     /// Appends entries. `on_written` gets the log's new end before the flusher reports it as durable.
     pub(crate) fn append(
         &self,
         entries: impl IntoIterator<Item = NewEntry>,
-        stamper: &mut dyn Stamper,
+        stamper: &mut dyn OffsetStamper,
         on_written: impl FnOnce(u64),
     ) -> Result<(), LogError> {
         let plan = self.plan(entries, stamper)?;
@@ -27,7 +27,7 @@ impl LocalLog {
     pub(crate) fn plan(
         &self,
         entries: impl IntoIterator<Item = NewEntry>,
-        stamper: &mut dyn Stamper,
+        stamper: &mut dyn OffsetStamper,
     ) -> Result<AppendPlan, LogError> {
         let (segment_bytes, now) = (self.segments.segment_bytes(), self.runtime.unix_ms());
         let mut plan = AppendPlan::after(&self.tail.read(), segment_bytes, now);
@@ -59,11 +59,11 @@ impl LocalLog {
     }
 
     /// Like `commit`, but leaves a fast sync to the caller. If this returns true, the caller must call `sync_appended`.
-    pub(crate) fn commit_unsynced(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
+    pub(crate) fn commit_leaving_sync(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
         self.flusher.on_appended_inline(self.extend(plan, on_written))
     }
 
-    /// Syncs what `commit_unsynced` has left.
+    /// Syncs what `commit_leaving_sync` has left.
     pub(crate) fn sync_appended(&self) {
         self.flusher.sync_appended();
     }

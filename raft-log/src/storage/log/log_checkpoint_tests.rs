@@ -59,7 +59,7 @@ fn only_the_first_start_trusts_the_check_of_a_copy_for_the_entries_that_it_will_
     disk.corrupt(Path::new(&location.0), location.1 + 70);
     let log = open(&disk).unwrap();
     log.verify_startup_entries(5).unwrap();
-    log.require_verification();
+    log.require_checksums_on_read();
     assert!(log.read(30..31, usize::MAX, Ok).is_err());
     drop(log);
     assert!(matches!(open(&disk).unwrap().verify_startup_entries(5), Err(LogError::Corrupt { .. })));

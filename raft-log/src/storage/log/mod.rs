@@ -35,7 +35,7 @@ use crate::storage::vote::{Vote, VoteFile};
 pub(crate) use open::{LogOptions, decode_position};
 pub(crate) use tail::LogTail;
 
-/// Reads skip the checksum in this much of the log's tail, until `require_verification` is called.
+/// Reads skip the checksum in this much of the log's tail, until `require_checksums_on_read` is called.
 const UNVERIFIED_TAIL_BYTES: u64 = 64 * 1024 * 1024;
 /// An entry older than this, as after an election, is verified even in the tail.
 const UNVERIFIED_AGE_MAX_MS: u64 = 500;
@@ -59,7 +59,7 @@ pub(crate) struct LocalLog {
     /// Entries before this position are checked when they are read, however new they are.
     verify_below: AtomicU64,
     pub(super) flusher: Flusher,
-    pub(crate) stages: Arc<StageLatencies>,
+    pub(crate) latencies: Arc<StageLatencies>,
     pub(super) checkpoints: RecoveryCheckpoints,
     /// The machine went down while the log ran in ASYNC_FLUSH, and may have lost entries that were acknowledged.
     pub(crate) lost_power: bool,
@@ -97,7 +97,7 @@ impl LocalLog {
     }
 
     /// Whether the segments hold classic records (stored without Raft, up to `prefix_end`), and no entry yet.
-    pub(crate) fn has_unadopted_records(&self) -> bool {
+    pub(crate) fn has_only_pre_raft_records(&self) -> bool {
         self.manifest.read().prefix_end > 0 && self.last().is_none()
     }
 
@@ -160,7 +160,7 @@ impl LocalLog {
         Ok(entries)
     }
 
-    pub(crate) fn require_verification(&self) {
+    pub(crate) fn require_checksums_on_read(&self) {
         self.verify_below.store(self.end(), Ordering::Relaxed);
     }
 
@@ -232,7 +232,7 @@ impl LocalLog {
                 None => (tail.first_position, tail.purged_crc),
             }
         };
-        disk::record_branch(disk::Rare::LogTruncation);
+        disk::record_coverage(disk::RareBranch::LogTruncation);
         // Flush first, so that no pending sync moves the watermark past the truncation point afterwards.
         self.flusher.flush()?;
         // Lower checkpoints and watermark before truncating, or after a crash the gap would look like corruption.
@@ -288,7 +288,7 @@ impl LocalLog {
     }
 
     /// Prepares an empty log for a copy of a leader's raw bytes. The manifest says so until the copy is complete.
-    pub(crate) fn start_copy(&self) -> Result<(), LogError> {
+    pub(crate) fn start_raw_copy(&self) -> Result<(), LogError> {
         assert!(self.last().is_none(), "only an empty log is filled by copying");
         let empty = Manifest {
             is_resetting: true,
@@ -302,7 +302,7 @@ impl LocalLog {
         self.clear(0)
     }
 
-    /// Whether the segments hold everything up to `next_position`, copied since `start_copy`.
+    /// Whether the segments hold everything up to `next_position`, copied since `start_raw_copy`.
     pub(crate) fn is_copied(&self, next_position: u64) -> bool {
         self.manifest().is_resetting
             && self.segments.start() < next_position

@@ -76,14 +76,14 @@ impl LocalLog {
         }
         let durable_watermark = Arc::new(Mutex::new(durable_watermark));
         let policy = FlushPolicy { mode: options.flush, interval: options.flush_interval };
-        let stages = Arc::<StageLatencies>::default();
+        let latencies = Arc::<StageLatencies>::default();
         let flusher = Flusher::start(
             &runtime,
             policy,
             scanned.end,
             segments.clone(),
             durable_watermark.clone(),
-            stages.clone(),
+            latencies.clone(),
             options.on_flushed,
         )?;
         let tail = LogTail {
@@ -110,7 +110,7 @@ impl LocalLog {
             tail: RwLock::new(tail),
             verify_below: 0.into(),
             flusher,
-            stages,
+            latencies,
             checkpoints,
             lost_power,
             is_copy_interrupted: before.is_resetting && before.purged.is_none(),

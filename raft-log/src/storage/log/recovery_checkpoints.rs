@@ -296,7 +296,7 @@ impl LocalLog {
     pub(crate) fn verify_startup_entries(&self, applied: u64) -> Result<(), LogError> {
         let header = self.drop_checkpoints_if_corrupt(self.header(applied))?;
         self.drop_checkpoints_if_corrupt(self.members_at(applied))?;
-        self.drop_checkpoints_if_corrupt(self.search_terms())?;
+        self.drop_checkpoints_if_corrupt(self.read_term_boundaries())?;
         let is_purged = self.purged().is_some_and(|purged| applied <= purged.index);
         let from = header.map(|header| header.position + u64::from(header.total_bytes));
         let from = from.or_else(|| is_purged.then(|| self.start_cursor().position));
@@ -306,7 +306,7 @@ impl LocalLog {
     }
 
     /// Reads the entries of a binary search for the changes of the leader. Source: openraft `LogIdList::get_key_log_ids`.
-    fn search_terms(&self) -> Result<(), LogError> {
+    fn read_term_boundaries(&self) -> Result<(), LogError> {
         let id = |index| {
             Ok::<_, LogError>(self.read(index..index + 1, usize::MAX, |entry| Ok(entry.header.id))?.pop())
         };

@@ -52,7 +52,7 @@ impl ApplySink for RecordingSink {
 
 struct NoopStamper;
 
-impl Stamper for NoopStamper {
+impl OffsetStamper for NoopStamper {
     fn stamp(&mut self, _: u64, _: u64, _: u64, _: &mut ProposalBatch) {}
     fn reset(&mut self) {}
 }

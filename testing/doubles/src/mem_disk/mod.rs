@@ -442,7 +442,7 @@ impl Disk for MemDisk {
         Ok(DiskSpace { total, available: total.saturating_sub(used), used })
     }
 
-    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
+    fn boot_and_mount_id(&self, _path: &Path) -> Option<u128> {
         Some(u128::from(self.0.lock().epoch))
     }
 

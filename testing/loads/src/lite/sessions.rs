@@ -39,7 +39,7 @@ impl<'a> LiteSessions<'a> {
             admin.create_topic_at(&address, &config).await?;
         }
         let mut config = SubscriptionGroupConfig::new(&self.group);
-        config.attributes.insert(format!("+{}", light_queue::BIND_TOPIC), self.parent.clone());
+        config.attributes.insert(format!("+{}", light_queue::BIND_TOPIC_ATTRIBUTE), self.parent.clone());
         // By default RocketMQ queues events for 400 lite topics per client, and finds the rest by a scan every 10 s.
         config.attributes.insert("+lite.sub.client.max.event.cnt".to_owned(), "4000".to_owned());
         admin.create_group_at(&address, &config).await?;

@@ -65,7 +65,7 @@ impl LeaderMonitor {
                 self.causes.insert(now);
                 continue;
             };
-            let health_transfers = broker.transfers_by_reason().iter().map(|(_, count)| count).sum();
+            let health_transfers = broker.health_transfers_by_reason().iter().map(|(_, count)| count).sum();
             let counts = (cluster.machine(machine).starts().total, health_transfers);
             if self.counts.insert(machine, counts) != Some(counts) {
                 self.causes.insert(now);

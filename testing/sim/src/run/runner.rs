@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::Rare;
+use disk::RareBranch;
 use parking_lot::Mutex;
 use runtime::Runtime;
 use runtime::watch;
@@ -153,11 +153,11 @@ async fn run_scenario(scenario: &Scenario) -> RunOutcome {
     let deployment = scenario
         .has_deployment
         .then(|| FilterDeployment::start(Arc::clone(&view), rng.fork("deployed programs")));
-    let votes_before = Rare::VoteWithoutEntries.count();
+    let votes_before = RareBranch::VoteWithoutEntries.count();
     let loading = run_workload(scenario, &cluster, &view, &recorder, workload.as_ref(), &rng);
     let (drained, outages) = outages::record_during(&cluster, &recorder, loading).await;
     // A replica that voted with entries missing cannot know whether the other disks lost them too.
-    let allows_gaps = Rare::VoteWithoutEntries.count() > votes_before
+    let allows_gaps = RareBranch::VoteWithoutEntries.count() > votes_before
         && scenario.faults.iter().any(|planned| planned.fault.loses_bytes());
     let library_history = match library {
         Some(library) => library.finish().await,
@@ -231,7 +231,7 @@ async fn run_scenario(scenario: &Scenario) -> RunOutcome {
     findings.extend(copy_findings);
     let checked = check_history(&history, &outages, drained, workload.as_ref(), &view, scenario, allows_gaps);
     let mut checked = checked.map_err(|reason| findings.push(reason)).unwrap_or_default();
-    let has_failed_restore = Rare::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
+    let has_failed_restore = RareBranch::FailedRestore.count() > 0 && has_failed_sync(&scenario.faults);
     checked.push(digests::check(&diverged, has_failed_restore));
     let mut excused = BTreeMap::new();
     for (excuse, times) in checked.iter().flat_map(|finding| &finding.excused) {

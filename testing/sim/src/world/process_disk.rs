@@ -151,8 +151,8 @@ impl Disk for ProcessDisk {
         self.disk.space(path)
     }
 
-    fn mount_epoch(&self, path: &Path) -> Option<u128> {
-        self.disk.mount_epoch(path)
+    fn boot_and_mount_id(&self, path: &Path) -> Option<u128> {
+        self.disk.boot_and_mount_id(path)
     }
 
     /// A machine runs one process, which loses its locks when it ends.

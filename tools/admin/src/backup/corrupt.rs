@@ -16,7 +16,7 @@ pub(super) fn corrupt_copy_path(directory: &Path, name: &str) -> PathBuf {
 }
 
 /// Retains a copy whose log is corrupt at `corrupt_positions`. Returns the error to report.
-pub(super) fn retain_copy(
+pub(super) fn retain_corrupt_copy(
     partial: &PartialBackup,
     directory: &Path,
     name: &str,

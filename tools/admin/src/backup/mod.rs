@@ -55,10 +55,10 @@ pub(crate) const COMMAND: Command = Command {
             "brokerAddr",
             "the stores of these brokers (names or addresses, separated by commas)",
         )
-        .one_of(),
+        .required_unless_alternative(),
         Opt::value("c", "clusterName", "a store of every broker name of this cluster")
-            .one_of()
-            .or_only_cluster(),
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("d", "directory", "destination; gets a new directory for each broker name").required(),
         Opt::value(
             "",
@@ -255,7 +255,7 @@ async fn selected_brokers(
         }
         return Ok(brokers);
     }
-    let (info, lost) = call.session.cluster_members(call.args.value("c")).await?;
+    let (info, lost) = call.session.cluster_info_with_lost_names(call.args.value("c")).await?;
     let brokers = info.broker_addr_table.into_values().map(with_local_address);
     Ok(brokers.chain(lost.into_iter().map(|name| (name, Err(not_local_error())))).collect())
 }
@@ -342,10 +342,10 @@ async fn back_up<'a>(
     let BackupContents { log_bytes, linked_bytes, mut description, corrupt_positions, corrupt_earlier_files } =
         write_contents(source, &partial.path, &destination.earlier_backups(source)?, series.is_some()).await?;
     if !corrupt_positions.is_empty() {
-        return Err(corrupt::retain_copy(&partial, directory, &source.name, &corrupt_positions));
+        return Err(corrupt::retain_corrupt_copy(&partial, directory, &source.name, &corrupt_positions));
     }
     partial.publish(&target)?;
-    partial.keeps_marker = false;
+    partial.keeps_partial_dir = false;
     let kind =
         source.node.as_ref().map_or_else(|| "classic master".to_owned(), |node| format!("replica {node}"));
     let mut text =
@@ -388,7 +388,7 @@ async fn write_contents(
 ) -> anyhow::Result<BackupContents> {
     let start = log_copy::segment_starts(&source.log_directory)?.first().copied().unwrap_or(0);
     // This range only decides what to link and how much space to require. `copy_consistently` determines the final one.
-    let end = source.stable_log_end(source.catch_up().await?).await?.unwrap_or(start);
+    let end = source.immutable_log_end(source.catch_up().await?).await?.unwrap_or(start);
     let mut log = LogCopy::new(&source.log_directory, target)?;
     let LinkedSegments { segments, corrupt_files: corrupt_earlier_files } =
         link_unchanged(source, earlier, target, end).await?;
@@ -458,7 +458,7 @@ async fn copy_consistently(
         let term = source.catch_up().await?;
         let (files, start) = small_files::copy(&source.root, &source.log_directory, target)?;
         // Read the end after the snapshot, so that no small file refers to a position beyond it.
-        let Some(end) = source.stable_log_end(term).await? else { continue };
+        let Some(end) = source.immutable_log_end(term).await? else { continue };
         // Start over if the replica has refetched old segments since the snapshot, which it had evicted on a full disk.
         if log_copy::segment_starts(&source.log_directory)?.first().is_some_and(|first| *first < start) {
             continue;

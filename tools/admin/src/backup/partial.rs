@@ -20,7 +20,7 @@ pub(super) struct PartialBackup {
     /// `<name>.partial`, which tells a rerun that this broker name is unfinished.
     marker: PathBuf,
     /// Whether `marker` outlives this value: an earlier command left it, and the name is still unfinished.
-    pub keeps_marker: bool,
+    pub keeps_partial_dir: bool,
     /// A lock on `marker`, which works even if the broker name's lock file cannot be locked.
     _lock: File,
 }
@@ -47,7 +47,7 @@ impl PartialBackup {
             "another backup is writing to it, on this machine or another one, so this backup was skipped";
         ensure!(!name_lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), BUSY_MESSAGE);
         ensure!(!marker.is_symlink(), "it is a symbolic link: remove it");
-        let keeps_marker = marker.exists();
+        let keeps_partial_dir = marker.exists();
         create_partial(marker)?;
         let leftovers = fs::read_dir(marker)?.collect::<io::Result<Vec<_>>>()?;
         let lock = File::open(marker)?;
@@ -70,7 +70,7 @@ impl PartialBackup {
         }
         let path = unused_path();
         create_partial(&path)?;
-        Ok(Self { path, marker: marker.to_owned(), keeps_marker, _lock: lock })
+        Ok(Self { path, marker: marker.to_owned(), keeps_partial_dir, _lock: lock })
     }
 
     /// Durably renames the backup to `target`, if every file in its `SHA256SUMS` exists.
@@ -95,7 +95,7 @@ impl Drop for PartialBackup {
     fn drop(&mut self) {
         // The next command deletes what remains.
         drop(fs::remove_dir_all(&self.path));
-        if !self.keeps_marker {
+        if !self.keeps_partial_dir {
             drop(fs::remove_dir(&self.marker));
         }
     }

@@ -113,9 +113,12 @@ impl<'a> BackupSource<'a> {
                 .peers
                 .iter()
                 .filter(|peer| peer.node != status.node && !peer.broker_address.is_empty());
-            join_all(others.map(|peer| self.session.call_unchecked(&peer.broker_address, request()))).await;
+            join_all(
+                others.map(|peer| self.session.call_allowing_error_code(&peer.broker_address, request())),
+            )
+            .await;
         }
-        let response = self.session.call_unchecked(&self.address, request()).await;
+        let response = self.session.call_allowing_error_code(&self.address, request()).await;
         // Discard a permission error, so that a read-only user can still make backups.
         drop(self.session.take_denial());
         let reason = match response {
@@ -133,7 +136,7 @@ impl<'a> BackupSource<'a> {
     pub async fn request_repair(&self, position: u64) -> anyhow::Result<()> {
         let header = ViewMessageRequestHeader { topic: None, offset: i64::try_from(position)? };
         let request = RemotingCommand::request_with(RequestCode::ViewMessageById, &header);
-        Ok(self.session.call_unchecked(&self.address, request).await.map(drop)?)
+        Ok(self.session.call_allowing_error_code(&self.address, request).await.map(drop)?)
     }
 
     /// Waits until the replica's rate limit for bulk reads allows the next chunk. Returns false if the broker has no such limit.
@@ -204,7 +207,7 @@ impl<'a> BackupSource<'a> {
 
     /// A position at or after the log's end at the time of the call, before which the log is immutable; `None` if the
     /// term has ended.
-    pub async fn stable_log_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
+    pub async fn immutable_log_end(&self, term: Option<i64>) -> anyhow::Result<Option<u64>> {
         let Some(term) = term else {
             let request = RemotingCommand::request(RequestCode::GetBrokerRuntimeInfo);
             let info: KVTable = self.session.fetch_body(&self.address, request).await?;

@@ -177,7 +177,7 @@ impl BrokerResourceState {
 
     /// The queue count in a topic's order configuration, if it differs from `writeQueueNums`. `None` if any name server
     /// lists `writeQueueNums`: the other name servers have then only missed a change.
-    pub(crate) fn custom_order_queues(&self, config: &TopicConfig) -> Option<i32> {
+    pub(crate) fn custom_order_queue_count(&self, config: &TopicConfig) -> Option<i32> {
         let listed = self.order_queues.get(&config.topic_name).filter(|_| config.order)?;
         listed[0].filter(|_| !listed.contains(&Some(config.write_queue_nums)))
     }

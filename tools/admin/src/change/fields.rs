@@ -188,7 +188,7 @@ pub(crate) trait ResourceFields: Clone + Default + Serialize {
     }
 
     /// These fields, followed by the broker name's overrides.
-    fn layers_for(&self, broker: &str) -> impl Iterator<Item = &Self> {
+    fn base_and_overrides(&self, broker: &str) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.brokers().get(broker))
     }
 }

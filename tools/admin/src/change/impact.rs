@@ -156,7 +156,8 @@ impl ChangeRisk {
                 .map(|usage| Impact::for_deleted_offsets(&usage, group)),
             ),
             Self::RevokedCredentials { user, revoked, addresses, down } => {
-                let text = signatures::in_use_reason(session, addresses, down, user, *revoked).await?;
+                let text =
+                    signatures::credentials_in_use_reason(session, addresses, down, user, *revoked).await?;
                 // The subject identifies the warning across runs, so strip the digits: signature ages and client ports vary.
                 let subject = text.replace(|ch: char| ch.is_ascii_digit(), "");
                 return Some(PlanWarning { subject, ..PlanWarning::blocking(text) });

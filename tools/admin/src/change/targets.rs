@@ -54,7 +54,7 @@ impl fmt::Display for MissedBroker {
 impl ChangeTargets {
     /// All broker names of one cluster, or of all clusters, as the name server knows them now.
     pub async fn for_cluster(session: &Session, cluster: Option<&str>) -> Result<Self, AdminError> {
-        let (info, lost) = session.cluster_members(cluster).await?;
+        let (info, lost) = session.cluster_info_with_lost_names(cluster).await?;
         let listed = info.broker_addr_table.into_iter().map(|(name, broker)| (name, broker.broker_addrs));
         let by_broker = lost.into_iter().map(|name| (name, BTreeMap::new())).chain(listed).collect();
         Ok(Self::from_addresses(cluster, by_broker))

@@ -17,9 +17,10 @@ use crate::options::Opt;
 use crate::output::JsonObject;
 use crate::text::format_time_seconds;
 
-const BROKER: Opt =
-    Opt::value("b", "brokerAddr", "at this address, or at every process of this broker name").one_of();
-const CLUSTER: Opt = Opt::value("c", "clusterName", "at every broker of this cluster").one_of();
+const BROKER: Opt = Opt::value("b", "brokerAddr", "at this address, or at every process of this broker name")
+    .required_unless_alternative();
+const CLUSTER: Opt =
+    Opt::value("c", "clusterName", "at every broker of this cluster").required_unless_alternative();
 const ACCOUNT: Opt = Opt::value("a", "accessKey", "name of the account").required();
 
 pub(crate) const UPDATE: Command = Command {
@@ -27,7 +28,7 @@ pub(crate) const UPDATE: Command = Command {
     about: "Create or change an account of RocketMQ 4 (aclEnable).",
     options: &[
         BROKER,
-        CLUSTER.or_only_cluster(),
+        CLUSTER.default_to_only_cluster(),
         ACCOUNT,
         Opt::value("s", "secretKey", "secret key").required(),
         Opt::value("w", "whiteRemoteAddress", "addresses that need no signature"),
@@ -50,7 +51,7 @@ pub(crate) const DELETE: Command = Command {
 pub(crate) const VERSION: Command = Command {
     name: "clusterAclConfigVersion",
     about: "Show when each broker's account files last changed.",
-    options: &[BROKER, CLUSTER.or_only_cluster()],
+    options: &[BROKER, CLUSTER.default_to_only_cluster()],
     run: |ctx| Box::pin(versions(ctx)),
 };
 
@@ -69,7 +70,7 @@ pub(crate) const WHITE_LIST: Command = Command {
 pub(crate) const GET: Command = Command {
     name: "getAclConfig",
     about: "Show the accounts of RocketMQ 4.",
-    options: &[BROKER, CLUSTER.or_only_cluster()],
+    options: &[BROKER, CLUSTER.default_to_only_cluster()],
     run: |ctx| Box::pin(get(ctx)),
 };
 

@@ -12,12 +12,13 @@ use crate::command_context::{Command, CommandContext};
 use crate::options::{Opt, ParsedArgs};
 use crate::output::{JsonObject, Output};
 
-const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
-const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative();
+const CLUSTER: Opt =
+    Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative();
 const SUBJECT: Opt = Opt::value("s", "subject", "the user, as User:name").required();
 const OPTIONS: &[Opt] = &[
     BROKER,
-    CLUSTER.or_only_cluster(),
+    CLUSTER.default_to_only_cluster(),
     SUBJECT,
     Opt::value("r", "resources", "such as Topic:orders,Group:billing* or *").required(),
     Opt::value("a", "actions", "such as Pub,Sub,Get or All").required(),
@@ -49,7 +50,7 @@ pub(crate) const DELETE: Command = Command {
 pub(crate) const GET: Command = Command {
     name: "getAcl",
     about: "Show a user's ACL.",
-    options: &[BROKER, CLUSTER.or_only_cluster(), SUBJECT],
+    options: &[BROKER, CLUSTER.default_to_only_cluster(), SUBJECT],
     run: |ctx| Box::pin(get(ctx)),
 };
 
@@ -58,7 +59,7 @@ pub(crate) const LIST: Command = Command {
     about: "List all ACLs.",
     options: &[
         BROKER,
-        CLUSTER.or_only_cluster(),
+        CLUSTER.default_to_only_cluster(),
         Opt::value("s", "subject", "only users with this text in their names"),
         Opt::value("r", "resource", "only resources with this text in their names"),
     ],

@@ -13,8 +13,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "brokerStatus",
     about: "Show the runtime statistics of a broker.",
     options: &[
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
-        Opt::value("c", "clusterName", "of every broker of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "of every broker of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
     ],
     run: |ctx| Box::pin(run(ctx)),
 };

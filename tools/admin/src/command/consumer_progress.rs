@@ -124,7 +124,7 @@ async fn all_groups(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let by_retry_topic = |name: String| Some((name.strip_prefix(topic::RETRY_PREFIX)?.to_owned(), name));
     let mut routes: BTreeMap<String, String> = names.filter_map(by_retry_topic).collect();
     // A group that consumes lite topics may have no retry topic, so route it by its parent topic.
-    routes.extend(lite::parents_of_groups(ctx.session).await);
+    routes.extend(lite::parent_topics_by_lite_group(ctx.session).await);
     let mut is_empty = true;
     let session = ctx.session;
     let mut lookups = BatchedLookups::new(session, &routes, |(group, name)| progress(session, group, name));

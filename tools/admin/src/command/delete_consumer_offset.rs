@@ -5,7 +5,7 @@ use protocol::body::TopicList;
 use protocol::{RemotingCommand, RequestCode};
 
 use crate::change::ResourceChange;
-use crate::command_context::apply_changes::ensure_complete;
+use crate::command_context::apply_changes::ensure_applied_everywhere;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
@@ -13,8 +13,8 @@ pub(crate) const COMMAND: Command = Command {
     name: "deleteConsumerOffset",
     about: "Delete a consumer group's offsets in a topic that it no longer reads.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative(),
         Opt::value("g", "groupName", "name of the group").required(),
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::flag("", "force", "even if the group has consumers or unread messages in the topic"),
@@ -41,7 +41,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
             )?;
         }
     }
-    ensure_complete(outcome)?;
+    ensure_applied_everywhere(outcome)?;
     ensure!(
         still_present_at.is_empty(),
         "consumer group {group} still has offsets in topic {topic} at {}: stop its consumers of that topic, and try again. Only \

@@ -8,8 +8,8 @@ pub(crate) const COMMAND: Command = Command {
     name: "deleteSubGroup",
     about: "Delete a consumer group with its retries and dead letters.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative(),
         Opt::value("g", "groupName", "name of the group").required(),
         Opt::boolean("r", "removeOffset", "also delete its offsets (true|false) [default: true]"),
         Opt::flag("", "force", "even if it has consumers, unread messages or open dead letters"),

@@ -3,7 +3,7 @@
 use protocol::ResponseCode;
 
 use crate::change::ResourceChange;
-use crate::command_context::apply_changes::ensure_complete;
+use crate::command_context::apply_changes::ensure_applied_everywhere;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::{topics, warn};
@@ -28,7 +28,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let plan = ctx.plan(&[ResourceChange::DeleteTopic { name: topic.to_owned() }]).await?;
     let outcome = ctx.apply(plan).await?;
     ctx.print_impacts(&outcome)?;
-    ensure_complete(outcome)?;
+    ensure_applied_everywhere(outcome)?;
     // A light queue (LMQ) has no route.
     if is_missing && !protocol::light_queue::is_light(topic) {
         let hint = topics::hint(ctx.session, topic).await;

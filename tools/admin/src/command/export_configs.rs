@@ -14,7 +14,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "exportConfigs",
     about: "Export the configuration of a cluster's brokers to a file.",
     options: &[
-        Opt::value("c", "clusterName", "name of the cluster").required().or_only_cluster(),
+        Opt::value("c", "clusterName", "name of the cluster").required().default_to_only_cluster(),
         Opt::value("f", "filePath", "directory of configs.json [default: /tmp/rocketmq/export]"),
     ],
     run: |ctx| Box::pin(run(ctx)),

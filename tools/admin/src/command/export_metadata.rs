@@ -15,9 +15,9 @@ pub(crate) const COMMAND: Command = Command {
     about: "Export topics and consumer groups to a file.",
     options: &[
         Opt::value("c", "clusterName", "of this cluster: queue counts are summed over its brokers")
-            .one_of()
-            .or_only_cluster(),
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
+            .required_unless_alternative()
+            .default_to_only_cluster(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
         Opt::value("f", "filePath", "directory of the file [default: /tmp/rocketmq/export]"),
         Opt::flag("t", "topic", "only topics"),
         Opt::flag("g", "subscriptionGroup", "only consumer groups"),

@@ -15,8 +15,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "haStatus",
     about: "Show the replication status of a master and its slaves.",
     options: &[
-        Opt::value("c", "clusterName", "of every master of this cluster").one_of().or_only_cluster(),
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
+        Opt::value("c", "clusterName", "of every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
         Opt::value("i", "interval", "refresh interval in seconds"),
     ],
     run: |ctx| Box::pin(run(ctx)),

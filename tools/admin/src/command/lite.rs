@@ -26,8 +26,10 @@ pub(crate) const BROKER_INFO: Command = Command {
     name: "getBrokerLiteInfo",
     about: "Show the numbers of light queues and lite subscriptions of brokers.",
     options: &[
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
-        Opt::value("c", "cluster", "of every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
+        Opt::value("c", "cluster", "of every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::flag("d", "showDetail", "also show the parent topics and their groups"),
     ],
     run: |ctx| Box::pin(broker_info(ctx)),

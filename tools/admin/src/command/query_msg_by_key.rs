@@ -46,7 +46,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let time =
         |key: &str, default: i64| args.value(key).map_or(Ok(default), |text| parse_time(text, now, zone));
     let header = QueryMessageRequestHeader {
-        topic: lite::stored_topic(args.required("t"), args.value("c")).into(),
+        topic: lite::indexed_topic(args.required("t"), args.value("c")).into(),
         key: args.required("k").into(),
         max_num: args.number("m")?.unwrap_or(MESSAGES_MAX),
         begin_timestamp: time("b", 0)?,

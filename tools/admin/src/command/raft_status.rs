@@ -23,8 +23,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "raftStatus",
     about: "Show the replicas of a Raft group: role, term, log position and lag.",
     options: &[
-        Opt::broker("b", "brokerAddr", "as this replica sees it").one_of(),
-        Opt::value("c", "clusterName", "every replica of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "as this replica sees it").required_unless_alternative(),
+        Opt::value("c", "clusterName", "every replica of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::flag("", "short", "print one line for each replica"),
     ],
     run: |ctx| Box::pin(run(ctx)),

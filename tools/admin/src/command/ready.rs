@@ -20,11 +20,11 @@ pub(crate) const COMMAND: Command = Command {
 async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let address = ctx.args.required("a");
     let request = || RemotingCommand::request(RequestCode::Ready);
-    let response = match ctx.session.call_unchecked(address, request()).await {
+    let response = match ctx.session.call_allowing_error_code(address, request()).await {
         // A port that enforces TLS closes a plain connection. The request has no secret, so any certificate will do.
         Err(closed @ AdminError::Remoting(RemotingError::Closed { .. })) => {
             let session = Session::start(None, Some(ClientTls::trusting_everybody()), None);
-            let response = session.call_unchecked(address, request()).await;
+            let response = session.call_allowing_error_code(address, request()).await;
             session.stop().await;
             response.with_context(|| format!("{closed}; with TLS and no client certificate"))?
         }

@@ -24,9 +24,10 @@ pub(crate) const COMMAND: Command = Command {
     options: &[
         Opt {
             is_positional: true,
-            ..Opt::value("i", "msgId", "offset message ids, separated by commas").one_of()
+            ..Opt::value("i", "msgId", "offset message ids, separated by commas")
+                .required_unless_alternative()
         },
-        Opt::flag("", "all", "all such transactions; with --dryRun, list them").one_of(),
+        Opt::flag("", "all", "all such transactions; with --dryRun, list them").required_unless_alternative(),
         Opt::value("t", "topic", "with --all: only those of this topic"),
         Opt::broker("b", "broker", "with --all: only at this broker"),
         Opt::flag("", "commit", "with -i: deliver them without a transaction check"),

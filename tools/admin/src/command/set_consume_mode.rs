@@ -13,8 +13,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "setConsumeMode",
     about: "Set a consumer group's mode for a topic: PULL or POP.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("t", "topicName", "name of the topic").required(),
         Opt::value("g", "groupName", "name of the consumer group").required(),
         Opt::value("m", "mode", "PULL or POP").required(),

@@ -179,8 +179,8 @@ pub(crate) const FINALIZE_UPGRADE: Command = Command {
     name: "finalizeUpgrade",
     about: "Raise the version of Raft groups after every replica is upgraded. This enables new features, and makes a rollback impossible.",
     options: &[
-        Opt::broker("b", "brokerAddr", "the Raft group of this replica").one_of(),
-        Opt::value("c", "clusterName", "every Raft group of this cluster").one_of(),
+        Opt::broker("b", "brokerAddr", "the Raft group of this replica").required_unless_alternative(),
+        Opt::value("c", "clusterName", "every Raft group of this cluster").required_unless_alternative(),
     ],
     run: |ctx| {
         let request = RemotingCommand::request(RequestCode::RaftFinalizeUpgrade);

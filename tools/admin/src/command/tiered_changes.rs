@@ -13,8 +13,9 @@ use crate::options::Opt;
 use crate::output::JsonObject;
 use crate::session::Session;
 
-const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
-const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative();
+const CLUSTER: Opt =
+    Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative();
 const YES: Opt = Opt::flag("", "yes", "make the change; without it, only show it");
 
 pub(crate) const SHORTEN: Command = Command {

@@ -14,8 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "tieredStatus",
     about: "Show tiered storage: what is local, what is in the object store, and how far uploads are behind.",
     options: &[
-        Opt::broker("b", "brokerAddr", "as this broker sees it").one_of(),
-        Opt::value("c", "clusterName", "every broker of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "as this broker sees it").required_unless_alternative(),
+        Opt::value("c", "clusterName", "every broker of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
     ],
     run: |ctx| Box::pin(run(ctx)),
 };

@@ -10,8 +10,8 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateBrokerConfig",
     about: "Change a setting of a broker.",
     options: &[
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
-        Opt::value("c", "clusterName", "of every master of this cluster").one_of(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "of every master of this cluster").required_unless_alternative(),
         Opt::boolean("a", "updateAllBroker", "with -c: of its slaves too (true|false)"),
         Opt::value("k", "key", "the key").required(),
         Opt::value("v", "value", "its new value"),

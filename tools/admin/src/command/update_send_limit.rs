@@ -5,7 +5,7 @@ use config::{LimitScope, SEND_LIMITS, SendLimit, SendLimits};
 use daemon::ConfigValue;
 
 use crate::change::{ChangePlan, ChangeTargets, ResourceChange, SendRates};
-use crate::command_context::apply_changes::ensure_complete;
+use crate::command_context::apply_changes::ensure_applied_everywhere;
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 
@@ -13,8 +13,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateSendLimit",
     about: "Limit the messages and bytes per second that each broker name accepts for a topic, or from a user.",
     options: &[
-        Opt::broker("b", "brokerAddr", "on this broker, or its Raft group").one_of(),
-        Opt::value("c", "clusterName", "on every broker of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "on this broker, or its Raft group").required_unless_alternative(),
+        Opt::value("c", "clusterName", "on every broker of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("t", "topic", "limit the sends to this topic"),
         Opt::value("u", "user", "limit the sends of this user"),
         Opt::value("m", "messages", "messages per second; 0 removes this limit"),
@@ -36,8 +38,9 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     );
     let change =
         ResourceChange::SendLimit { scope, name: name.to_owned(), rates: SendRates { messages, bytes } };
-    let mut outcome =
-        ctx.apply(ChangePlan::for_command(ctx.session, &targets(&ctx).await?, &[change]).await?).await?;
+    let mut outcome = ctx
+        .apply(ChangePlan::build_like_rocketmq(ctx.session, &targets(&ctx).await?, &[change]).await?)
+        .await?;
     for applied in &mut outcome.applied {
         let settings = ctx.session.fetch_settings(&applied.address).await?;
         let limits = settings.get(SEND_LIMITS).and_then(SendLimits::parse).unwrap_or_default();
@@ -49,7 +52,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     if scope == LimitScope::Topic && ctx.args.has("c") && ctx.session.route(name).await.is_err() {
         writeln!(ctx.out, "Note: the topic {name} does not exist now.")?;
     }
-    ensure_complete(outcome)
+    ensure_applied_everywhere(outcome)
 }
 
 /// Redirects `-b` from a replica to its leader: a follower's limits may be stale, and would overwrite the group's.

@@ -4,7 +4,7 @@ use anyhow::Context;
 
 use crate::change::fields::parse_prefixed_attributes;
 use crate::change::{GroupFields, ResourceChange, ResourceSpec, RetryPolicy, WriteMode};
-use crate::command_context::apply_changes::ensure_complete;
+use crate::command_context::apply_changes::ensure_applied_everywhere;
 use crate::command_context::{Command, CommandContext};
 use crate::groups::config_text;
 use crate::options::{Opt, ParsedArgs};
@@ -15,8 +15,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateSubGroup",
     about: "Create or change a consumer group.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("g", "groupName", "name of the group").required(),
         Opt::boolean("s", "consumeEnable", "whether it may consume (true|false)"),
         Opt::boolean("m", "consumeFromMinEnable", "whether it starts at the minimum offset (true|false)"),
@@ -55,7 +57,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     if !outcome.applied.is_empty() {
         ctx.out.show(&(config_text(&config) + "\n"), JsonObject::from_body(&config))?;
     }
-    ensure_complete(outcome)
+    ensure_applied_everywhere(outcome)
 }
 
 fn fields(args: &ParsedArgs) -> anyhow::Result<GroupFields> {

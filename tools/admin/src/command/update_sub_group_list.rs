@@ -13,8 +13,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateSubGroupList",
     about: "Create or change the consumer groups that a file lists.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("f", "filename", "a JSON list of groups, or what exportMetadata -b -g wrote").required(),
     ],
     run: |ctx| Box::pin(run(ctx)),

@@ -5,7 +5,7 @@ use anyhow::Context;
 use super::tiered_status;
 use crate::change::fields::parse_prefixed_attributes;
 use crate::change::{OrderConfMode, ResourceChange, ResourceSpec, TopicFields, WriteMode};
-use crate::command_context::apply_changes::{FORCE, ensure_complete};
+use crate::command_context::apply_changes::{FORCE, ensure_applied_everywhere};
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::output::JsonObject;
@@ -17,8 +17,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateTopic",
     about: "Create or change a topic.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("a", "attributes", "attributes to set or remove: +message.type=FIFO,+a=b,-c"),
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::value(
@@ -64,7 +66,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     }
     let scope_text = if args.has("b") { "broker" } else { "cluster" };
     let ordered = outcome
-        .orders
+        .order_confs
         .first()
         .map(|conf| format!("set {scope_text} orderConf. isOrder=true, orderConf=[{conf}]\n"));
     let ordered = ordered.unwrap_or_default();
@@ -73,7 +75,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         let json = JsonObject::from_body(&config).value("brokerAddrs", &masters);
         ctx.out.show(&format!("{lines}{}\n", config_text(&config)), json)?;
     }
-    ensure_complete(outcome)
+    ensure_applied_everywhere(outcome)
 }
 
 /// Warns that `reserve.time` has no effect without tiered storage. Like RocketMQ, the broker accepts it anyway.

@@ -15,8 +15,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateTopicList",
     about: "Create or change the topics that a file lists.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::value("f", "filename", "a JSON list of topics, or what exportMetadata -b -t wrote").required(),
         FORCE,
     ],

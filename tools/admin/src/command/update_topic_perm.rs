@@ -3,7 +3,7 @@
 use protocol::body::TopicRouteData;
 
 use crate::change::{ResourceChange, ResourceSpec, TopicFields, WriteMode};
-use crate::command_context::apply_changes::{FORCE, ensure_complete};
+use crate::command_context::apply_changes::{FORCE, ensure_applied_everywhere};
 use crate::command_context::{Command, CommandContext};
 use crate::options::Opt;
 use crate::topics::config_text;
@@ -12,8 +12,8 @@ pub(crate) const COMMAND: Command = Command {
     name: "updateTopicPerm",
     about: "Change the permission of a topic.",
     options: &[
-        Opt::broker("b", "brokerAddr", "at this broker").one_of(),
-        Opt::value("c", "clusterName", "at every master of this cluster").one_of(),
+        Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative(),
         Opt::value("t", "topic", "name of the topic").required(),
         Opt::value("p", "perm", "permission: 2 write, 4 read, 6 both").required(),
         FORCE,
@@ -39,7 +39,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
             }
         }
     }
-    ensure_complete(outcome)
+    ensure_applied_everywhere(outcome)
 }
 
 fn perm_at_address(route: &TopicRouteData, address: &str) -> Option<i32> {

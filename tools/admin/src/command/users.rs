@@ -17,8 +17,9 @@ use crate::options::{Opt, ParsedArgs};
 use crate::output::JsonObject;
 use crate::{signatures, warn};
 
-const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").one_of();
-const CLUSTER: Opt = Opt::value("c", "clusterName", "at every master of this cluster").one_of();
+const BROKER: Opt = Opt::broker("b", "brokerAddr", "at this broker").required_unless_alternative();
+const CLUSTER: Opt =
+    Opt::value("c", "clusterName", "at every master of this cluster").required_unless_alternative();
 const NAME: Opt = Opt::value("u", "username", "name of the user").required();
 const KIND: Opt = Opt::value("t", "userType", "Super or Normal");
 const SHOW_PASSWORDS: Opt =
@@ -31,7 +32,7 @@ pub(crate) const CREATE: Command = Command {
     about: "Create a user.",
     options: &[
         BROKER,
-        CLUSTER.or_only_cluster(),
+        CLUSTER.default_to_only_cluster(),
         NAME,
         Opt::value("p", "password", "password, or - to read it from standard input").required(),
         KIND,
@@ -44,7 +45,7 @@ pub(crate) const UPDATE: Command = Command {
     about: "Change a user's password, type or status.",
     options: &[
         BROKER,
-        CLUSTER.or_only_cluster(),
+        CLUSTER.default_to_only_cluster(),
         NAME,
         Opt::value("p", "password", "new password, or - to read it from standard input"),
         KIND,
@@ -66,7 +67,7 @@ pub(crate) const DELETE: Command = Command {
 pub(crate) const GET: Command = Command {
     name: "getUser",
     about: "Show a user, and when each of its passwords was last used.",
-    options: &[BROKER, CLUSTER.or_only_cluster(), NAME, SHOW_PASSWORDS],
+    options: &[BROKER, CLUSTER.default_to_only_cluster(), NAME, SHOW_PASSWORDS],
     run: |ctx| Box::pin(show(ctx)),
 };
 
@@ -75,7 +76,7 @@ pub(crate) const LIST: Command = Command {
     about: "Show all users, and when they last signed a request.",
     options: &[
         BROKER,
-        CLUSTER.or_only_cluster(),
+        CLUSTER.default_to_only_cluster(),
         Opt::value("f", "filter", "only users with this text in their names"),
         SHOW_PASSWORDS,
     ],
@@ -240,8 +241,14 @@ async fn copy(ctx: CommandContext<'_>) -> anyhow::Result<()> {
             .as_ref()
             .and_then(|existing| existing.revocation_for_change(&UserAccount::from_info(user.clone())))
             && !ctx.args.has("force")
-            && let Some(impact) =
-                signatures::in_use_reason(ctx.session, &[to.to_owned()], &[], &user.username, revoked).await
+            && let Some(impact) = signatures::credentials_in_use_reason(
+                ctx.session,
+                &[to.to_owned()],
+                &[],
+                &user.username,
+                revoked,
+            )
+            .await
         {
             bail!("{impact}. Nothing was changed: give --force to do it anyway");
         }

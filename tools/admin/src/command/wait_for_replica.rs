@@ -128,9 +128,9 @@ async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Durat
     let mut deadline = ProgressDeadline::new(timeout, Instant::now());
     let (mut target_index, mut report_at) = (None, Instant::now() + REPORT_INTERVAL);
     // Assume recent lag: the replica may have become ready just before the first request, and still have stale users.
-    let (mut was_refused, mut last_lagging_at) = (false, ctx.session.is_signed().then(Instant::now));
+    let (mut was_refused, mut last_lagging_at) = (false, ctx.session.has_credentials().then(Instant::now));
     loop {
-        if ctx.session.is_signed() && is_not_ready_yet(ctx, address).await {
+        if ctx.session.has_credentials() && is_not_ready_yet(ctx, address).await {
             last_lagging_at = Some(Instant::now());
         }
         let may_have_stale_users = last_lagging_at.is_some_and(|at: Instant| at.elapsed() < APPLY_TIMEOUT);

@@ -23,7 +23,7 @@ impl CommandContext<'_> {
 
     /// Plans these changes for [`Self::targets`].
     pub(crate) async fn plan(&self, changes: &[ResourceChange]) -> anyhow::Result<ChangePlan> {
-        match ChangePlan::for_command(self.session, &self.targets().await?, changes).await {
+        match ChangePlan::build_like_rocketmq(self.session, &self.targets().await?, changes).await {
             Err(ChangeError::Admin(error)) if error.is_unavailable() => {
                 Err(anyhow!(error).context("nothing was changed, because the broker could not be queried"))
             }
@@ -64,13 +64,13 @@ impl CommandContext<'_> {
         for applied in &outcome.applied {
             writeln!(self.out, "{}", success_line(&applied.address))?;
         }
-        ensure_complete(outcome)
+        ensure_applied_everywhere(outcome)
     }
 }
 
 /// Prints the brokers' remarks, and fails if a broker name missed the change. If all rejected it, a retry is pointless,
 /// so the first rejection is the error.
-pub(crate) fn ensure_complete(mut outcome: ApplyOutcome) -> anyhow::Result<()> {
+pub(crate) fn ensure_applied_everywhere(mut outcome: ApplyOutcome) -> anyhow::Result<()> {
     for (address, remark) in outcome.applied.iter().flat_map(|applied| &applied.remarks) {
         warn(&format!("{address}: {remark}"));
     }

@@ -76,8 +76,8 @@ fn lost_brokers(
     snapshot: &ClusterSnapshot,
     previous: Option<&ClusterSnapshot>,
 ) -> BTreeMap<String, LostBroker> {
-    let routes = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().ok());
-    let reported: Vec<_> = routes.filter_map(|routes| routes.lost.clone()).collect();
+    let server_state = snapshot.name_servers.iter().filter_map(|server| server.server_state.as_ref().ok());
+    let reported: Vec<_> = server_state.filter_map(|server_state| server_state.lost.clone()).collect();
     let mut lost: BTreeMap<String, LostBroker> = match previous.filter(|_| reported.is_empty()) {
         None => reported.into_iter().flatten().collect(),
         Some(previous) => {
@@ -98,7 +98,7 @@ fn lost_brokers(
 
 /// The addresses that did not respond, and the broker names whose leader did not.
 fn unresponsive_servers(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &String> {
-    let name_servers = snapshot.name_servers.iter().filter(|server| server.routes.is_err());
+    let name_servers = snapshot.name_servers.iter().filter(|server| server.server_state.is_err());
     let names = snapshot
         .brokers
         .iter()
@@ -109,22 +109,22 @@ fn unresponsive_servers(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &Str
 
 /// Whether the snapshot may have caught a failover, a shutdown or a registration halfway.
 fn is_in_transition(snapshot: &ClusterSnapshot) -> bool {
-    let routes = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().ok());
-    let mut routes = routes.map(|routes| (&routes.brokers, &routes.topics));
-    let first = routes.next();
+    let server_state = snapshot.name_servers.iter().filter_map(|server| server.server_state.as_ref().ok());
+    let mut server_state = server_state.map(|server_state| (&server_state.brokers, &server_state.topics));
+    let first = server_state.next();
     let is_in_transition = |broker: &BrokerSnapshot| {
         let group_address_failure =
             broker.bad_group_address.as_ref().and_then(|bad| bad.responder.as_ref().err());
         broker.unreachable.values().chain(group_address_failure).any(RequestFailure::may_be_shutdown)
-            || broker.processes.iter().any(|process| process.fast_address.is_some())
+            || broker.processes.iter().any(|process| process.fast_port_address.is_some())
             || broker.forwarding_failures().next().is_some()
             || (broker.unreachable.is_empty()
                 && (broker.metadata.is_none() || !broker.failed_checks.is_empty()))
     };
     // Only the brokers know how long a name server has been down, and they need a moment to notice it.
-    let mut failures = snapshot.name_servers.iter().filter_map(|server| server.routes.as_ref().err());
+    let mut failures = snapshot.name_servers.iter().filter_map(|server| server.server_state.as_ref().err());
     failures.any(RequestFailure::may_be_shutdown)
-        || routes.any(|other| Some(other) != first)
+        || server_state.any(|other| Some(other) != first)
         || snapshot.brokers.iter().any(is_in_transition)
 }
 
@@ -135,16 +135,17 @@ async fn take_snapshot(session: &Session, options: &DoctorOptions) -> ClusterSna
         .iter()
         .cloned()
         .zip(responses)
-        .map(|(address, routes)| NameServerSnapshot { address, routes })
+        .map(|(address, server_state)| NameServerSnapshot { address, server_state })
         .collect();
     let mut listed = BTreeMap::<&str, Vec<&BrokerData>>::new();
-    for routes in name_servers.iter().filter_map(|server| server.routes.as_ref().ok()) {
-        routes.brokers.iter().for_each(|(name, data)| listed.entry(name).or_default().push(data));
+    for server_state in name_servers.iter().filter_map(|server| server.server_state.as_ref().ok()) {
+        server_state.brokers.iter().for_each(|(name, data)| listed.entry(name).or_default().push(data));
     }
     let mut brokers = join_all(listed.values().map(|entries| query_broker(session, entries, options))).await;
-    let routes = name_servers.iter().filter_map(|server| server.routes.as_ref().ok());
+    let server_state = name_servers.iter().filter_map(|server| server.server_state.as_ref().ok());
     // Processes whose broker id another process has taken.
-    let displaced: BTreeMap<&String, &String> = routes.flat_map(|routes| &routes.displaced).collect();
+    let displaced: BTreeMap<&String, &String> =
+        server_state.flat_map(|server_state| &server_state.displaced).collect();
     let responses =
         join_all(displaced.keys().map(|address| query_process(ServerClient { session, address }))).await;
     for (name, response) in displaced.into_values().zip(responses) {
@@ -295,7 +296,7 @@ async fn query_fast_port(server: ServerClient<'_>, name: &str) -> Option<(Proces
     let is_same = has("brokerName", name) && has("listenPort", port);
     is_same.then(|| {
         (
-            ProcessSnapshot { address: server.address.to_owned(), fast_address: Some(fast), ..found },
+            ProcessSnapshot { address: server.address.to_owned(), fast_port_address: Some(fast), ..found },
             failed_checks,
         )
     })
@@ -372,7 +373,8 @@ async fn fetch_metadata(
     options: &DoctorOptions,
 ) -> Result<BrokerMetadata, RequestFailure> {
     let messages = leader.diagnostics.as_mut().and_then(|diagnostics| diagnostics.messages.take());
-    let server = ServerClient { session, address: leader.fast_address.as_ref().unwrap_or(&leader.address) };
+    let server =
+        ServerClient { session, address: leader.fast_port_address.as_ref().unwrap_or(&leader.address) };
     let (topics, groups) = tokio::join!(
         server.get::<TopicConfigSerializeWrapper>(RequestCode::GetAllTopicConfig),
         server.get(RequestCode::GetAllSubscriptionGroupConfig),
@@ -399,7 +401,11 @@ impl ServerClient<'_> {
     /// Returns the response, whatever its code.
     pub async fn exchange(self, request: RemotingCommand) -> Result<RemotingCommand, RequestFailure> {
         Resolver::System.await_first_lookups(&[self.address]).await;
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.session.call_unchecked(self.address, request)).await
+        match tokio::time::timeout(
+            REQUEST_TIMEOUT,
+            self.session.call_allowing_error_code(self.address, request),
+        )
+        .await
         {
             Ok(response) => response.map_err(|error| classify_error(&error)),
             Err(_) if !self.session.is_connected(self.address) => {

@@ -69,20 +69,23 @@ impl ClusterSnapshot {
     /// (name server address, process address, details) for each process whose registration has recently ended.
     pub(super) fn departed(&self) -> impl Iterator<Item = (&str, &str, &DepartedBroker)> {
         self.name_servers.iter().flat_map(|server| {
-            let departed = server.routes.iter().flat_map(|routes| &routes.departed);
+            let departed = server.server_state.iter().flat_map(|server_state| &server_state.departed);
             departed.map(|(address, departed)| (server.address.as_str(), address.as_str(), departed))
         })
     }
 
     /// The Raft status that replicas which cannot serve yet have reported to the name servers.
     pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = &GroupView> {
-        self.name_servers.iter().flat_map(|server| &server.routes).flat_map(|routes| &routes.waiting_replicas)
+        self.name_servers
+            .iter()
+            .flat_map(|server| &server.server_state)
+            .flat_map(|server_state| &server_state.waiting_replicas)
     }
 
     /// The name servers that reported their own state, with their addresses.
     pub(super) fn name_server_facts(&self) -> impl Iterator<Item = (&str, &NameServerFacts)> {
         self.name_servers.iter().filter_map(|server| {
-            Some((server.address.as_str(), server.routes.as_ref().ok()?.facts.as_ref()?))
+            Some((server.address.as_str(), server.server_state.as_ref().ok()?.facts.as_ref()?))
         })
     }
 
@@ -105,7 +108,7 @@ impl ClusterSnapshot {
 #[derive(Debug, Clone)]
 pub(super) struct NameServerSnapshot {
     pub address: String,
-    pub routes: Result<NameServerState, RequestFailure>,
+    pub server_state: Result<NameServerState, RequestFailure>,
 }
 
 /// What one name server knows.
@@ -188,7 +191,7 @@ impl BrokerSnapshot {
     /// failover, and are ignored.
     pub(super) fn forwarding_failures(&self) -> impl Iterator<Item = (&ProcessSnapshot, &UnreachableLeader)> {
         // A port at `connectionsMax` refuses a follower's check, but the existing forwarding connection still works.
-        let leader = self.leader().filter(|leader| leader.fast_address.is_none());
+        let leader = self.leader().filter(|leader| leader.fast_port_address.is_none());
         let term = leader.and_then(|leader| leader.raft.as_ref()).map(|status| status.term);
         self.processes.iter().filter_map(move |process| {
             let leader = process.diagnostics.as_ref()?.replication.unreachable_leader.as_ref()?;
@@ -260,7 +263,7 @@ impl BrokerSnapshot {
 pub(super) struct ProcessSnapshot {
     pub address: String,
     /// The fast (VIP) port's address, if the process was queried there because its main port closes new connections.
-    pub fast_address: Option<String>,
+    pub fast_port_address: Option<String>,
     /// Whether a name server lists it with the master's broker id, 0.
     pub is_listed_master: bool,
     /// The response to GET_BROKER_RUNTIME_INFO.

@@ -73,7 +73,7 @@ impl ClusterDirectory {
     }
 
     /// Relative to `directory`. Omits top-level and hidden files, and merge proposals (`.new`).
-    pub fn machine_files(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+    pub fn installable_files(&self, directory: &str) -> anyhow::Result<Vec<String>> {
         let paths =
             self.list_files(directory)?.into_iter().map(|path| path[directory.len() + 1..].to_owned());
         let is_hidden = |path: &str| path.starts_with('.') || path.ends_with(".new");

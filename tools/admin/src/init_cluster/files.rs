@@ -146,7 +146,7 @@ fn cluster_values<'a>(plan: &ClusterPlan, passwords: &'a Passwords) -> TemplateV
         ("cluster", plan.cluster_name.clone()),
         ("data", plan.data_directory.clone()),
         ("name_servers", plan.name_servers()),
-        ("endpoint", plan.main_set().endpoint()),
+        ("endpoint", plan.grpc_entry_set().endpoint()),
         ("mode", if plan.allows_plain_clients { "permissive" } else { "enforcing" }.to_owned()),
         ("all_hosts", join_with(plan.hosts(), " ")),
         ("broker_names", join_with(groups().map(|group| &group.name), " ")),

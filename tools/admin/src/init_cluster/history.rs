@@ -24,7 +24,7 @@ pub(super) fn record(
 ) -> Result<()> {
     let mut contents = String::new();
     for host in plan.hosts() {
-        for path in files.machine_files(host)?.iter().filter(|path| !path.ends_with("/server.pem")) {
+        for path in files.installable_files(host)?.iter().filter(|path| !path.ends_with("/server.pem")) {
             contents += &files.require(&format!("{host}/{path}"))?;
         }
     }

@@ -63,7 +63,7 @@ pub(super) fn convert_directory(
     // Releases up to 0.8.0 wrote the password of `example` only into `env`, which the operator may have edited.
     let env = directory.read("application/env")?.unwrap_or_default();
     let is_generated =
-        MergeBase::from_records(records, "application/env").is_some_and(|base| base.has_text(&env));
+        MergeBase::from_records(records, "application/env").is_some_and(|base| base.matches_text(&env));
     let line = env.split_inclusive('\n').find_map(|line| line.get(line.find("MQ_PASSWORD=")?..));
     if let Some(line) = line.filter(|_| is_generated && !directory.has(EXAMPLE_FILE)) {
         MergeBase::from_text(EXAMPLE_FILE, line).record(records, EXAMPLE_FILE);
@@ -112,7 +112,7 @@ fn complete_legacy_records(
     plan: &ClusterPlan,
     records: &mut Properties,
 ) -> Result<()> {
-    let written = secrets::last_generated_passwords(directory, plan.main_host(), &secrets::read(directory)?);
+    let written = secrets::last_generated_passwords(directory, plan.admin_host(), &secrets::read(directory)?);
     let mut previous = files::generate(plan, &written, &ApplyTasks::default(), directory);
     previous.extend(
         plan.hosts().map(|host| users::generated(&format!("{host}/{}", users::MACHINE_COPY_PATH), &written)),
@@ -140,7 +140,7 @@ fn complete_legacy_records(
 
 /// Rejects an outdated copy of the directory on a machine that has recorded no version. A copy is outdated if it still has
 /// an originally generated value that a later installation has changed.
-pub(super) async fn check_ancestry(installation: &Installation<'_>) -> Result<()> {
+pub(super) async fn check_not_outdated(installation: &Installation<'_>) -> Result<()> {
     let Installation { source, machine, files, .. } = installation;
     let adopted = Properties::parse(&source.read(LEGACY_CHECKSUMS_FILE)?.unwrap_or_default())?;
     for path in files.iter().filter(|path| is_properties_file(path)) {
@@ -151,7 +151,7 @@ pub(super) async fn check_ancestry(installation: &Installation<'_>) -> Result<()
         for (key, _) in last.iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)) {
             ensure!(
                 trimmed_value(&last, key) == trimmed_value(&desired, key)
-                    || !generated.has_value(key, trimmed_value(&desired, key)),
+                    || !generated.matches_value(key, trimmed_value(&desired, key)),
                 "this directory would undo a later change of {key} in /{}. {OLD_COPY_ADVICE}",
                 install_path(path)
             );

@@ -97,11 +97,11 @@ impl MergeBase {
         self.value_checksums.extend(keys.map(|key| (key.to_owned(), String::new())));
     }
 
-    pub fn has_text(&self, text: &str) -> bool {
+    pub fn matches_text(&self, text: &str) -> bool {
         self.text_checksum == checksum(text) || self.text_checksum == checksum(&text.replace("\r\n", "\n"))
     }
 
-    pub fn has_value(&self, key: &str, value: Option<&str>) -> bool {
+    pub fn matches_value(&self, key: &str, value: Option<&str>) -> bool {
         self.value_checksums.get(key) == value.map(checksum).as_ref()
     }
 }
@@ -119,7 +119,7 @@ pub(super) fn merge(
         proposed: desired.to_vec(),
     };
     let local_text = decode_file(local);
-    if base.has_text(&local_text) {
+    if base.matches_text(&local_text) {
         return Ok(whole_file(desired, Vec::new()));
     }
     if !is_properties_file(path) {
@@ -130,26 +130,26 @@ pub(super) fn merge(
     let current = Properties::parse_bytes(local)?;
     let desired = Properties::parse_bytes(desired)?;
     let keys = BTreeSet::from_iter(current.iter().chain(desired.iter()).map(|(key, _)| key));
-    let is_new = |key: &&str| !base.has_value(key, trimmed_value(&desired, key));
+    let is_new = |key: &&str| !base.matches_value(key, trimmed_value(&desired, key));
     let differing = keys
         .into_iter()
         .filter(|key| trimmed_value(&desired, key) != trimmed_value(&current, key))
         .filter(is_new);
     let (changes, mut conflicts): (Vec<&str>, Vec<&str>) =
-        differing.partition(|key| base.has_value(key, trimmed_value(&current, key)));
+        differing.partition(|key| base.matches_value(key, trimmed_value(&current, key)));
     // Keep the operator's value of a setting that is no longer generated.
     for (key, generated) in FORMERLY_GENERATED {
-        if base.has_value(key, Some(generated)) && desired.get(key).is_none() {
+        if base.matches_value(key, Some(generated)) && desired.get(key).is_none() {
             conflicts.retain(|conflict| *conflict != key);
         }
     }
-    let bytes = with_values(local, &changes, &desired)?;
-    let proposed = with_values(&bytes, &conflicts, &desired)?;
+    let bytes = with_values_from(local, &changes, &desired)?;
+    let proposed = with_values_from(&bytes, &conflicts, &desired)?;
     Ok(MergeResult { bytes, conflicts: conflicts.into_iter().map(str::to_owned).collect(), proposed })
 }
 
 /// The file with `source`'s values for these keys. A key missing from `source` is removed.
-pub(super) fn with_values(file: &[u8], keys: &[&str], source: &Properties) -> anyhow::Result<Vec<u8>> {
+pub(super) fn with_values_from(file: &[u8], keys: &[&str], source: &Properties) -> anyhow::Result<Vec<u8>> {
     let current = Properties::parse_bytes(file)?;
     let mut differing = keys.to_vec();
     differing.retain(|key| trimmed_value(&current, key) != trimmed_value(source, key));

@@ -96,7 +96,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let mut tasks = ApplyTasks::default();
     if let Some(last) = last {
         // Checksum the passwords that the last run generated files with, so that a later edit in `secrets` becomes a task.
-        let written = secrets::last_generated_passwords(&directory, last.main_host(), &passwords);
+        let written = secrets::last_generated_passwords(&directory, last.admin_host(), &passwords);
         let written = checksums(&records, &written, &directory);
         tasks = ApplyTasks::read(&mut directory, last, written)?;
         users::merge_copies(&mut directory, last, &passwords, &mut records)?;

@@ -134,13 +134,13 @@ impl ClusterPlan {
     }
 
     /// The machines that gRPC clients connect to.
-    pub fn main_set(&self) -> &MachineSet {
+    pub fn grpc_entry_set(&self) -> &MachineSet {
         self.voting_sets().find(|set| set.has_name_servers()).expect("one site votes")
     }
 
     /// The machine that runs the printed `mqadmin` commands.
-    pub fn main_host(&self) -> &str {
-        &self.main_set().machines[0].host
+    pub fn admin_host(&self) -> &str {
+        &self.grpc_entry_set().machines[0].host
     }
 
     /// The host of each load balancer, and the directory of its files.

@@ -65,7 +65,7 @@ impl Planner<'_> {
             remove_group(&mut plan, name)?;
         }
         let index = match named_hosts(cli_args)? {
-            None => plan.main_set().index,
+            None => plan.grpc_entry_set().index,
             Some(("hosts", hosts)) => self.replace_host(&mut plan, &hosts)?,
             Some(("group-hosts", hosts)) => self.apply_group_hosts(&mut plan, hosts)?,
             Some((_, hosts)) => self.apply_standby_hosts(&mut plan, hosts)?,
@@ -102,7 +102,10 @@ impl Planner<'_> {
         check_addresses(&plan)?;
         for group in plan.groups.iter().filter(|group| self.applied.group(&group.name).is_some()) {
             ensure!(
-                plan.voters(group).machines.iter().any(|voter| self.tasks.known_machines().contains(voter)),
+                plan.voters(group)
+                    .machines
+                    .iter()
+                    .any(|voter| self.tasks.machines_with_replicas().contains(voter)),
                 "no voter of {} would still have its messages: replace one at a time, and run apply after each. For a new cluster, \
                  choose another --out",
                 group.name
@@ -140,7 +143,7 @@ impl Planner<'_> {
 
     /// The machine for `host`, with its previous replica number or else the next unused one.
     fn machine(&self, plan: &ClusterPlan, host: String) -> Machine {
-        let all = Vec::from_iter(plan.machines().cloned().chain(self.tasks.known_machines()));
+        let all = Vec::from_iter(plan.machines().cloned().chain(self.tasks.machines_with_replicas()));
         let next = all.iter().map(|machine| machine.number + 1).max().unwrap_or(0);
         Machine { number: all.iter().find(|own| own.host == host).map_or(next, |own| own.number), host }
     }

@@ -18,12 +18,12 @@ pub(super) struct ApplyScript {
 
 impl ApplyScript {
     pub fn add(&mut self, id: &str, hosts: &[&str]) {
-        self.add_with_values(id, hosts, &[]);
+        self.add_step_with_values(id, hosts, &[]);
     }
 
     /// Adds the template's step `id`, with `values` for its placeholders. A step that runs on hosts is omitted if `hosts` or
     /// the value `commands` is empty. The value `name`, if any, is appended to the id in the script.
-    pub fn add_with_values(&mut self, id: &str, hosts: &[&str], values: &[(&str, &str)]) {
+    pub fn add_step_with_values(&mut self, id: &str, hosts: &[&str], values: &[(&str, &str)]) {
         let template = include_str!("templates/steps");
         let text = template.split("\n== ").find_map(|text| text.strip_prefix(id)?.strip_prefix(' '));
         let (list, words) = (hosts.join(", "), hosts.join(" "));

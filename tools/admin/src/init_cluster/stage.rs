@@ -11,7 +11,9 @@ use super::certificates::{self, CERTIFICATE_PATH, KEY_PATH};
 use super::directory::{ClusterDirectory, SECRET_MODE};
 use super::history::HISTORY_FILE;
 use super::legacy_formats::{self, has_legacy_new_file};
-use super::merge::{MergeBase, MergeResult, checksum, is_properties_file, merge, trimmed_value, with_values};
+use super::merge::{
+    MergeBase, MergeResult, checksum, is_properties_file, merge, trimmed_value, with_values_from,
+};
 use super::users;
 use crate::command_context::{Command, CommandContext};
 use crate::options::{Opt, ParsedArgs};
@@ -61,7 +63,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let source = ClusterDirectory::new(cli_args.required("from"));
     let machine = ClusterDirectory::new(cli_args.value("root").unwrap_or("/"));
     let history = Properties::parse(&source.require(HISTORY_FILE)?)?;
-    let files = source.machine_files(".")?;
+    let files = source.installable_files(".")?;
     let installation =
         Installation { cli_args, marker: machine.read(INSTALLED_MARKER)?, source, machine, files, history };
     let mut staged = ClusterDirectory::new(cli_args.required("out"));
@@ -70,7 +72,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         installation.stage_certificates(&mut staged).await?;
     } else {
         if !cli_args.has("accept-copy") {
-            installation.check_ancestry().await?;
+            installation.check_not_outdated().await?;
         }
         certificates::check(&installation.source, &installation.source).await?;
         installation.stage_all(&mut staged)?;
@@ -108,13 +110,13 @@ impl Installation<'_> {
         Ok(())
     }
 
-    async fn check_ancestry(&self) -> anyhow::Result<()> {
+    async fn check_not_outdated(&self) -> anyhow::Result<()> {
         let cluster = format!("cluster {},", self.history.get("cluster").unwrap_or_default());
         let Some(marker) = self.marker.as_ref().filter(|marker| marker.starts_with(&cluster)) else {
             return Ok(());
         };
         let Some(installed) = marker.lines().find_map(|line| line.strip_prefix("version ")) else {
-            return legacy_formats::check_ancestry(self).await;
+            return legacy_formats::check_not_outdated(self).await;
         };
         ensure!(
             self.history.get("versions").unwrap_or_default().split(' ').any(|version| version == installed),
@@ -197,10 +199,13 @@ impl Installation<'_> {
                         == trimmed_value(&incoming, PREFERRED_LEADER_KEY)
                 };
                 let keeps_leader = !has_leader_left && self.base(path)?.is_some_and(is_same);
-                local =
-                    with_values(&local, if keeps_leader { &[PEERS_KEY] } else { &MEMBER_KEYS }, &incoming)?;
+                local = with_values_from(
+                    &local,
+                    if keeps_leader { &[PEERS_KEY] } else { &MEMBER_KEYS },
+                    &incoming,
+                )?;
             } else if self.defers_membership_change(&current, &incoming) {
-                desired = with_values(&desired, &MEMBER_KEYS, &current)?;
+                desired = with_values_from(&desired, &MEMBER_KEYS, &current)?;
             }
         }
         if self.cli_args.has("overwrite") {
@@ -222,7 +227,7 @@ impl Installation<'_> {
         // If the directory already has the console users edited on this machine, use its exact text. Otherwise the
         // file would count as edited forever.
         let is_adopted = path == users::MACHINE_COPY_PATH
-            && !base.has_text(&decode_file(&desired))
+            && !base.matches_text(&decode_file(&desired))
             && users::are_equivalent(&merged.bytes, &desired);
         Ok(if is_adopted { whole_file(&desired) } else { merged })
     }
@@ -250,7 +255,7 @@ impl Installation<'_> {
         if self.cli_args.has("members") || !self.defers_membership_change(&current, &incoming) {
             return Ok(desired);
         }
-        with_values(&desired, &[PREFERRED_LEADER_KEY], &self.base(path)?.unwrap_or(current))
+        with_values_from(&desired, &[PREFERRED_LEADER_KEY], &self.base(path)?.unwrap_or(current))
     }
 }
 

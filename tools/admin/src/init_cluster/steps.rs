@@ -81,7 +81,7 @@ impl<'a> ScriptBuilder<'a> {
     fn prepare(&mut self, added: &[&RaftGroupPlan]) {
         for set in self.sets_with_task(ApplyTask::Start) {
             let more = if set.virtual_ip().is_some() { ", and keepalived and nftables" } else { "" };
-            self.script.add_with_values("packages", &Vec::from_iter(set.hosts()), &[("more", more)]);
+            self.script.add_step_with_values("packages", &Vec::from_iter(set.hosts()), &[("more", more)]);
         }
         let ports = added.iter().map(|group| {
             let (name, port, fast, raft) = (&group.name, group.port(), group.port() - 2, group.raft_port());
@@ -89,12 +89,12 @@ impl<'a> ScriptBuilder<'a> {
             format!("For {name}, open the ports {port} and {fast} to clients, {others}.")
         });
         if !added.is_empty() {
-            self.script.add_with_values("firewall", &[], &[("ports", &join_with(ports, "\n"))]);
+            self.script.add_step_with_values("firewall", &[], &[("ports", &join_with(ports, "\n"))]);
         }
         for task in &self.tasks.open {
             match task {
                 ApplyTask::Postponed(text) => {
-                    self.script.add_with_values("postponed", &[], &[("text", text.trim())])
+                    self.script.add_step_with_values("postponed", &[], &[("text", text.trim())])
                 }
                 ApplyTask::TlsMode if !self.plan.allows_plain_clients => self.script.add("tls-clients", &[]),
                 ApplyTask::ExchangeSites => self.script.add("sites", &[]),
@@ -120,7 +120,7 @@ impl<'a> ScriptBuilder<'a> {
         } else {
             hosts.truncate(1);
         }
-        self.script.add_with_values("drained", &hosts, &[("name", name), ("runs", &running_check)]);
+        self.script.add_step_with_values("drained", &hosts, &[("name", name), ("runs", &running_check)]);
     }
 
     fn install(&mut self) {
@@ -130,7 +130,7 @@ impl<'a> ScriptBuilder<'a> {
         // Rotate the brokers' password first. These steps sign as `admin`, and must end before a new machine starts,
         // because that machine knows only the new password.
         if tasks.has_new_password("broker") {
-            script.add_with_values("password", &voters, &[("name", "broker"), ("option", "")]);
+            script.add_step_with_values("password", &voters, &[("name", "broker"), ("option", "")]);
             script.add("broker-password-accept", hosts);
             script.add("broker-password-sign", hosts);
             script.add("broker-password-wait", &voters);
@@ -138,7 +138,11 @@ impl<'a> ScriptBuilder<'a> {
         }
         if tasks.has_new_password("admin") {
             // The consoles sign with the former password until they restart.
-            script.add_with_values("password", &voters, &[("name", "admin"), ("option", " --keep-former")]);
+            script.add_step_with_values(
+                "password",
+                &voters,
+                &[("name", "admin"), ("option", " --keep-former")],
+            );
         }
         script.add("install", hosts);
     }
@@ -150,7 +154,7 @@ impl<'a> ScriptBuilder<'a> {
             let ApplyTask::RemoveGroup { group, hosts, .. } = task else { continue };
             let mut leaving = self.tasks.unreplaced_hosts(hosts);
             leaving.retain(|host| !self.hosts.contains(host));
-            self.script.add_with_values("stop", &leaving, &[("name", group)]);
+            self.script.add_step_with_values("stop", &leaving, &[("name", group)]);
         }
         let new = self.hosts_with_task(ApplyTask::Start);
         // A machine may have been replaced under the same host name. A service that the operator stopped stays stopped.
@@ -166,7 +170,7 @@ impl<'a> ScriptBuilder<'a> {
         let voters = plan.voters(group);
         let voter = voters.hosts().find(|host| !joins(host)).unwrap_or(&voters.machines[0].host);
         // No leader has registered at a new name server yet, and mqadmin uses the first one that responds.
-        let existing = plan.main_set().hosts().filter(|host| !tasks.is_joining(host));
+        let existing = plan.grpc_entry_set().hosts().filter(|host| !tasks.is_joining(host));
         let existing = join_with(existing.map(|host| format!("{host}:9876")), ";");
         let is_needed = !plan.name_servers().starts_with(&existing);
         let option = if is_needed { format!(" -n {}", shell_quote(&existing)) } else { String::new() };
@@ -192,7 +196,7 @@ impl<'a> ScriptBuilder<'a> {
         }
         // The step starts by waiting for this voter, because a new Raft group has to register first.
         let address = format!("{voter}:{port}");
-        script.add_with_values(
+        script.add_step_with_values(
             "members",
             &[voter],
             &[("name", name), ("voter", &address), ("commands", &commands)],
@@ -236,9 +240,9 @@ impl<'a> ScriptBuilder<'a> {
             let value = shell_quote(&value((set, group, host)));
             format!("mqadmin updateBrokerConfig -b {host}:{} -k {key} -v {value}", group.port())
         });
-        self.script.add_with_values(
+        self.script.add_step_with_values(
             id,
-            &[self.plan.main_host()],
+            &[self.plan.admin_host()],
             &[("commands", &join_with(commands, "\n"))],
         );
     }
@@ -259,7 +263,7 @@ impl<'a> ScriptBuilder<'a> {
             let routes = join_with(routes, ",\nand ");
             // The step waits, because HAProxy's old process keeps its clients for `hard-stop-after`.
             if self.tasks.has(&ApplyTask::Balancer(host.to_owned())) {
-                self.script.add_with_values(
+                self.script.add_step_with_values(
                     "balancer",
                     &[host],
                     &[("name", &directory), ("routes", &routes)],
@@ -275,8 +279,8 @@ impl<'a> ScriptBuilder<'a> {
         {
             let endpoint = format!("{}:8081", set.endpoint());
             let values = [("name", &*set.machines[0].host), ("endpoint", &endpoint)];
-            self.script.add_with_values("grpc-clients", &[], &values);
-            self.script.add_with_values("give-up-virtual-ip", &Vec::from_iter(set.hosts()), &values);
+            self.script.add_step_with_values("grpc-clients", &[], &values);
+            self.script.add_step_with_values("give-up-virtual-ip", &Vec::from_iter(set.hosts()), &values);
         }
     }
 
@@ -288,13 +292,13 @@ impl<'a> ScriptBuilder<'a> {
         let keys =
             [key(ApplyTask::NameServers, " namesrvAddr"), key(ApplyTask::Reroute, " raftGroupAddress")]
                 .concat();
-        self.script.add_with_values("settings", &self.hosts, &[("keys", &keys)]);
+        self.script.add_step_with_values("settings", &self.hosts, &[("keys", &keys)]);
     }
 
     fn finish(&mut self, task: &ApplyTask) {
         let Self { plan, script, .. } = self;
-        let main = [plan.main_host()];
-        let mut add = |id: &str, name: &str| script.add_with_values(id, &main, &[("name", name)]);
+        let main = [plan.admin_host()];
+        let mut add = |id: &str, name: &str| script.add_step_with_values(id, &main, &[("name", name)]);
         let has_no_address = |host: &str| plan.set_of_host(host).is_some_and(|set| set.address.is_none());
         match task {
             ApplyTask::Bootstrap => ["example", "founded"].iter().for_each(|id| script.add(id, &main)),
@@ -303,7 +307,7 @@ impl<'a> ScriptBuilder<'a> {
             ApplyTask::AddGroup(name) if plan.group(name).is_some() => add("open", name),
             ApplyTask::RemoveGroup { group, .. } => {
                 let store = format!("{}/{}", plan.data_directory, group_file_name(group));
-                script.add_with_values("stores", &[], &[("name", group), ("store", &store)]);
+                script.add_step_with_values("stores", &[], &[("name", group), ("store", &store)]);
             }
             ApplyTask::Password(user) if user == "example" => script.add("password-of-example", &main),
             ApplyTask::Authority(CaRotationPhase::TrustBoth) => script.add("first-round", &[]),

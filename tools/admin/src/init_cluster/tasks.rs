@@ -194,7 +194,7 @@ impl ApplyTasks {
     }
 
     /// The machines that may have a replica, including those that a change in progress removes.
-    pub fn known_machines(&self) -> Vec<Machine> {
+    pub fn machines_with_replicas(&self) -> Vec<Machine> {
         let leaving = self.started.iter().flat_map(|task| match task.clone() {
             ApplyTask::Retire { host, number, .. } => vec![(host, number)],
             ApplyTask::RemoveGroup { hosts, numbers, .. } => hosts.into_iter().zip(numbers).collect(),
@@ -230,8 +230,9 @@ impl ApplyTasks {
         if self.applied.sets.is_empty() {
             self.open.insert(ApplyTask::Bootstrap);
             self.open.extend(plan.hosts().map(|host| ApplyTask::Start(host.to_owned())));
-            self.open
-                .extend(plan.main_set().load_balancer().map(|host| ApplyTask::Balancer(host.to_owned())));
+            self.open.extend(
+                plan.grpc_entry_set().load_balancer().map(|host| ApplyTask::Balancer(host.to_owned())),
+            );
         } else {
             self.add_plan_diff(&self.applied.clone(), plan, &changed);
         }

@@ -30,7 +30,7 @@ pub(super) fn update(
         directory.remove(format!("{path}.new"));
         // Keep an edited file: it is merged again if a later plan generates it.
         match directory.read(path)? {
-            Some(text) if !base.has_text(&text) => base.record(&mut update.records, path),
+            Some(text) if !base.matches_text(&text) => base.record(&mut update.records, path),
             _ => directory.remove(path),
         }
     }

@@ -8,7 +8,7 @@ use daemon::Properties;
 
 use super::directory::{ClusterDirectory, GeneratedFile, SECRET_MODE};
 use super::files::render;
-use super::merge::{MergeBase, merge, trimmed_value, with_values};
+use super::merge::{MergeBase, merge, trimmed_value, with_values_from};
 use super::plan::ClusterPlan;
 use super::secrets::Passwords;
 use crate::console_users::parse;
@@ -48,7 +48,7 @@ pub(super) fn merge_copies(
         let base =
             copied.as_ref().map(|text| MergeBase::from_text(&path, text)).or(recorded).unwrap_or_default();
         let Some(local) = directory.read_bytes(&path)? else { continue };
-        if !base.has_text(&daemon::decode_file(&local)) {
+        if !base.matches_text(&daemon::decode_file(&local)) {
             check(&path, &local)?;
         }
         let merged = merge(&path, &local, &base, &users)?;
@@ -92,7 +92,7 @@ pub(super) fn check(path: &str, users: &[u8]) -> Result<()> {
 pub(super) fn with_missing_users(local: &[u8], desired: &[u8]) -> Result<Vec<u8>> {
     let (current, desired) = (Properties::parse_bytes(local)?, Properties::parse_bytes(desired)?);
     let names = desired.iter().map(|(name, _)| name);
-    with_values(
+    with_values_from(
         local,
         &Vec::from_iter(names.filter(|name| trimmed_value(&current, name).is_none())),
         &desired,

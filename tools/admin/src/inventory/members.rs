@@ -109,7 +109,7 @@ impl GroupMembers {
     }
 
     /// The topics on whose subscription the members disagree.
-    pub(crate) fn disputed_topics(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn topics_with_differing_filters(&self) -> impl Iterator<Item = &str> {
         self.differences.iter().map(|difference| difference.topic.as_str())
     }
 }

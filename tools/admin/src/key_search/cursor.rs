@@ -11,7 +11,7 @@ use protocol::message::MessageExt;
 use protocol::{Bytes, RemotingCommand};
 
 use crate::error::AdminError;
-use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX, query_request, read_query};
+use crate::messages::{LocatedMessage, UNIQUE_KEY_RESULTS_MAX, query_request, run_key_query};
 use crate::session::Session;
 
 /// The maximum index files per request, so that a slow disk can respond in time.
@@ -46,7 +46,7 @@ pub(crate) struct SearchCursor {
     /// The log before this position remains to be searched. 0 if only tiered storage remains, `None` when done.
     pub(crate) before: Option<u64>,
     /// Whether the broker may skip messages that are in no consume queue, as those of a deleted topic.
-    pub(crate) is_queued_only: bool,
+    pub(crate) skips_unqueued_messages: bool,
     /// Whether to keep bodies, which limits each step to one response.
     keeps_bodies: bool,
 }
@@ -66,7 +66,7 @@ impl SearchCursor {
             },
             from: 0,
             before: Some(u64::MAX),
-            is_queued_only: true,
+            skips_unqueued_messages: true,
             keeps_bodies: false,
         }
     }
@@ -162,7 +162,7 @@ impl SearchCursor {
     fn request(&self, header: &QueryMessageRequestHeader, is_unique: bool) -> RemotingCommand {
         query_request(header, is_unique)
             .with_ext("searchFrom", &self.from.to_string())
-            .with_ext("searchQueuedOnly", &self.is_queued_only.to_string())
+            .with_ext("searchQueuedOnly", &self.skips_unqueued_messages.to_string())
     }
 
     /// Sends one query. Returns the log position before which the search continues, if it is incomplete.
@@ -172,7 +172,7 @@ impl SearchCursor {
         request: RemotingCommand,
         on_message: impl FnMut(MessageExt),
     ) -> Result<Option<u64>, AdminError> {
-        let outcome = read_query(session, &self.address, request, on_message).await?;
+        let outcome = run_key_query(session, &self.address, request, on_message).await?;
         if let Some(reason) = outcome.partial {
             crate::warn(&format!("{}: {reason}", self.address));
         }

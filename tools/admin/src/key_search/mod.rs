@@ -72,7 +72,7 @@ impl<'a> KeySearch<'a> {
         let Some(oldest_ms) = found.first().map(|copy| copy.message.store_timestamp) else {
             // The topic may have been deleted. This search also reports that the user may not read it.
             let mut cursors = new_cursors(brokers, &[topic], key);
-            cursors.iter_mut().for_each(|cursor| cursor.is_queued_only = false);
+            cursors.iter_mut().for_each(|cursor| cursor.skips_unqueued_messages = false);
             return self.search_backwards(cursors, |found| !found.is_empty()).await;
         };
         // A message that is resent much later still has the time of its first send in its id, so search that time too.
@@ -101,7 +101,8 @@ impl<'a> KeySearch<'a> {
                 match outcome {
                     Ok(mut matches) => found.append(&mut matches),
                     // A user may be allowed to read only some topics.
-                    Err(error) if error.has_code(ResponseCode::NoPermission) && cursor.is_queued_only => {}
+                    Err(error)
+                        if error.has_code(ResponseCode::NoPermission) && cursor.skips_unqueued_messages => {}
                     Err(error) => {
                         self.failed.insert(cursor.broker.clone());
                         self.failure = Some(error);

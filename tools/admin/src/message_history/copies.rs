@@ -129,7 +129,7 @@ impl<'a> ClusterBrokers<'a> {
             return Ok(false);
         };
         cursor.before = Some(found.message.physical_offset + 1);
-        cursor.is_queued_only = false;
+        cursor.skips_unqueued_messages = false;
         Ok(!cursor.since(StoreLocation::from_message(found)).search_remaining(self.session).await?.is_empty())
     }
 
@@ -149,7 +149,7 @@ impl<'a> ClusterBrokers<'a> {
             && topic != found.message.topic
             && topic == original_topic(&found.message)
         {
-            cursor.is_queued_only = false;
+            cursor.skips_unqueued_messages = false;
         }
         Ok(cursor)
     }

@@ -11,7 +11,7 @@ use protocol::message::MessageExt;
 use protocol::message_id::OffsetMessageId;
 use protocol::{ResponseCode, topic};
 
-use super::origin::{HIDDEN_TOPICS, destination, is_hidden, is_recall, original_topic};
+use super::origin::{HIDDEN_TOPICS, destination, is_half_or_delayed, is_recall, original_topic};
 use crate::error::AdminError;
 use crate::key_search::{KeySearch, StoreLocation, likely_store_times, new_cursors};
 use crate::messages::{self, LocatedMessage};
@@ -45,7 +45,7 @@ pub(super) async fn find(
         Some(topic) => lookup.in_topic(topic).await,
         None => lookup.in_all_topics(session).await?,
     };
-    let Some(copy) = copies.into_iter().min_by_key(|copy| is_hidden(&copy.message)) else {
+    let Some(copy) = copies.into_iter().min_by_key(|copy| is_half_or_delayed(&copy.message)) else {
         return Err(lookup
             .search
             .failure
@@ -73,13 +73,14 @@ pub async fn for_each_pending(
         let hidden_header = QueryMessageRequestHeader { topic: hidden.into(), ..header.clone() };
         let add = |copy: MessageExt| {
             let is_pending =
-                is_hidden(&copy) && !is_recall(&copy) && destination(&copy) == header.topic.as_str();
+                is_half_or_delayed(&copy) && !is_recall(&copy) && destination(&copy) == header.topic.as_str();
             if is_pending && seen_ids.insert(copy.message_id()) {
                 on_message(copy);
             }
         };
         // A user may be allowed to read the topic, but not the system topics.
-        if let Err(error) = messages::search_each(session, address, &hidden_header, is_unique, add).await
+        if let Err(error) =
+            messages::query_each_returning_remark(session, address, &hidden_header, is_unique, add).await
             && !error.has_code(ResponseCode::NoPermission)
         {
             return Err(error);

@@ -26,7 +26,7 @@ use self::copies::ClusterBrokers;
 use self::group_facts::GroupFacts;
 pub use self::lookup::for_each_pending;
 use self::origin::MessageOrigin;
-pub use self::origin::{is_hidden, original_topic};
+pub use self::origin::{is_half_or_delayed, original_topic};
 pub(crate) use self::redelivery::RedeliveryPlan;
 pub use self::redelivery::{Redelivery, redeliver};
 use crate::concurrency::call_all;
@@ -165,7 +165,7 @@ pub async fn find(session: &Session, topic: Option<&str>, id: &str) -> Result<Lo
 pub async fn for_message(session: &Session, found: &LocatedMessage) -> Result<MessageHistory, AdminError> {
     let mut brokers = ClusterBrokers::for_message(session, found).await?;
     let mut origin = MessageOrigin::resolve(&mut brokers, found).await?;
-    let subjects = consumed_copies(&brokers, &origin, found).await?;
+    let subjects = consumed_copy_by_group(&brokers, &origin, found).await?;
     let mut records = origin.records.clone();
     let groups = if let Some(visible) = &origin.visible {
         let (mut groups, mut follow_ups) = evaluate_groups(&brokers, &origin, visible, subjects).await;
@@ -213,7 +213,7 @@ pub async fn query_since(
 }
 
 /// Maps each consumer group to the copy that it consumes: the one in the message's topic, or else the dead letter `found`.
-async fn consumed_copies<'a>(
+async fn consumed_copy_by_group<'a>(
     brokers: &ClusterBrokers<'_>,
     origin: &'a MessageOrigin,
     found: &'a LocatedMessage,

@@ -180,7 +180,7 @@ async fn hidden_copies(
     let was_pending = is_committed(message) || message.properties.get(properties::REAL_TOPIC) == Some(topic);
     let mut copies = Vec::new();
     // Only a message that is still hidden can have been moved or recalled since.
-    if is_hidden(message) {
+    if is_half_or_delayed(message) {
         for name in HIDDEN_TOPICS {
             copies.append(&mut brokers.copies_at_broker(&subject.broker, name, subject).await?);
         }
@@ -209,7 +209,7 @@ fn visible_copy<'a>(
         // A retry or a dead letter.
         let id = message.properties.get(properties::ORIGIN_MESSAGE_ID);
         let named = stored.iter().find(|copy| Some(copy.message.offset_message_id().as_str()) == id);
-        return named.or_else(|| stored.first()).or_else(|| (!is_hidden(message)).then_some(found));
+        return named.or_else(|| stored.first()).or_else(|| (!is_half_or_delayed(message)).then_some(found));
     }
     let mut local_copies = stored.iter().filter(|copy| copy.broker == found.broker);
     if message.topic == topic::TRANSACTION_HALF {
@@ -220,7 +220,7 @@ fn visible_copy<'a>(
 }
 
 /// Whether a message is in a system topic for delayed or half messages.
-pub fn is_hidden(message: &MessageExt) -> bool {
+pub fn is_half_or_delayed(message: &MessageExt) -> bool {
     HIDDEN_TOPICS.contains(&message.topic.as_str())
 }
 
@@ -234,7 +234,11 @@ pub(super) fn is_recall(message: &MessageExt) -> bool {
 
 /// The topic of a copy; for a pending one, the topic that it will be delivered to.
 pub(super) fn destination(message: &MessageExt) -> &str {
-    message.properties.get(properties::REAL_TOPIC).filter(|_| is_hidden(message)).unwrap_or(&message.topic)
+    message
+        .properties
+        .get(properties::REAL_TOPIC)
+        .filter(|_| is_half_or_delayed(message))
+        .unwrap_or(&message.topic)
 }
 
 /// The topic that the producer sent a message to.
@@ -256,7 +260,7 @@ impl MessageCopy {
             let role = match message.topic.as_str() {
                 topic::TRANSACTION_HALF => "half message",
                 _ if is_recall(message) => "recalled",
-                _ if is_hidden(message) => "delayed",
+                _ if is_half_or_delayed(message) => "delayed",
                 _ if is_committed(message) => "committed",
                 _ => "stored",
             };

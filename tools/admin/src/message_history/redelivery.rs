@@ -40,7 +40,7 @@ pub(crate) enum RedeliveryPlan {
         address: String,
         request: Box<RemotingCommand>,
         /// Whether the message was already reopened after the found copy was stored.
-        is_repeat: bool,
+        is_already_redelivered: bool,
     },
     /// See [`Redelivery::Send`].
     Send { copy: Message, warning: Option<String> },
@@ -70,7 +70,7 @@ impl RedeliveryPlan {
             return refused(&format!("consumers cannot see the message ({})", origin.status));
         };
         let is_own_dead_letter = found.message.topic == topic::dlq_topic(group);
-        let mut subject = match super::consumed_copies(&brokers, &origin, found).await?.get(group) {
+        let mut subject = match super::consumed_copy_by_group(&brokers, &origin, found).await?.get(group) {
             Some(subject) => *subject,
             None if is_own_dead_letter => visible,
             None => return refused(&format!("it does not consume topic {}", origin.topic)),
@@ -118,7 +118,8 @@ impl RedeliveryPlan {
             return Ok(Self::Reopen {
                 address: brokers.address(&subject.broker)?.to_owned(),
                 request: Box::new(request),
-                is_repeat: subject.broker == found.broker && log_end > Some(found.message.physical_offset),
+                is_already_redelivered: subject.broker == found.broker
+                    && log_end > Some(found.message.physical_offset),
             });
         }
         if raw_compression(&found.message).is_some() {
@@ -153,20 +154,20 @@ impl RedeliveryPlan {
     }
 
     /// Whether the broker of `found` shows that this redelivery has already happened since `found` was stored.
-    pub(crate) async fn is_repeat(
+    pub(crate) async fn is_already_redelivered(
         &self,
         session: &Session,
         found: &LocatedMessage,
     ) -> Result<bool, AdminError> {
         let copy = match self {
-            Self::Reopen { is_repeat, .. } => return Ok(*is_repeat),
+            Self::Reopen { is_already_redelivered, .. } => return Ok(*is_already_redelivered),
             Self::Send { copy, .. } => copy,
         };
         let Some(key) = copy.properties.get(properties::UNIQ_KEY) else { return Ok(false) };
-        let mut is_repeat = false;
+        let mut is_already_redelivered = false;
         // A producer may give several messages one key, so the content must be equal too.
         let compare = |stored: MessageExt| {
-            is_repeat |= stored.physical_offset > found.message.physical_offset
+            is_already_redelivered |= stored.physical_offset > found.message.physical_offset
                 && stored.reconsume_times == 0
                 && stored.body == copy.body
                 && copy.properties.iter().all(|(name, value)| stored.properties.get(name) == Some(value));
@@ -174,7 +175,7 @@ impl RedeliveryPlan {
         let cursor = SearchCursor::new(&found.broker, &found.address, &copy.topic, key)
             .since(StoreLocation::from_message(found));
         cursor.for_each(session, true, compare).await?;
-        Ok(is_repeat)
+        Ok(is_already_redelivered)
     }
 
     /// Reopens the message, or returns the copy that the caller must send.

@@ -39,7 +39,7 @@ pub(super) struct BrokerProcess {
     pub(super) settings: Option<Properties>,
     /// The positions that its commit log covers.
     pub(super) log: Option<Range<i64>>,
-    /// Fetched only for the [`MigrationFacts::trireme_slaves`] and their master.
+    /// Fetched only for the [`MigrationFacts::trireme_slaves_of_rocketmq_master`] and their master.
     pub(super) replicated_state: Option<ReplicatedState>,
 }
 
@@ -71,7 +71,7 @@ impl MigrationFacts {
         self.processes.iter().find(|process| process.id == MASTER_ID)
     }
 
-    pub(super) fn trireme_slaves(&self) -> impl Iterator<Item = &BrokerProcess> {
+    pub(super) fn trireme_slaves_of_rocketmq_master(&self) -> impl Iterator<Item = &BrokerProcess> {
         let has_migrated = self.master().is_none_or(BrokerProcess::is_trireme);
         self.processes.iter().filter(move |process| !has_migrated && process.is_trireme())
     }
@@ -138,7 +138,7 @@ pub(super) async fn collect(session: &Session, broker: BrokerData) -> MigrationF
                 .map(|response| text::properties(&String::from_utf8_lossy(&response.body)).collect()),
         });
     }
-    if facts.trireme_slaves().next().is_some() {
+    if facts.trireme_slaves_of_rocketmq_master().next().is_some() {
         // Query the master last, so that no slave has newer metadata.
         for process in facts.processes.iter_mut().rev().filter(|one| one.id == MASTER_ID || one.is_trireme())
         {

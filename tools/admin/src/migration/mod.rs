@@ -46,7 +46,7 @@ async fn run(mut ctx: CommandContext<'_>) -> anyhow::Result<()> {
         brokers.retain(|_, broker| broker.cluster == cluster);
     }
     // Called only to record the broker names that are down. A failing name server is among the findings already.
-    drop(session.cluster_members(ctx.args.value("c")).await);
+    drop(session.cluster_info_with_lost_names(ctx.args.value("c")).await);
     let absent = session.absent_brokers.take().into_values();
     findings.extend(absent.map(|name| {
         MigrationFinding::new(FindingLevel::Unchecked, "cluster", format!("the check is missing {name}"))

@@ -68,7 +68,7 @@ impl BrokerMode {
         let master = facts.master().map_or("the master", |master| &master.address);
         let name = &facts.broker.broker_name;
         match self {
-            Self::Classic if facts.trireme_slaves().next().is_some() => vec![
+            Self::Classic if facts.trireme_slaves_of_rocketmq_master().next().is_some() => vec![
                 "fix what this command reports about the Trireme slave".to_owned(),
                 format!("run: mqadmin updateBrokerConfig -b {master} -k brokerPermission -v 4"),
                 "repeat this command until it says that the slave is ready".to_owned(),
@@ -100,7 +100,7 @@ impl BrokerMode {
         let finish = "run: mqbroker import -c broker.conf";
         let join = "on each other replica, run it with --join and the position that it printed".to_owned();
         match self {
-            Self::Classic if facts.trireme_slaves().next().is_some() => Vec::new(),
+            Self::Classic if facts.trireme_slaves_of_rocketmq_master().next().is_some() => Vec::new(),
             Self::Classic => vec![
                 "copy each broker's file to trireme.conf. For a Raft group of three machines, add enableDLegerCommitLog, \
                  dLegerGroup, dLegerPeers and dLegerSelfId (docs/deploy/move-in.md)"

@@ -1,7 +1,7 @@
 //! Checks a RocketMQ broker's settings with Trireme's own configuration parser. No I/O.
 
 use config::migration::ROCKETMQ_DEFAULTS;
-use config::safe_defaults::{replacement, risk};
+use config::safe_defaults::{data_loss_risk, safe_replacement};
 use config::{Config, UNSUPPORTED_KEYS};
 use daemon::{DaemonError, Properties};
 
@@ -77,12 +77,12 @@ fn check_process(keys: &Properties, mode: BrokerMode, version: Option<&str>) -> 
             || blockers.iter().any(|blocker| blocker.split('=').next() == Some(key))
     };
     for (key, value) in keys.iter().filter(|(key, _)| !is_reported(key)) {
-        if let Some(risk) = risk(key, value) {
-            let advice = match replacement(key, value) {
+        if let Some(data_loss_risk) = data_loss_risk(key, value) {
+            let advice = match safe_replacement(key, value) {
                 Some(safe) => format!("write {key}={safe} in Trireme's file"),
                 None => "leave the key out of Trireme's file, whose default is safe".to_owned(),
             };
-            add(FindingLevel::Note, format!("with {key}={value}, {risk}: {advice}"));
+            add(FindingLevel::Note, format!("with {key}={value}, {data_loss_risk}: {advice}"));
             continue;
         }
         let mut defaults = text::properties(ROCKETMQ_DEFAULTS).filter(|(name, _)| *name == key);

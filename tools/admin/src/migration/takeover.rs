@@ -15,7 +15,7 @@ const SYNC_ADVICE: &str = "A slave fetches them every 10 s; if this persists, it
 
 pub(super) fn check(facts: &MigrationFacts) -> Vec<MigrationFinding> {
     let Some(master) = facts.master() else { return Vec::new() };
-    facts.trireme_slaves().flat_map(|slave| check_slave(master, slave)).collect()
+    facts.trireme_slaves_of_rocketmq_master().flat_map(|slave| check_slave(master, slave)).collect()
 }
 
 fn check_slave(master: &BrokerProcess, slave: &BrokerProcess) -> Vec<MigrationFinding> {

@@ -11,9 +11,9 @@ use protocol::RequestCode;
 use protocol::body::{AclInfo, GetBrokerClusterAclConfigResponseBody, SessionCredentials, UserInfo};
 use protocol::json::Json;
 
-use super::broker_kind::{BrokerKind, fetch_status};
+use super::broker_kind::{BrokerKind, fetch_runtime_stats};
 use super::copy_step::{CopyStep, differing_entries};
-use super::{fetch_optional, join_commas};
+use super::{fetch_if_supported, join_commas};
 use crate::change::user::{acl_request, user_request};
 use crate::error::AdminError;
 use crate::session::Session;
@@ -44,7 +44,9 @@ impl AccessMetadata {
         settings: &Properties,
     ) -> Result<Self, AdminError> {
         let accounts: Option<GetBrokerClusterAclConfigResponseBody> = match settings.get("aclEnable") {
-            Some("true") => fetch_optional(session, address, RequestCode::GetBrokerClusterAclConfig).await?,
+            Some("true") => {
+                fetch_if_supported(session, address, RequestCode::GetBrokerClusterAclConfig).await?
+            }
             _ => Some(GetBrokerClusterAclConfigResponseBody::default()),
         };
         let cannot_list_accounts = accounts.is_none() && !ignores_accounts(session, address).await?;
@@ -73,10 +75,10 @@ impl AccessMetadata {
             }
         };
         if stores("authentication") {
-            access.users = fetch_optional(session, address, RequestCode::AuthListUser).await?;
+            access.users = fetch_if_supported(session, address, RequestCode::AuthListUser).await?;
         }
         if stores("authorization") {
-            access.acls = fetch_optional(session, address, RequestCode::AuthListAcl).await?;
+            access.acls = fetch_if_supported(session, address, RequestCode::AuthListAcl).await?;
         }
         // Trireme masks the credentials in its settings, but reports for each user whether a setting creates it.
         for user in
@@ -135,8 +137,8 @@ impl AccessMetadata {
                 join_commas(surplus)
             ));
         }
-        let users = self.user_step(sources)?.if_applicable(self.users.is_some(), notes);
-        let acls = self.acl_step(sources).if_applicable(self.acls.is_some(), notes);
+        let users = self.user_step(sources)?.unless_empty_or_unsupported(self.users.is_some(), notes);
+        let acls = self.acl_step(sources).unless_empty_or_unsupported(self.acls.is_some(), notes);
         Ok(users.into_iter().chain(acls).collect())
     }
 
@@ -219,7 +221,8 @@ impl AccessMetadata {
 
 /// Whether the broker's release ignores `aclEnable`. It still reports the key if its file has it.
 async fn ignores_accounts(session: &Session, address: &str) -> Result<bool, AdminError> {
-    let version = fetch_status(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
+    let version =
+        fetch_runtime_stats(session, address).await?.remove("brokerVersionDesc").unwrap_or_default();
     let numbers = version.split(['V', '_']).filter_map(|part| part.parse::<u32>().ok());
     Ok(numbers.ge(FIRST_VERSION_WITHOUT_ACCOUNTS))
 }

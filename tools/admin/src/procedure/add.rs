@@ -18,7 +18,7 @@ use super::metadata::{BrokerMetadata, MissingMetadata, SETTING_NOUN};
 use super::other_brokers::{BrokerState, OtherBrokers};
 use super::{
     BROKER, DRY_RUN, PERMISSION_KEY, go_consumers, join_commas, print_line, require_master_address, rocketmq,
-    set_permission, slave_addresses, warn_if_temporary,
+    set_permission, slave_addresses, warn_if_not_persisted,
 };
 use crate::broker_options::find_broker;
 use crate::command_context::{Command, CommandContext};
@@ -49,13 +49,13 @@ pub(crate) const COMMAND: Command = Command {
 const BROADCAST_WAIT_SECONDS: u32 = 55;
 /// The permission with which `--ifNew` closes a name. The bit INHERIT has no effect on a broker, and tells an
 /// interrupted run from a drain, which the next run must not undo.
-const UNFINISHED: i32 = perm::READ | perm::INHERIT;
+const UNFINISHED_ADD_PERMISSION: i32 = perm::READ | perm::INHERIT;
 
 #[derive(Clone, Copy)]
 struct CopyOptions<'a> {
     /// The only broker name to copy from.
     from: Option<&'a str>,
-    keeps_order: bool,
+    omits_ordered_topics: bool,
 }
 
 struct AddBrokerPlan {
@@ -84,12 +84,13 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         Some(from) => Some(find_broker(session, from).await?.broker_name),
         None => None,
     };
-    let options = CopyOptions { from: from.as_deref(), keeps_order: args.has("keepOrder") };
+    let options = CopyOptions { from: from.as_deref(), omits_ordered_topics: args.has("keepOrder") };
     let refused = || format!("cannot add {name}");
     let first = build_plan(session, &broker, options).await.with_context(refused)?;
     let AddBrokerPlan { target, broker_kind, permission, missing, slave_steps, others, .. } = &first;
-    let open = if *permission == UNFINISHED { 0 } else { *permission } | perm::READ | perm::WRITE;
-    let closed = if args.has("ifNew") { UNFINISHED } else { open & !perm::WRITE };
+    let open =
+        if *permission == UNFINISHED_ADD_PERMISSION { 0 } else { *permission } | perm::READ | perm::WRITE;
+    let closed = if args.has("ifNew") { UNFINISHED_ADD_PERMISSION } else { open & !perm::WRITE };
     // If the operator named the old broker by mistake, the new one's defaults would overwrite its configuration.
     ensure!(
         *permission != open || from.is_some() || missing.overwritten.is_empty(),
@@ -99,7 +100,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let must_close = missing.adds_queues || *permission != open;
     if must_close && *broker_kind != BrokerKind::Trireme && target.is_open() {
         let groups = go_consumers::groups(&rocketmq::consumers(session, target).await?);
-        if let Some(refusal) = go_consumers::refusal_to_close(name, &groups) {
+        if let Some(refusal) = go_consumers::reason_not_to_close(name, &groups) {
             bail!(refusal);
         }
     }
@@ -158,7 +159,8 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
 
 /// Whether the name has never been added, or an earlier `--ifNew` has not finished.
 fn is_new(state: &BrokerState) -> bool {
-    state.permission() == Some(UNFINISHED) || (state.is_open() && !state.has_application_topics())
+    state.permission() == Some(UNFINISHED_ADD_PERMISSION)
+        || (state.is_open() && !state.has_application_topics())
 }
 
 async fn build_plan(
@@ -166,7 +168,7 @@ async fn build_plan(
     broker: &BrokerData,
     options: CopyOptions<'_>,
 ) -> anyhow::Result<AddBrokerPlan> {
-    let CopyOptions { from, keeps_order } = options;
+    let CopyOptions { from, omits_ordered_topics } = options;
     let target = BrokerState::fetch(session, require_master_address(broker)?).await?;
     let other_brokers = OtherBrokers::fetch(session, broker).await?;
     let failures = other_brokers.failures.join("; ");
@@ -181,7 +183,7 @@ async fn build_plan(
         broker.cluster
     );
     let metadata = BrokerMetadata::fetch(session, &target).await?;
-    let mut missing = metadata.missing(&sources, &other_brokers.groups_by_topic(), keeps_order)?;
+    let mut missing = metadata.missing(&sources, &other_brokers.groups_by_topic(), omits_ordered_topics)?;
     missing.notes.extend(other_brokers.failures.iter().cloned());
     if sources.is_empty() {
         missing.notes.push(format!("its cluster {} has no other broker name to copy from", broker.cluster));
@@ -255,7 +257,11 @@ async fn execute_plan(session: &Session, out: &mut dyn Output, plan: &AddBrokerP
             let is_setting = request.code == RequestCode::UpdateBrokerConfig.number();
             for address in plan.slaves.iter().filter(|_| is_setting).chain([&plan.target.address]) {
                 let response = session.call(address, request.clone()).await;
-                warn_if_temporary(out, address, response.with_context(|| format!("cannot give it {what}"))?)?;
+                warn_if_not_persisted(
+                    out,
+                    address,
+                    response.with_context(|| format!("cannot give it {what}"))?,
+                )?;
             }
         }
         print_line(out, format!("Gave it {what}."))?;

@@ -23,7 +23,7 @@ pub(super) enum BrokerKind {
 
 impl BrokerKind {
     pub async fn detect(session: &Session, address: &str) -> Result<Self, AdminError> {
-        Ok(match fetch_status(session, address).await?.get("brokerVersionDesc") {
+        Ok(match fetch_runtime_stats(session, address).await?.get("brokerVersionDesc") {
             Some(version) if version.starts_with("Trireme") => Self::Trireme,
             Some(version) if version.starts_with("V4_") => Self::RocketMq4,
             _ => Self::RocketMq5,
@@ -32,7 +32,7 @@ impl BrokerKind {
 }
 
 /// Fetches the broker's runtime statistics, which `mqadmin brokerStatus` prints.
-pub(super) async fn fetch_status(
+pub(super) async fn fetch_runtime_stats(
     session: &Session,
     address: &str,
 ) -> Result<BTreeMap<String, String>, AdminError> {

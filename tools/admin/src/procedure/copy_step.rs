@@ -26,7 +26,7 @@ impl CopyStep {
 
     /// Returns the step unless it is empty. If the broker cannot store this kind of metadata (`is_supported` is false), adds a
     /// note instead.
-    pub fn if_applicable(self, is_supported: bool, notes: &mut Vec<String>) -> Option<Self> {
+    pub fn unless_empty_or_unsupported(self, is_supported: bool, notes: &mut Vec<String>) -> Option<Self> {
         if !is_supported && !self.names.is_empty() {
             notes.push(format!(
                 "it stores no {}s, so these are left out: {}",

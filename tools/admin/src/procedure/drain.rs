@@ -153,7 +153,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
             join_commas(stranded_topics)
         )
     }));
-    refusals.extend(go_consumers::refusal_to_close(name, &consumers.go_groups).filter(|_| is_open));
+    refusals.extend(go_consumers::reason_not_to_close(name, &consumers.go_groups).filter(|_| is_open));
     for refusal in refusals {
         ensure!(args.has(DRY_RUN.key()), refusal);
         print_line(out, format!("Note: {refusal}"))?;
@@ -246,7 +246,8 @@ impl BrokerDrain<'_> {
             let remaining = match counting.await {
                 Err(error) => vec![format!("cannot count: {}", error_line(&error))],
                 Ok(DrainCount { broker_kind, mut undelivered, consumers, .. }) => {
-                    if let Some(refusal) = go_consumers::refusal_to_close(&self.name, &consumers.go_groups) {
+                    if let Some(refusal) = go_consumers::reason_not_to_close(&self.name, &consumers.go_groups)
+                    {
                         bail!(refusal);
                     }
                     awaited.retain(|key| consumers.offsets.get(key) == initial_consumers.offsets.get(key));

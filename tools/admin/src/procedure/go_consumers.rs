@@ -23,7 +23,7 @@ pub(super) fn groups(consumers: &BTreeMap<String, ConsumerConnection>) -> BTreeS
 }
 
 /// The error text that explains why the broker is not closed; `None` if `groups` is empty.
-pub(super) fn refusal_to_close(name: &str, groups: &BTreeSet<String>) -> Option<String> {
+pub(super) fn reason_not_to_close(name: &str, groups: &BTreeSet<String>) -> Option<String> {
     (!groups.is_empty()).then(|| format!(
         "{name} stays open, because a closed RocketMQ broker refuses retries, and the Go consumers of these groups would then \
          drop each message that they fail to process: {}. To accept that, first run mqadmin updateBrokerConfig -b {name} -k {PERMISSION_KEY} -v 4. \

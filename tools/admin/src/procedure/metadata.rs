@@ -19,7 +19,7 @@ use super::access::AccessMetadata;
 use super::broker_kind::BrokerKind;
 use super::copy_step::{CopyStep, differing_entries};
 use super::other_brokers::BrokerState;
-use super::{fetch_optional, join_commas, settings, update_setting_request};
+use super::{fetch_if_supported, join_commas, settings, update_setting_request};
 use crate::error::AdminError;
 use crate::offsets::commit_offset_request;
 use crate::session::Session;
@@ -53,7 +53,7 @@ impl<'a> BrokerMetadata<'a> {
         let broker_kind = BrokerKind::detect(session, address).await?;
         let modes: Option<MessageRequestModeSerializeWrapper> = match broker_kind {
             BrokerKind::RocketMq4 => None,
-            _ => fetch_optional(session, address, RequestCode::GetAllMessageRequestMode).await?,
+            _ => fetch_if_supported(session, address, RequestCode::GetAllMessageRequestMode).await?,
         };
         let modes = modes.unwrap_or_default();
         Ok(Self {
@@ -64,13 +64,13 @@ impl<'a> BrokerMetadata<'a> {
         })
     }
 
-    /// Compares this broker name with `sources`. `groups_by_topic` covers the whole cluster, and `keeps_order` omits
+    /// Compares this broker name with `sources`. `groups_by_topic` covers the whole cluster, and `omits_ordered_topics` omits
     /// ordered topics.
     pub fn missing(
         &self,
         sources: &[Self],
         groups_by_topic: &GroupsByTopic,
-        keeps_order: bool,
+        omits_ordered_topics: bool,
     ) -> anyhow::Result<MissingMetadata> {
         let is_in_use = self.state.has_application_topics();
         let from_sources = Vec::from_iter(sources.iter().map(|source| &source.state.settings));
@@ -92,7 +92,7 @@ impl<'a> BrokerMetadata<'a> {
                 RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(copied.to_text()),
             ],
         };
-        let topics = self.topics_to_create(sources, keeps_order, &mut notes);
+        let topics = self.topics_to_create(sources, omits_ordered_topics, &mut notes);
         let offsets = self.offset_step(sources, groups_by_topic, &topics)?;
         let adds_queues = !topics.is_empty() || !offsets.names.is_empty();
         let topics = self.topic_step(&topics, &mut notes);
@@ -105,7 +105,7 @@ impl<'a> BrokerMetadata<'a> {
             .filter(|_| is_in_use)
             .cloned()
             .collect();
-        let mut steps = Vec::from_iter(settings.if_applicable(true, &mut notes));
+        let mut steps = Vec::from_iter(settings.unless_empty_or_unsupported(true, &mut notes));
         steps.extend(access);
         // Create groups before topics: consumers connect as soon as the topics exist.
         for (step, is_supported) in [
@@ -116,7 +116,7 @@ impl<'a> BrokerMetadata<'a> {
             (topics, true),
             (offsets, true),
         ] {
-            steps.extend(step.if_applicable(is_supported, &mut notes));
+            steps.extend(step.unless_empty_or_unsupported(is_supported, &mut notes));
         }
         Ok(MissingMetadata { steps, adds_queues, overwritten, notes })
     }
@@ -225,7 +225,7 @@ impl<'a> BrokerMetadata<'a> {
     fn topics_to_create<'s>(
         &self,
         sources: &'s [Self],
-        keeps_order: bool,
+        omits_ordered_topics: bool,
         notes: &mut Vec<String>,
     ) -> BTreeMap<&'s str, &'s TopicConfig> {
         let mut all = BTreeMap::<&str, Vec<&TopicConfig>>::new();
@@ -243,7 +243,7 @@ impl<'a> BrokerMetadata<'a> {
                 [only] if is_ordered(only) && only.write_queue_nums == 1 => {
                     notes.push(format!("the ordered topic {name} is left out: its single queue keeps all its messages in order"));
                 }
-                _ if keeps_order && configs.iter().any(|config| is_ordered(config)) => {
+                _ if omits_ordered_topics && configs.iter().any(|config| is_ordered(config)) => {
                     notes
                         .push(format!("the ordered topic {name} is left out: its keys stay in their queues"));
                 }

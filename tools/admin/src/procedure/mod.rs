@@ -64,7 +64,7 @@ fn slave_addresses(broker: &BrokerData) -> impl Iterator<Item = &String> {
 /// entries.
 ///
 /// RocketMQ up to 4.9.0 does not respond to unknown requests, so never send it a request that RocketMQ 5 introduced.
-async fn fetch_optional<B: Body + Default>(
+async fn fetch_if_supported<B: Body + Default>(
     session: &Session,
     address: &str,
     code: RequestCode,
@@ -91,7 +91,7 @@ async fn set_permission(
 ) -> anyhow::Result<()> {
     let request = update_setting_request(PERMISSION_KEY, permission.to_string());
     let response = session.call(address, request).await;
-    warn_if_temporary(
+    warn_if_not_persisted(
         out,
         address,
         response.with_context(|| format!("cannot set {PERMISSION_KEY}={permission}"))?,
@@ -99,7 +99,11 @@ async fn set_permission(
 }
 
 /// Prints a broker's remark that it cannot persist a changed setting.
-fn warn_if_temporary(out: &mut dyn Output, address: &str, response: RemotingCommand) -> anyhow::Result<()> {
+fn warn_if_not_persisted(
+    out: &mut dyn Output,
+    address: &str,
+    response: RemotingCommand,
+) -> anyhow::Result<()> {
     let temporary = response.remark.filter(|remark| remark.contains("until the next start"));
     temporary.map_or(Ok(()), |remark| print_line(out, format!("Note: at {address}, {remark}")))
 }

@@ -74,7 +74,7 @@ pub(super) struct OtherBrokers {
 impl OtherBrokers {
     pub async fn fetch(session: &Session, broker: &BrokerData) -> Result<Self, AdminError> {
         let mut all = Self::default();
-        let (info, lost) = session.cluster_members(Some(&broker.cluster)).await?;
+        let (info, lost) = session.cluster_info_with_lost_names(Some(&broker.cluster)).await?;
         for other in info.broker_addr_table.into_values() {
             let Some(address) = preferred_address(&other).filter(|_| other.broker_name != broker.broker_name)
             else {

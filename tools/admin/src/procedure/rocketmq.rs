@@ -11,7 +11,7 @@ use diagnostics::{ConsumerFacts, GroupLag, GroupsByTopic, UndeliveredMessages};
 use protocol::body::{BrokerData, ConsumerConnection, MessageModel};
 use protocol::{tags, topic};
 
-use super::broker_kind::{BrokerKind, fetch_status, status_number};
+use super::broker_kind::{BrokerKind, fetch_runtime_stats, status_number};
 use super::other_brokers::BrokerState;
 use super::queues::{self, QueueRanges, lag};
 use super::timers::TimerCounter;
@@ -74,7 +74,7 @@ pub(super) async fn count(
             .push(format!("up to {}, until its next check", pluralize(half_messages, "open transaction")));
     }
     if broker_kind == BrokerKind::RocketMq5 {
-        remaining.extend(timers.remaining_line(session, &facts.state).await?);
+        remaining.extend(timers.pending_timers_line(session, &facts.state).await?);
         remaining.extend(facts.pending_pops_line().await?);
     }
     remaining.extend(facts.uncountable_lines());
@@ -85,8 +85,9 @@ pub(super) async fn count(
     undelivered.expired_transactions = facts.message_count(topic::TRANSACTION_CHECK_MAX_TIME);
     // Read this last, so that it has grown if a message moved to another topic during the count. An empty log ends at
     // -1.
-    undelivered.stored =
-        status_number(&fetch_status(session, address).await?, "commitLogMaxOffset")?.max(0).unsigned_abs();
+    undelivered.stored = status_number(&fetch_runtime_stats(session, address).await?, "commitLogMaxOffset")?
+        .max(0)
+        .unsigned_abs();
     Ok((
         undelivered,
         remaining,
@@ -113,7 +114,7 @@ pub(super) fn shutdown_warnings(
 
 impl<'a> RocketMqFacts<'a> {
     async fn fetch(session: &'a Session, address: &str) -> Result<Self, AdminError> {
-        let status = fetch_status(session, address).await?;
+        let status = fetch_runtime_stats(session, address).await?;
         let state = BrokerState::fetch(session, address).await?;
         // A topic that was shrunk may have messages in queues that it no longer has.
         let mut ids = BTreeMap::<&str, BTreeSet<i32>>::new();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use config::safe_defaults::{replacement, risk};
+use config::safe_defaults::{data_loss_risk, safe_replacement};
 use config::{Config, SEND_LIMITS};
 use daemon::Properties;
 
@@ -32,15 +32,19 @@ pub(super) struct SettingDifferences {
     pub notes: Vec<String>,
 }
 
-/// Decides which values to copy: none if `keeps_own`, else each that the others agree on, that replaces a default, needs no
+/// Decides which values to copy: none if `keeps_own_values`, else each that the others agree on, that replaces a default, needs no
 /// restart, and risks no message loss.
-pub(super) fn compare(own: &Properties, others: &[&Properties], keeps_own: bool) -> SettingDifferences {
+pub(super) fn compare(
+    own: &Properties,
+    others: &[&Properties],
+    keeps_own_values: bool,
+) -> SettingDifferences {
     let (defaults, mut differences) = (Config::default(), SettingDifferences::default());
     let black_list = Vec::from_iter(own.get("configBlackList").unwrap_or_default().split(';').map(str::trim));
     for (key, value) in own.iter().filter(|(key, _)| !SEPARATELY_SET_KEYS.contains(key)) {
         let other_values = BTreeSet::from_iter(others.iter().filter_map(|other| other.get(key)));
         let is_same = other_values.contains(value);
-        let advised = |other: &str| replacement(key, other).unwrap_or_else(|| other.to_owned());
+        let advised = |other: &str| safe_replacement(key, other).unwrap_or_else(|| other.to_owned());
         let other_values = BTreeSet::from_iter(other_values.into_iter().map(advised));
         if other_values.is_empty()
             || is_same
@@ -50,15 +54,18 @@ pub(super) fn compare(own: &Properties, others: &[&Properties], keeps_own: bool)
             continue;
         }
         let is_default = defaults.value(key).as_deref() == Some(value);
-        if let Some((other, risk)) = other_values.iter().find_map(|other| Some((other, risk(key, other)?))) {
+        if let Some((other, data_loss_risk)) =
+            other_values.iter().find_map(|other| Some((other, data_loss_risk(key, other)?)))
+        {
             let current = if is_default { "the safe default".to_owned() } else { format!("{key}={value}") };
             differences
                 .notes
-                .push(format!("others have {key}={other}, with which {risk}: it keeps {current}"));
+                .push(format!("others have {key}={other}, with which {data_loss_risk}: it keeps {current}"));
             continue;
         }
-        let is_dynamic = defaults.is_shared(key) && defaults.is_live(key) && !black_list.contains(&key);
-        let may_copy = is_dynamic && is_default && !keeps_own && !NEVER_COPIED_KEYS.contains(&key);
+        let is_dynamic =
+            defaults.is_shared(key) && defaults.applies_without_restart(key) && !black_list.contains(&key);
+        let may_copy = is_dynamic && is_default && !keeps_own_values && !NEVER_COPIED_KEYS.contains(&key);
         match &Vec::from_iter(other_values)[..] {
             // A RocketMQ broker may have a value that is invalid here.
             [agreed]

@@ -13,7 +13,7 @@ use protocol::message::MessageView;
 use protocol::{RemotingCommand, RequestCode, properties, tags, topic};
 use tokio::time::Instant;
 
-use super::broker_kind::{fetch_status, status_number};
+use super::broker_kind::{fetch_runtime_stats, status_number};
 use super::other_brokers::BrokerState;
 use super::queues;
 use super::rocketmq::{CHECKPOINT_TAG, DEAD_LETTERS_HINT};
@@ -47,7 +47,7 @@ struct TimerKeyCounts {
 
 impl TimerCounter {
     /// A line about the timers that the drain waits for.
-    pub async fn remaining_line(
+    pub async fn pending_timers_line(
         &mut self,
         session: &Session,
         state: &BrokerState,
@@ -62,7 +62,7 @@ impl TimerCounter {
         }
         // Fetch this before the status, so that no cancellation is evicted while the status still counts it.
         let delivered_until_ms = fetch_delivered_until(session, address).await?;
-        let status = fetch_status(session, address).await?;
+        let status = fetch_runtime_stats(session, address).await?;
         let offset_lag = status_number(&status, "timerOffsetBehind")?.abs();
         let mut in_wheel = status_number(&status, "timerCongestNum")?;
         // Scan only if the status shows no timers; otherwise the drain waits anyway.

@@ -44,7 +44,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let input = InputReader::new(args)?;
     let brokers = TopicBrokers::for_sending(ctx.session, topic, args).await?;
     // A topic that the first message creates has no route of its own yet.
-    let route = ctx.session.route_for_keys(topic).await.unwrap_or_else(|_| brokers.route().clone());
+    let route = ctx.session.route_with_down_queues(topic).await.unwrap_or_else(|_| brokers.route().clone());
     let selector = QueueSelector::new(topic, &route, args.value("b"), args.number("i")?)?;
     let sender = BatchSender::new(&brokers, selector);
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

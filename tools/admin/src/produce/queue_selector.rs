@@ -26,7 +26,7 @@ pub(super) struct QueueSelector {
 pub(super) struct QueueTarget {
     pub queue: usize,
     /// Whether another broker name may take the message during an outage.
-    pub is_movable: bool,
+    pub may_fail_over: bool,
 }
 
 impl QueueSelector {
@@ -79,14 +79,14 @@ impl QueueSelector {
             (None, None) => {
                 let queue = self.round_robin[self.unkeyed_count / STICKY_LINES % self.round_robin.len()];
                 self.unkeyed_count += 1;
-                return QueueTarget { queue, is_movable: true };
+                return QueueTarget { queue, may_fail_over: true };
             }
         };
-        QueueTarget { queue, is_movable: false }
+        QueueTarget { queue, may_fail_over: false }
     }
 
     /// The failover queue: one of another broker name, preferably with the same id. `index` itself if there is only one name.
-    pub fn alternative(&self, index: usize) -> usize {
+    pub fn failover_queue(&self, index: usize) -> usize {
         let others = (index..self.queues.len()).chain(0..index);
         let mut others = others
             .filter(|other| self.queues[*other].broker_name != self.queues[index].broker_name)

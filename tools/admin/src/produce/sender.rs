@@ -135,8 +135,8 @@ impl<'a> BatchSender<'a> {
             };
             self.progress.borrow_mut().set_outcome_unknown(lines(), is_unknown);
             self.brokers.prepare_retry(&timer, &queue.broker_name, error).await?;
-            if target.is_movable && !is_unknown {
-                target.queue = self.selector.borrow().alternative(target.queue);
+            if target.may_fail_over && !is_unknown {
+                target.queue = self.selector.borrow().failover_queue(target.queue);
             }
         }
     }
@@ -155,7 +155,7 @@ impl<'a> BatchSender<'a> {
             // Lets the broker drop a message whose unique key it has stored.
             request = request.with_ext(trireme_fields::ID_PER_SEND, "1");
         }
-        let response = self.brokers.session.call_unchecked(&address, request).await?;
+        let response = self.brokers.session.call_allowing_error_code(&address, request).await?;
         match response.response_code() {
             Some(Success) => Ok(true),
             Some(FlushDiskTimeout | FlushSlaveTimeout | SlaveNotAvailable) => Ok(false),
@@ -172,7 +172,7 @@ fn request(queue: &MessageQueue, batch: &[OutgoingMessage]) -> Result<RemotingCo
     let header = |flag, sys_flag, properties: &str| SendMessageRequestHeader {
         producer_group: GROUP.into(),
         topic: queue.topic.as_str().into(),
-        default_topic: topic::AUTO_CREATE.into(),
+        default_topic: topic::AUTO_CREATE_TEMPLATE.into(),
         default_topic_queue_nums: NEW_TOPIC_QUEUES,
         queue_id: queue.queue_id,
         sys_flag,

@@ -15,7 +15,7 @@ use crate::change::{
     ResourceSpec, UserFields, WriteMode,
 };
 use crate::command::doctor::ExitWithCode;
-use crate::command_context::apply_changes::ensure_complete;
+use crate::command_context::apply_changes::ensure_applied_everywhere;
 use crate::command_context::{Command, CommandContext};
 use crate::doctor::formatting::{format_list, pluralize};
 use crate::options::Opt;
@@ -28,7 +28,9 @@ pub(crate) const COMMAND: Command = Command {
     about: "Create and change the topics, consumer groups, users and rules that YAML files list.",
     options: &[
         Opt::value("f", "filename", "files, directories of files, or - for standard input").required().list(),
-        Opt::value("c", "clusterName", "on this cluster").one_of().or_only_cluster(),
+        Opt::value("c", "clusterName", "on this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
         Opt::flag("", "dryRun", "only print the difference, and exit with 2 if there is one"),
         Opt::flag("", "prune", "also delete what the files do not list"),
         Opt::flag(
@@ -57,7 +59,7 @@ pub async fn apply_to_local_cluster(session: &Session, resources: ResourceFiles)
             warn(&format!("{text}{note}"));
         }
         let count = plan.differences.len();
-        ensure_complete(plan.apply(session, true).await?)?;
+        ensure_applied_everywhere(plan.apply(session, true).await?)?;
         anyhow::Ok(count)
     };
     apply.await.map_err(|error| anyhow!(error_line(&error)))
@@ -80,7 +82,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     if count == 0 {
         plan.warnings.iter().for_each(|warning| warn(&warning.text));
     }
-    ensure_complete(ctx.apply(plan).await?)?;
+    ensure_applied_everywhere(ctx.apply(plan).await?)?;
     match count {
         0 => writeln!(ctx.out, "The cluster is as the files say.")?,
         _ => writeln!(ctx.out, "Applied {}.", pluralize(count, "change"))?,
@@ -144,7 +146,7 @@ fn demotion_warning(
     signer: Option<&str>,
 ) -> Option<PlanWarning> {
     let is_unintended = |state: &BrokerResourceState| {
-        let layers = || fields.layers_for(&state.master.broker);
+        let layers = || fields.base_and_overrides(&state.master.broker);
         state.users.get(name).is_some_and(|existing| existing.user_type == SUPER)
             && layers().all(|fields| fields.user_type.is_none())
             && (signer == Some(name) || layers().all(|fields| fields.rules.is_none()))

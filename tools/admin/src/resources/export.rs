@@ -20,7 +20,7 @@ use crate::warn;
 pub(crate) const COMMAND: Command = Command {
     name: "exportResources",
     about: "Print the topics, consumer groups, users and rules as YAML, without passwords.",
-    options: &[Opt::value("c", "clusterName", "of this cluster").required().or_only_cluster()],
+    options: &[Opt::value("c", "clusterName", "of this cluster").required().default_to_only_cluster()],
     run: |ctx| Box::pin(run(ctx)),
 };
 
@@ -59,7 +59,7 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         topics: section(&cluster_state, cluster_state.topic_names(), |state, name| {
             let config = state.topics.get(name)?;
             Some(TopicFields {
-                order_queue_nums: state.custom_order_queues(config),
+                order_queue_nums: state.custom_order_queue_count(config),
                 send_limit: send_rates(state, LimitScope::Topic, name),
                 ..TopicFields::from_config(config)
             })

@@ -121,7 +121,7 @@ impl<'a> TailCursor<'a> {
             header.suspend_timeout_millis = LONG_POLL_TIMEOUT_MS;
         }
         let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
-        let response = self.brokers.session.call_unchecked(address, request).await?;
+        let response = self.brokers.session.call_allowing_error_code(address, request).await?;
         if !matches!(
             response.response_code(),
             Some(Success | PullNotFound | PullRetryImmediately | PullOffsetMoved)

@@ -35,7 +35,10 @@ fn pull(cli: &CliFixture, offset: i64) -> (Option<ResponseCode>, i64) {
     let response = cli.runtime.block_on(async {
         let request = RemotingCommand::request_with(RequestCode::PullMessage, &header);
         let address = cli.brokers[0].local_addr().to_string();
-        admin::session::Session::start(None, None, None).call_unchecked(&address, request).await.unwrap()
+        admin::session::Session::start(None, None, None)
+            .call_allowing_error_code(&address, request)
+            .await
+            .unwrap()
     });
     (response.response_code(), response.header::<PullMessageResponseHeader>().unwrap().next_begin_offset)
 }

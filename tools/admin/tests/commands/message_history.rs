@@ -105,7 +105,10 @@ impl TestCluster {
     }
 
     async fn call(&self, request: RemotingCommand) -> RemotingCommand {
-        self.session.call_unchecked(&self.brokers[1].local_addr().to_string(), request).await.unwrap()
+        self.session
+            .call_allowing_error_code(&self.brokers[1].local_addr().to_string(), request)
+            .await
+            .unwrap()
     }
 
     async fn history(&self, sent: &SendResult) -> MessageHistory {

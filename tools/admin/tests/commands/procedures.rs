@@ -13,7 +13,7 @@ fn exchange(cli: &CliFixture, broker: usize, code: RequestCode, fields: &str) ->
     let address = cli.brokers[broker].local_addr().to_string();
     cli.runtime.block_on(async {
         Session::start(Some(""), None, None)
-            .call_unchecked(&address, request.with_body("body"))
+            .call_allowing_error_code(&address, request.with_body("body"))
             .await
             .unwrap()
     })

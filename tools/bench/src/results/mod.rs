@@ -191,7 +191,7 @@ impl RunResults {
     }
 
     /// Messages per CPU second of these processes together.
-    fn per_cpu_second(&self, processes: &[ProcessUsage]) -> f64 {
+    fn messages_per_cpu_second(&self, processes: &[ProcessUsage]) -> f64 {
         let cpu: f64 = processes.iter().map(|process| process.cpu_seconds).sum();
         self.acknowledged_per_second * self.seconds / cpu.max(0.01)
     }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::chart::{Chart, Line, Scale, escaped};
-use super::table::{NamedRun, differences, rows};
+use super::table::{NamedRun, differing_settings, rows};
 use super::text::headline;
 use super::{Latency, LatencySummary, SecondStats};
 
@@ -63,7 +63,7 @@ fn table(runs: &[NamedRun], html: &mut String) {
         let _ = write!(html, "<th>{}</th>", escaped(name));
     }
     html.push_str("</tr>\n");
-    for (name, values) in differences(runs) {
+    for (name, values) in differing_settings(runs) {
         let _ = write!(html, "<tr><th>{}</th>", escaped(&name));
         for value in values {
             let _ = write!(html, "<td>{}</td>", escaped(&value));

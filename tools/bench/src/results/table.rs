@@ -54,13 +54,13 @@ pub(super) fn rows(runs: &[NamedRun]) -> Vec<Row> {
     let if_processes = |metric: &dyn Fn(&RunResults) -> f64, results: &RunResults| {
         (!results.processes.is_empty()).then(|| metric(results))
     };
-    let per_cpu = |results: &RunResults| results.per_cpu_second(&results.processes);
+    let per_cpu = |results: &RunResults| results.messages_per_cpu_second(&results.processes);
     let memory = |results: &RunResults| results.processes.iter().map(mebibytes).sum::<f64>();
     rows.extend([
         row("msg/CPU-s of the processes", 0, &|results| if_processes(&per_cpu, results)),
         row("memory of the processes, MiB", 1, &|results| if_processes(&memory, results)),
         row("msg/CPU-s of mqbench", 0, &|results| {
-            Some(results.per_cpu_second(std::slice::from_ref(&results.generator)))
+            Some(results.messages_per_cpu_second(std::slice::from_ref(&results.generator)))
         }),
         row("longest ack gap, ms", 1, &|results| Some(results.longest_silence_us as f64 / 1e3)),
         row("refused", 0, &|results| Some(results.counts.refused as f64)),
@@ -71,7 +71,7 @@ pub(super) fn rows(runs: &[NamedRun]) -> Vec<Row> {
 }
 
 /// The settings in which the runs differ, with each run's value. The rate is listed with the metrics instead.
-pub(super) fn differences(runs: &[NamedRun]) -> Vec<(String, Vec<String>)> {
+pub(super) fn differing_settings(runs: &[NamedRun]) -> Vec<(String, Vec<String>)> {
     let names: BTreeSet<&String> =
         runs.iter().flat_map(|(_, results)| results.settings.keys()).filter(|name| *name != "rate").collect();
     let values = |name: &String| {
@@ -90,7 +90,7 @@ pub(super) fn differences(runs: &[NamedRun]) -> Vec<(String, Vec<String>)> {
 pub(crate) fn compare(runs: &[NamedRun]) -> String {
     let mut lines = vec![vec![String::new()]];
     lines[0].extend(runs.iter().map(|(name, _)| name.clone()));
-    for (name, values) in differences(runs) {
+    for (name, values) in differing_settings(runs) {
         lines.push([name].into_iter().chain(values).collect());
     }
     for row in rows(runs) {

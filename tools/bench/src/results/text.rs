@@ -71,7 +71,7 @@ pub(crate) fn describe(results: &RunResults) -> String {
             text,
             "{name:<24}{:>10.2}{:>14.0}{:>14.1}",
             process.cpu_seconds / results.seconds.max(0.001),
-            results.per_cpu_second(std::slice::from_ref(process)),
+            results.messages_per_cpu_second(std::slice::from_ref(process)),
             mebibytes(process),
         );
     }

@@ -98,7 +98,7 @@ async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Res
 
     let timeline = Arc::new(Timeline::new(Instant::now(), options.warmup, options.seconds));
     let (schedule, mut pacer) = (Schedule::paced(0.0, 1e6 / options.rate as f64), Pacer::default());
-    let (counters, gaps) =
+    let (counters, ack_gaps) =
         (Arc::<Mutex<Counters>>::default(), Arc::new(AckGapTracker::starting_at(timeline.start())));
     let clients = Clients {
         wakeup: pacer.add(&schedule),
@@ -108,7 +108,7 @@ async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Res
         template,
         timeline: Arc::clone(&timeline),
         counters: Arc::clone(&counters),
-        gaps: Arc::clone(&gaps),
+        ack_gaps: Arc::clone(&ack_gaps),
     };
     let pacing = thread.spawn(pacer.run(Arc::clone(&timeline)));
     let sending = [thread.spawn(clients.run(producer, consumer))];
@@ -125,7 +125,7 @@ async fn measure(options: &Options, leader: String, pids: &[u32]) -> anyhow::Res
     ];
     Ok(RunResults {
         settings: settings.map(|(name, value)| (name.to_owned(), value.into())).into(),
-        longest_silence_us: gaps.longest(),
+        longest_silence_us: ack_gaps.longest(),
         late: Some(Latency(pacing.await??)),
         ..observer.into_results(processes, own)?
     })
@@ -140,7 +140,7 @@ struct Clients {
     undelivered: InFlightMessages,
     timeline: Arc<Timeline>,
     counters: Arc<Mutex<Counters>>,
-    gaps: Arc<AckGapTracker>,
+    ack_gaps: Arc<AckGapTracker>,
 }
 
 impl Clients {
@@ -188,7 +188,7 @@ impl Clients {
         let mut counters = self.counters.lock();
         while let Ok(committed) = producer.input.try_get_u64() {
             self.unacknowledged.arrived_bytes = committed;
-            self.gaps.record_ack(now);
+            self.ack_gaps.record_ack(now);
         }
         while let Some(due) = self.unacknowledged.take_arrived() {
             counters.acknowledged += 1;

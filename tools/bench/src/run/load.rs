@@ -40,7 +40,7 @@ pub(crate) struct LoadContext {
 pub(crate) struct TargetBroker {
     pub(crate) broker: Broker,
     /// Updated by every response to a send, including refusals.
-    pub(crate) gaps: AckGapTracker,
+    pub(crate) ack_gaps: AckGapTracker,
 }
 
 impl LoadContext {

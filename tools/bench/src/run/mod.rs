@@ -93,7 +93,7 @@ async fn measure(
     let mut connections = connect(&threads, &load, &found, producers.iter().chain(&consumers)).await?;
     let timeline = Arc::new(Timeline::new(Instant::now(), options.warmup, options.seconds));
     let target =
-        |broker| Arc::new(TargetBroker { broker, gaps: AckGapTracker::starting_at(timeline.start()) });
+        |broker| Arc::new(TargetBroker { broker, ack_gaps: AckGapTracker::starting_at(timeline.start()) });
     let targets: Vec<_> = found.into_iter().map(target).collect();
     let thread_counters: Vec<Arc<Mutex<Counters>>> = (0..options.threads).map(|_| Arc::default()).collect();
     let ctx = |thread: usize, broker: usize| WorkerContext {
@@ -133,7 +133,7 @@ async fn measure(
         producer.await.context("a producer panicked")?;
     }
     // Also count a gap between acks that lasts until the end.
-    targets.iter().for_each(|target| target.gaps.record_ack(timeline.end()));
+    targets.iter().for_each(|target| target.ack_gaps.record_ack(timeline.end()));
     let mut late = new_histogram();
     for pacers in pacing {
         late.add(pacers.await??)?;
@@ -145,7 +145,7 @@ async fn measure(
     Ok(RunResults {
         settings,
         brokers: targets.iter().map(|target| target.broker.name.clone()).collect(),
-        longest_silence_us: targets.iter().map(|target| target.gaps.longest()).max().unwrap_or_default(),
+        longest_silence_us: targets.iter().map(|target| target.ack_gaps.longest()).max().unwrap_or_default(),
         late: options.rate.is_some().then_some(Latency(late)),
         ..observer.into_results(processes, own)?
     })

@@ -83,11 +83,11 @@ impl Observer {
             }
             has_ended = now >= end;
             // Check before collecting, so that the counters of finished producers are complete.
-            let is_sent = has_ended && producers.iter().all(JoinHandle::is_finished);
+            let has_finished_sending = has_ended && producers.iter().all(JoinHandle::is_finished);
             self.collect(now);
             let counts = &self.total.counts;
             let has_received_all = !self.has_consumers || counts.received >= counts.sent;
-            if is_sent && (has_received_all || now >= end + delay_us + DRAIN_TIMEOUT_US) {
+            if has_finished_sending && (has_received_all || now >= end + delay_us + DRAIN_TIMEOUT_US) {
                 return;
             }
         }

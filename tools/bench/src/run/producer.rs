@@ -221,7 +221,7 @@ impl Producer {
 
     fn record_ack(&self, now: u64) {
         if now >= self.ctx.timeline.start() {
-            self.ctx.target.gaps.record_ack(now);
+            self.ctx.target.ack_gaps.record_ack(now);
         }
     }
 

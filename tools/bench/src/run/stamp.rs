@@ -6,7 +6,7 @@
 use data_encoding::HEXUPPER;
 
 /// Digits of a key. Java's clients write as many.
-pub(crate) const DIGITS: usize = 32;
+pub(crate) const KEY_DIGITS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MessageStamp {
@@ -22,19 +22,19 @@ pub(crate) struct MessageStamp {
 
 impl MessageStamp {
     /// The key's digits.
-    pub(crate) fn digits(&self) -> [u8; DIGITS] {
+    pub(crate) fn digits(&self) -> [u8; KEY_DIGITS] {
         let bits = u128::from(self.run) << 96
             | u128::from(self.producer) << 80
             | u128::from(self.due & 0xFFFF_FFFF_FFFF) << 32
             | u128::from(self.sequence);
-        let mut digits = [0; DIGITS];
+        let mut digits = [0; KEY_DIGITS];
         HEXUPPER.encode_mut(&bits.to_be_bytes(), &mut digits);
         digits
     }
 
     /// Parses a key; `None` if it is not 32 hex digits.
     pub(crate) fn read(key: &str) -> Option<Self> {
-        let bits = u128::from_str_radix(key, 16).ok().filter(|_| key.len() == DIGITS)?;
+        let bits = u128::from_str_radix(key, 16).ok().filter(|_| key.len() == KEY_DIGITS)?;
         Some(Self {
             run: (bits >> 96) as u32,
             producer: (bits >> 80) as u16,
@@ -55,6 +55,6 @@ mod tests {
         let key = std::str::from_utf8(&digits).unwrap();
         assert_eq!(key, "FFFF00010201".to_owned() + "00141DD76000" + "FFFFFFFF");
         assert_eq!(MessageStamp::read(key), Some(stamp));
-        assert_eq!((MessageStamp::read("7F"), MessageStamp::read(&"x".repeat(DIGITS))), (None, None));
+        assert_eq!((MessageStamp::read("7F"), MessageStamp::read(&"x".repeat(KEY_DIGITS))), (None, None));
     }
 }

@@ -11,12 +11,12 @@ use protocol::header::SendMessageRequestHeader;
 use protocol::message::{BatchMessage, encode_batch_message};
 use protocol::{Header, RemotingCommand, RequestCode, frame, sys_flag};
 
-use super::stamp::{DIGITS, MessageStamp};
+use super::stamp::{KEY_DIGITS, MessageStamp};
 use crate::frames::{GROUP, OPAQUE_FIRST, write_decimal};
 
 /// The placeholder key. It cannot occur in a body, which has only letters.
 const KEY: &str = "00000000000000000000000000000000";
-const _: () = assert!(KEY.len() == DIGITS);
+const _: () = assert!(KEY.len() == KEY_DIGITS);
 /// A placeholder as wide as the largest queue id.
 const QUEUE: i32 = 99_999;
 const QUEUE_DIGITS: usize = 5;
@@ -120,7 +120,7 @@ impl SendTemplate {
         write_decimal(OPAQUE_FIRST as u32 + number, &mut frame[self.opaque_at..][..OPAQUE_DIGITS]);
         write_decimal(queue, &mut frame[self.queue_at..][..QUEUE_DIGITS]);
         for key_at in &self.keys_at {
-            frame[*key_at..][..DIGITS].copy_from_slice(&stamp.digits());
+            frame[*key_at..][..KEY_DIGITS].copy_from_slice(&stamp.digits());
             stamp.sequence = stamp.sequence.wrapping_add(1);
         }
     }

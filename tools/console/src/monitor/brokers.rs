@@ -23,14 +23,15 @@ pub(crate) async fn run(console: &Console) {
             }
             traffic.retain(|name, _| view.brokers.iter().any(|broker| broker.name == *name));
         }
-        let (at, activity) = (view.at, &console.monitor.activity);
-        let period = if view.has_missed_poll() { POLL_INTERVAL } else { activity.interval(POLL_INTERVAL) };
+        let (at, page_activity) = (view.at, &console.monitor.page_activity);
+        let period =
+            if view.has_missed_poll() { POLL_INTERVAL } else { page_activity.interval(POLL_INTERVAL) };
         if last.at > 0 && roles(&last) != roles(&view) {
-            console.monitor.record_change(at);
+            console.monitor.record_replica_change(at);
         }
         *console.monitor.cluster.write() = view.into();
         console.monitor.polled.notify_waiters();
-        activity.pause(at, period).await;
+        page_activity.pause(at, period).await;
     }
 }
 

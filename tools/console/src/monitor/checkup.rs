@@ -210,7 +210,7 @@ pub(crate) async fn run(console: &Console) {
         };
         tokio::select! {
             biased;
-            () = monitor.activity.pause(at, monitor.activity.interval(pause)) => {}
+            () = monitor.page_activity.pause(at, monitor.page_activity.interval(pause)) => {}
             () = change => {}
         }
     }

@@ -18,8 +18,8 @@ use crate::console::Console;
 use crate::monitor::offset_sums::OffsetSums;
 use crate::monitor::pacing::PollCycle;
 use crate::monitor::rate::WindowedRate;
-use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after};
-use crate::response_cache::{AGE_MAX_MS, BrokerDataGaps, is_unavailable};
+use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after_poll};
+use crate::response_cache::{BrokerDataGaps, CACHED_AGE_MAX_MS, is_unavailable};
 
 /// The minimum time between member counts while no page is open. A count takes one request per master and group.
 const IDLE_COUNT_INTERVAL: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ pub(crate) struct TopicLag {
 pub(crate) struct PolledGroups {
     table: RwLock<BTreeMap<String, (GroupView, TimeSeries)>>,
     cycle: PollCycle,
-    has_stale_members: AtomicBool,
+    has_stale_member_counts: AtomicBool,
 }
 
 impl PolledGroups {
@@ -104,8 +104,8 @@ impl PolledGroups {
     }
 
     /// Whether the last poll skipped counting members. A page's first request triggers a poll that counts them.
-    pub fn has_stale_members(&self) -> bool {
-        self.has_stale_members.load(Relaxed)
+    pub fn has_stale_member_counts(&self) -> bool {
+        self.has_stale_member_counts.load(Relaxed)
     }
 
     fn current_view(&self, view: &GroupView) -> GroupView {
@@ -133,8 +133,8 @@ pub(crate) async fn run(console: &Console) {
         let started_ms = now_ms();
         let pause = poller.poll_once(console).await;
         monitor.polled.notify_waiters();
-        if monitor.groups.has_stale_members() {
-            monitor.activity.pause(started_ms, pause).await;
+        if monitor.groups.has_stale_member_counts() {
+            monitor.page_activity.pause(started_ms, pause).await;
         } else {
             tokio::time::sleep(pause).await;
         }
@@ -145,7 +145,7 @@ pub(crate) async fn run(console: &Console) {
 #[derive(Debug, Default)]
 struct GroupPoller {
     /// By group: each broker's last response, so that a timeout does not lower the total.
-    parts: Mutex<BTreeMap<String, StatsByBroker>>,
+    by_broker: Mutex<BTreeMap<String, StatsByBroker>>,
     /// All groups' offsets, fetched in one request per broker.
     sums: OffsetSums,
     /// The start of the last poll that counted members.
@@ -156,11 +156,11 @@ impl GroupPoller {
     /// Polls all groups once, and returns the pause before the next poll.
     async fn poll_once(&mut self, console: &Console) -> Duration {
         let (start, groups) = (Instant::now(), &console.monitor.groups);
-        let counts_members = console.monitor.activity.is_active()
+        let counts_members = console.monitor.page_activity.is_active()
             || self.counted_at.is_none_or(|counted_at| counted_at.elapsed() >= IDLE_COUNT_INTERVAL);
         self.poll_all(console, counts_members).await;
-        groups.has_stale_members.store(!counts_members, Relaxed);
-        let pause = pause_after(start);
+        groups.has_stale_member_counts.store(!counts_members, Relaxed);
+        let pause = pause_after_poll(start);
         // Polls that count members take longer, so they determine when a result is too old.
         if counts_members {
             self.counted_at = Some(start);
@@ -173,20 +173,20 @@ impl GroupPoller {
         let Ok(known) = console.metadata.groups(&console.session).await else { return };
         let masters = &console.metadata.masters(&console.session).await.unwrap_or_default();
         self.sums.refresh(&console.session, masters).await;
-        let Self { parts, sums, .. } = &*self;
+        let Self { by_broker, sums, .. } = &*self;
         let targets =
             known.all.iter().map(|group| (group.name.clone(), group.configs.keys().cloned().collect()));
         call_all(targets, |(name, hosting_brokers): (String, BTreeSet<String>)| async move {
             let responses = poll_group(console, &name, masters, sums, counts_members).await;
-            let mut parts = parts.lock();
-            let group_parts = parts.entry(name.clone()).or_default();
+            let mut by_broker = by_broker.lock();
+            let group_parts = by_broker.entry(name.clone()).or_default();
             let view = view(&name, group_parts, responses, &hosting_brokers, now_ms());
             console.monitor.groups.put(view.unwrap_or_else(|| GroupView::unknown(&name, now_ms())));
         })
         .await;
         let names: BTreeSet<&String> = known.all.iter().map(|group| &group.name).collect();
         console.monitor.groups.table.write().retain(|name, _| names.contains(name));
-        parts.lock().retain(|name, _| names.contains(name));
+        by_broker.lock().retain(|name, _| names.contains(name));
     }
 }
 
@@ -249,26 +249,28 @@ fn summarize(stats: &ConsumeStats, members: Option<usize>, at: i64) -> BrokerGro
     BrokerGroupStats { at, members, topics }
 }
 
-/// Merges `responses` into `parts`, the last statistics of each broker, and sums them. Returns `None` if no broker has
+/// Merges `responses` into `by_broker`, the last statistics of each broker, and sums them. Returns `None` if no broker has
 /// responded recently.
 fn view(
     group: &str,
-    parts: &mut StatsByBroker,
+    by_broker: &mut StatsByBroker,
     responses: BTreeMap<String, Option<BrokerGroupStats>>,
     hosting_brokers: &BTreeSet<String>,
     now: i64,
 ) -> Option<GroupView> {
     // If a broker timed out, or hosts the group but has no master, use its last response until that is too old.
-    parts.retain(|broker, part| match responses.get(broker) {
+    by_broker.retain(|broker, part| match responses.get(broker) {
         Some(Some(_)) => true,
-        response => (response.is_some() || hosting_brokers.contains(broker)) && now - part.at <= AGE_MAX_MS,
+        response => {
+            (response.is_some() || hosting_brokers.contains(broker)) && now - part.at <= CACHED_AGE_MAX_MS
+        }
     });
     let mut late = BrokerDataGaps::default();
     for broker in hosting_brokers.iter().filter(|broker| !responses.contains_key(*broker)) {
-        late.record_stale(broker, parts.get(broker).map_or(0, |part| part.at));
+        late.record_stale(broker, by_broker.get(broker).map_or(0, |part| part.at));
     }
     for (broker, response) in responses {
-        let before = parts.get(&broker);
+        let before = by_broker.get(&broker);
         match response {
             Some(mut part) => {
                 for (topic, progress) in &mut part.topics {
@@ -277,25 +279,25 @@ fn view(
                     progress.rate.add(part.at, progress.totals.consumed);
                 }
                 let members = part.members.or_else(|| before.and_then(|before| before.members));
-                parts.insert(broker, BrokerGroupStats { members, ..part });
+                by_broker.insert(broker, BrokerGroupStats { members, ..part });
             }
             None => late.record_stale(&broker, before.map_or(0, |part| part.at)),
         }
     }
     let mut topics: BTreeMap<&str, TopicLag> = BTreeMap::new();
-    for (topic, progress) in parts.values().flat_map(|part| &part.topics) {
+    for (topic, progress) in by_broker.values().flat_map(|part| &part.topics) {
         let entry = topics.entry(topic).or_default();
         entry.topic.clone_from(topic);
         entry.lag += progress.totals.lag;
         entry.rate += progress.rate.per_second().unwrap_or(0.0);
         entry.consumed_to = entry.consumed_to.max(progress.totals.consumed_to);
     }
-    (!parts.is_empty()).then(|| GroupView {
+    (!by_broker.is_empty()).then(|| GroupView {
         name: group.to_owned(),
         at: now,
         lag: topics.values().map(|topic| topic.lag).sum(),
         rate: topics.values().fold(0.0, |sum, topic| sum + topic.rate),
-        members: parts.values().filter_map(|part| part.members).max(),
+        members: by_broker.values().filter_map(|part| part.members).max(),
         topics: topics.into_values().collect(),
         late,
     })
@@ -351,12 +353,12 @@ mod tests {
         let (mut poller, mut counts) = (GroupPoller::default(), Vec::new());
         for round in 0..3 {
             if round == 2 {
-                console.monitor.record_request(now_ms());
+                console.monitor.record_page_request(now_ms());
             }
             poller.poll_once(&console).await;
             let view = console.monitor.groups.view("h").unwrap();
             assert_eq!((view.lag, view.members), (7, Some(0)));
-            assert_eq!(console.monitor.groups.has_stale_members(), round == 1);
+            assert_eq!(console.monitor.groups.has_stale_member_counts(), round == 1);
             let codes = std::mem::take(&mut *codes.lock());
             let counted = [
                 RequestCode::GetBrokerConsumeStats,
@@ -402,7 +404,7 @@ mod tests {
 
     #[test]
     fn the_rate_follows_what_is_committed_or_acknowledged_and_not_what_is_fetched() {
-        let mut parts = StatsByBroker::new();
+        let mut by_broker = StatsByBroker::new();
         let mut rate = |seconds: i64, consumer_offset, acknowledged| {
             let offsets = OffsetWrapper {
                 broker_offset: 1000 + seconds * 100,
@@ -413,7 +415,9 @@ mod tests {
             };
             let offset_table = [(MessageQueue::new("T", "b", 0), offsets)].into();
             let part = summarize(&ConsumeStats { offset_table, consume_tps: 100.0 }, Some(1), seconds * 1000);
-            view("g", &mut parts, [("b".to_owned(), Some(part))].into(), &BTreeSet::new(), 0).unwrap().rate
+            view("g", &mut by_broker, [("b".to_owned(), Some(part))].into(), &BTreeSet::new(), 0)
+                .unwrap()
+                .rate
         };
         let rates = [rate(0, 500, None), rate(20, 500, None), rate(40, 700, None), rate(60, 700, Some(40))];
         assert_eq!(rates, [0.0, 0.0, 10.0, 2.0]);
@@ -428,10 +432,10 @@ mod tests {
             let topics = [("T".to_owned(), PolledProgress { totals, ..PolledProgress::default() })].into();
             Some(BrokerGroupStats { at, members: Some(1), topics })
         };
-        let mut parts = StatsByBroker::new();
+        let mut by_broker = StatsByBroker::new();
         let mut poll = |responses: Vec<(&String, Option<BrokerGroupStats>)>, now| {
             let responses = responses.into_iter().map(|(broker, part)| (broker.clone(), part)).collect();
-            view("g", &mut parts, responses, &hosting_brokers, now)
+            view("g", &mut by_broker, responses, &hosting_brokers, now)
         };
         assert_eq!(poll(vec![(&a, None), (&b, None)], 1), None);
         let whole = poll(vec![(&a, part(2, 10)), (&b, part(2, 5))], 2).unwrap();
@@ -442,7 +446,7 @@ mod tests {
         assert_eq!((late.lag, &late.late), (16, &since));
         let electing = poll(vec![(&a, part(4, 12))], 4).unwrap();
         assert_eq!((electing.lag, &electing.late), (17, &since));
-        let down = poll(vec![(&a, part(AGE_MAX_MS + 3, 12))], AGE_MAX_MS + 3).unwrap();
+        let down = poll(vec![(&a, part(CACHED_AGE_MAX_MS + 3, 12))], CACHED_AGE_MAX_MS + 3).unwrap();
         assert_eq!((down.lag, &down.late), (12, &BrokerDataGaps::missing([&b])));
     }
 }

@@ -69,7 +69,7 @@ pub(crate) struct ClusterMonitor {
     pub unknown_settings: RwLock<diagnostics::UnknownSettings>,
     /// The time between checkups, which decides when one is stale.
     checkup_cycle: pacing::PollCycle,
-    activity: pacing::PageActivity,
+    page_activity: pacing::PageActivity,
     /// Signals new results of `brokers`, `checkup` and `groups`.
     polled: Notify,
     /// The time of the last poll that found a change in leadership or reachability.
@@ -80,12 +80,12 @@ pub(crate) struct ClusterMonitor {
 
 impl ClusterMonitor {
     /// Records a request from an open page.
-    pub fn record_request(&self, now: i64) {
-        self.activity.record_request(now);
+    pub fn record_page_request(&self, now: i64) {
+        self.page_activity.record_page_request(now);
     }
 
     /// Records that the poll at time `at` found the replicas changed, and triggers an early checkup.
-    fn record_change(&self, at: i64) {
+    fn record_replica_change(&self, at: i64) {
         self.changed_at.store(at, Relaxed);
         self.changed.notify_one();
     }
@@ -93,7 +93,7 @@ impl ClusterMonitor {
     /// Waits briefly for the polls that a page has triggered, and withdraws stale findings. Results from before a page
     /// was opened count as stale, so that an operator who follows an alert never sees the state before that alert.
     pub async fn wait_for_fresh_polls(&self) {
-        let active_since = self.activity.active_since();
+        let active_since = self.page_activity.active_since();
         let is_current = |checkup: &checkup::Checkup| {
             checkup.at >= active_since && self.checkup_cycle.is_current(checkup.at)
         };
@@ -102,7 +102,7 @@ impl ClusterMonitor {
                 let polled = self.polled.notified();
                 // A checkup and a count of members can take long, so only the first requests wait for them.
                 let is_checked = self.checkup.read().as_deref().is_some_and(is_current);
-                let is_complete = is_checked && !self.groups.has_stale_members();
+                let is_complete = is_checked && !self.groups.has_stale_member_counts();
                 if self.has_current_cluster()
                     && (is_complete || now_ms() - active_since > CATCH_UP_TIMEOUT_MS)
                 {
@@ -144,7 +144,7 @@ impl ClusterMonitor {
     }
 
     fn has_current_cluster(&self) -> bool {
-        self.cluster.read().at >= self.activity.active_since().max(now_ms() - CLUSTER_AGE_MAX_MS)
+        self.cluster.read().at >= self.page_activity.active_since().max(now_ms() - CLUSTER_AGE_MAX_MS)
     }
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn start(console: &Arc<Console>, tasks: &Tasks) {
 }
 
 /// The pause after a poll of all groups or topics that started at `start`.
-fn pause_after(start: Instant) -> Duration {
+fn pause_after_poll(start: Instant) -> Duration {
     ROUND_PAUSE_MIN.max(start.elapsed() * PAUSE_FACTOR)
 }
 

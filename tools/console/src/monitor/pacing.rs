@@ -29,7 +29,7 @@ pub(super) struct PageActivity {
 
 impl PageActivity {
     /// Records a request of a page.
-    pub fn record_request(&self, now: i64) {
+    pub fn record_page_request(&self, now: i64) {
         if now - self.last_request_ms.swap(now, Relaxed) >= ACTIVITY_TTL_MS {
             self.active_since.store(now, Relaxed);
             self.activated.notify_waiters();
@@ -83,15 +83,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_first_request_after_an_idle_time_ends_a_pause() {
-        let (activity, active_interval) = (PageActivity::default(), Duration::from_secs(5));
+        let (page_activity, active_interval) = (PageActivity::default(), Duration::from_secs(5));
         let paused = async |started, request_at: Option<i64>| {
             let start = Instant::now();
             let request = async {
                 tokio::time::sleep(Duration::from_secs(3)).await;
-                request_at.into_iter().for_each(|now| activity.record_request(now));
+                request_at.into_iter().for_each(|now| page_activity.record_page_request(now));
             };
             let pause = async {
-                activity.pause(started, activity.interval(active_interval)).await;
+                page_activity.pause(started, page_activity.interval(active_interval)).await;
                 start.elapsed()
             };
             tokio::join!(pause, request).0

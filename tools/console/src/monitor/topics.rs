@@ -14,7 +14,7 @@ use protocol::body::TopicStatsTable;
 use crate::console::Console;
 use crate::monitor::pacing::PollCycle;
 use crate::monitor::rate::WindowedRate;
-use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after};
+use crate::monitor::{ChartPoint, TimeSeries, now_ms, pause_after_poll};
 use crate::response_cache::is_unavailable;
 
 /// All topics at their last poll. Statistics that are too old are not returned.
@@ -27,7 +27,7 @@ pub(crate) struct PolledTopics {
 #[derive(Debug, Default)]
 struct PolledTopic {
     /// By broker name.
-    parts: BTreeMap<String, BrokerTopicStats>,
+    by_broker: BTreeMap<String, BrokerTopicStats>,
     /// Messages stored and consumed per second.
     series: TimeSeries,
 }
@@ -43,7 +43,7 @@ struct BrokerTopicStats {
 impl PolledTopic {
     /// Sums the brokers' statistics whose time satisfies `counts`; `None` if there are none.
     fn statistics(&self, counts: impl Fn(i64) -> bool) -> Option<TopicStatistics> {
-        self.parts
+        self.by_broker
             .values()
             .filter(|part| counts(part.at))
             .map(|part| part.statistics)
@@ -51,7 +51,7 @@ impl PolledTopic {
     }
 
     fn record(&mut self, broker: &str, stats: &TopicStatsTable, now: i64) {
-        let BrokerTopicStats { at, statistics, rate } = self.parts.entry(broker.to_owned()).or_default();
+        let BrokerTopicStats { at, statistics, rate } = self.by_broker.entry(broker.to_owned()).or_default();
         rate.add(now, stats.offset_table.values().map(|queue| queue.max_offset).sum());
         // Prefer our rate: the broker's is a one-minute average, and RocketMQ 4 reports none.
         *statistics = TopicStatistics {
@@ -76,8 +76,8 @@ impl PolledTopics {
     /// The topics of one broker name, with their statistics there if these are known.
     pub fn topics_of_broker(&self, broker: &str) -> Vec<(String, Option<TopicStatistics>)> {
         let table = self.table.read();
-        let parts = table.iter().filter_map(|(name, polled)| Some((name, polled.parts.get(broker)?)));
-        parts
+        let by_broker = table.iter().filter_map(|(name, polled)| Some((name, polled.by_broker.get(broker)?)));
+        by_broker
             .map(|(name, part)| (name.clone(), self.cycle.is_current(part.at).then_some(part.statistics)))
             .collect()
     }
@@ -97,7 +97,7 @@ pub(crate) async fn run(console: &Console) {
                 let mut table = console.monitor.topics.table.write();
                 let consumed = consumed.get(&name).copied().unwrap_or(0.0);
                 let polled = table.entry(name).or_default();
-                polled.parts.retain(|broker, _| hosting_brokers.contains(broker));
+                polled.by_broker.retain(|broker, _| hosting_brokers.contains(broker));
                 #[expect(clippy::cast_possible_truncation, reason = "only for charts")]
                 let point = match polled.statistics(|at| at >= started_ms) {
                     Some(statistics) => ChartPoint(now_ms(), statistics.rate as f32, consumed as f32),
@@ -109,9 +109,9 @@ pub(crate) async fn run(console: &Console) {
             let names: BTreeSet<&String> = known.all.iter().map(|topic| &topic.name).collect();
             console.monitor.topics.table.write().retain(|name, _| names.contains(name));
         }
-        let (pause, activity) = (pause_after(start), &console.monitor.activity);
+        let (pause, page_activity) = (pause_after_poll(start), &console.monitor.page_activity);
         console.monitor.topics.cycle.set(start.elapsed() + pause);
-        activity.pause(started_ms, activity.interval(pause)).await;
+        page_activity.pause(started_ms, page_activity.interval(pause)).await;
     }
 }
 
@@ -136,7 +136,7 @@ async fn poll_topic(
         let polled = table.entry(topic.to_owned()).or_default();
         if let Some(Ok(stats)) = response {
             polled.record(broker, &stats, now_ms());
-        } else if let Some(part) = polled.parts.get_mut(broker) {
+        } else if let Some(part) = polled.by_broker.get_mut(broker) {
             part.statistics.rate = ChartPoint::UNKNOWN.into();
         }
     }

@@ -12,7 +12,7 @@ use crate::http::QueryString;
 use crate::monitor::{BrokerEvent, BrokerView, ChartPoint, PageFindings};
 use crate::pages::overview::{TieredProcess, group_addresses, tiered, topic_count};
 use crate::pages::sorting::{SortKey, sort};
-use crate::pages::topics::server_names;
+use crate::pages::topics::cluster_and_broker_names;
 use crate::pages::{PagedRows, paginate};
 
 #[derive(Debug, Serialize)]
@@ -51,7 +51,7 @@ pub(super) async fn show(
     let unknown = || ConsoleError::NotFound { what: "broker", name: name.to_owned() };
     let broker = cluster.brokers.iter().find(|broker| broker.name == name).ok_or_else(unknown)?.clone();
     let (_, late) = topic_count(console, &cluster).await;
-    let names = server_names(console);
+    let names = cluster_and_broker_names(console);
     let topics = monitor
         .topics
         .topics_of_broker(name)

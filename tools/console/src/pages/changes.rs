@@ -36,12 +36,12 @@ impl Confirmation {
 
 fn covers(shown: &PlanWarning, current: &PlanWarning) -> bool {
     shown.subject == current.subject
-        && is_within_tolerance(shown.messages, current.messages)
+        && is_growth_tolerable(shown.messages, current.messages)
         && (shown.has_consumers || !current.has_consumers)
 }
 
 /// Whether a number of messages has not grown well beyond the one that was shown.
-pub(super) fn is_within_tolerance(shown: u64, current: u64) -> bool {
+pub(super) fn is_growth_tolerable(shown: u64, current: u64) -> bool {
     current <= shown.saturating_mul(GROWTH_FACTOR_MAX).saturating_add(GROWTH_SLACK)
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn apply(
 ) -> Result<Vec<String>, ConsoleError> {
     let session = &console.session;
     creation::check_name(&change)?;
-    let mut processes = console.metadata.listed_processes(session).await?;
+    let mut processes = console.metadata.fetch_all_processes(session).await?;
     // Add the down broker names, which a restarted name server no longer knows.
     for broker in all_brokers(console, &MasterAddresses::new()).into_keys() {
         processes.entry(broker).or_default();

@@ -138,7 +138,7 @@ async fn send_one(
     request: &ResendRequest,
     offset_id: &str,
 ) -> Result<ResendSummary, ConsoleError> {
-    let permit = console.read_permits.acquire().await;
+    let permit = console.message_read_permits.acquire().await;
     let (mut letters, letter) = find(console, &request.group, offset_id).await?;
     let sent = async {
         letters.lock(&console.session).await?;
@@ -166,7 +166,7 @@ async fn send_one(
 
 async fn send_batch(console: &Console, request: &ResendRequest) -> Result<ResendSummary, ConsoleError> {
     let mut summary = ResendSummary::default();
-    let masters = console.metadata.latest_masters(&console.session).await?;
+    let masters = console.metadata.fresh_or_cached_masters(&console.session).await?;
     let mut brokers = all_brokers(console, &masters);
     brokers.retain(|broker, _| request.next.as_ref().is_none_or(|next| next.broker <= *broker));
     for (broker, master) in brokers {
@@ -230,7 +230,7 @@ async fn send_next(
     mut offset: i64,
     summary: &mut ResendSummary,
 ) -> Result<i64, AdminError> {
-    let _permit = console.read_permits.acquire().await;
+    let _permit = console.message_read_permits.acquire().await;
     let Some(letter) = letters.read_next(&console.session, &mut offset).await? else {
         return Ok(letters.open.end);
     };
@@ -257,7 +257,7 @@ async fn resend(
 /// Closes the leading run of open dead letters that this console has resent. If that fails, the next resend closes
 /// them.
 async fn close_resent(console: &Console, letters: &mut DeadLetterQueue) {
-    let _permit = console.read_permits.acquire().await;
+    let _permit = console.message_read_permits.acquire().await;
     let (mut offset, mut end) = (letters.open.start, letters.open.start);
     while let Ok(Some(letter)) = letters.read_next(&console.session, &mut offset).await
         && is_resent(console, &letter)

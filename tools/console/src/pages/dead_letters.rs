@@ -13,7 +13,7 @@ use crate::error::ConsoleError;
 use crate::http::QueryString;
 use crate::pages::ranges::QueueCursor;
 use crate::pages::sorting::{SortKey, sort};
-use crate::pages::topics::{contains_ignore_case, fetch_stats, statistics};
+use crate::pages::topics::{contains_ignore_case, fetch_topic_stats, statistics};
 use crate::pages::{PagedRows, all_brokers, down_brokers, paginate};
 use crate::response_cache::BrokerDataGaps;
 
@@ -44,9 +44,9 @@ pub(super) async fn groups(
     part.late.extend(&BrokerDataGaps::missing(&down_brokers(console).await));
     let rows = call_all(part.rows.into_iter().cloned(), |topic| async move {
         let brokers: Vec<String> = topic.configs.into_keys().collect();
-        let (stats, late) = fetch_stats(console, &topic.name, &brokers).await;
+        let (stats, late) = fetch_topic_stats(console, &topic.name, &brokers).await;
         let statistics = statistics(console, &topic.name, &stats);
-        let open = count_open(console, &stats, &late).await;
+        let open = count_open_dead_letters(console, &stats, &late).await;
         (topic.name, statistics, open, late)
     });
     let mut rows = rows.await;
@@ -62,7 +62,7 @@ pub(super) async fn groups(
 
 /// The number of open dead letters in these queues. If a broker's first open offset is unavailable, all its dead
 /// letters count.
-pub(super) async fn count_open(
+pub(super) async fn count_open_dead_letters(
     console: &Console,
     stats: &[(String, Arc<TopicStatsTable>)],
     late: &BrokerDataGaps,
@@ -99,7 +99,8 @@ pub(super) struct OpenCount {
 pub(super) async fn count(console: &Console, query: &QueryString) -> Result<OpenCount, ConsoleError> {
     let (group, before) = (query.require("group")?, QueueCursor::from_query(query, "before")?);
     let is_bounded = query.text("before").is_some();
-    let mut brokers = all_brokers(console, &*console.metadata.latest_masters(&console.session).await?);
+    let mut brokers =
+        all_brokers(console, &*console.metadata.fresh_or_cached_masters(&console.session).await?);
     brokers.retain(|broker, _| !is_bounded || before.brokers().any(|named| named == broker));
     let responses = call_all(brokers, |(broker, master)| async move {
         let Some(address) = master else { return (broker, None) };

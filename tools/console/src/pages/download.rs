@@ -54,7 +54,8 @@ pub(super) async fn next_chunk(
     let filter = ContentFilter::new(query.text("filter"));
     match query.text("by") {
         Some("id") => {
-            let (_permit, mut chunk) = (console.read_permits.acquire().await, DownloadChunk::default());
+            let (_permit, mut chunk) =
+                (console.message_read_permits.acquire().await, DownloadChunk::default());
             let found = messages::by_id(console, query.text("topic"), query.require("text")?, None).await?;
             match found {
                 Some(found) => chunk.add(&found.broker, &found.message),
@@ -66,9 +67,15 @@ pub(super) async fn next_chunk(
         by => {
             let (from, to) =
                 (QueueCursor::from_query(query, "cursor")?, QueueCursor::from_query(query, "until")?);
-            let (time, only) = (query.number("time")?, StartPosition::from_query(query)?);
-            let bounds =
-                ReadBounds { time, from, to, only, only_open: by == Some("open"), ..ReadBounds::default() };
+            let (time, only_queue) = (query.number("time")?, StartPosition::from_query(query)?);
+            let bounds = ReadBounds {
+                time,
+                from,
+                to,
+                only_queue,
+                only_open_dead_letters: by == Some("open"),
+                ..ReadBounds::default()
+            };
             read_queues(console, query.require("topic")?, &bounds, &filter).await
         }
     }

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::monitor::{ChartPoint, GroupView};
-use crate::pages::dead_letters::count_open;
+use crate::pages::dead_letters::count_open_dead_letters;
 use crate::pages::lite::search_lite_topics;
 use crate::pages::members;
 use crate::pages::metadata_cache::MasterAddresses;
 use crate::pages::topic::NameForm;
-use crate::pages::topics::fetch_stats;
+use crate::pages::topics::fetch_topic_stats;
 use crate::response_cache::BrokerDataGaps;
 
 #[derive(Debug, Serialize)]
@@ -139,8 +139,8 @@ async fn dead_letters(console: &Console, group: &str) -> (i64, i64) {
     let name = topic::dlq_topic(group);
     let dlq = console.metadata.topics(&console.session).await.ok().and_then(|list| list.find(&name));
     let brokers: Vec<String> = dlq.into_iter().flat_map(|dlq| dlq.configs.into_keys()).collect();
-    let (stats, late) = fetch_stats(console, &name, &brokers).await;
-    let open = count_open(console, &stats, &late).await;
+    let (stats, late) = fetch_topic_stats(console, &name, &brokers).await;
+    let open = count_open_dead_letters(console, &stats, &late).await;
     let queues = stats.iter().flat_map(|(_, stats)| stats.offset_table.values());
     (queues.map(|queue| queue.max_offset - queue.min_offset).sum(), open)
 }

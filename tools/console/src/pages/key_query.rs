@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use admin::AdminError;
 use admin::message_history::for_each_pending;
-use admin::messages::search_each;
+use admin::messages::query_each_returning_remark;
 use protocol::header::QueryMessageRequestHeader;
 use protocol::message::MessageExt;
 use tokio::time::Instant;
@@ -49,7 +49,7 @@ pub(super) async fn for_each(
     if for_each_stored(console, address, header.clone(), stored).await? {
         return Ok(true);
     }
-    let _permit = console.read_permits.acquire().await;
+    let _permit = console.message_read_permits.acquire().await;
     let add = |message| {
         pending += 1;
         select(message);
@@ -75,8 +75,8 @@ async fn for_each_stored(
                 selected += usize::from(select(message));
             }
         };
-        let _permit = console.read_permits.acquire().await;
-        let remark = search_each(&console.session, address, &header, false, add).await?;
+        let _permit = console.message_read_permits.acquire().await;
+        let remark = query_each_returning_remark(&console.session, address, &header, false, add).await?;
         // RocketMQ truncates its response without a remark, so check the count too.
         if remark.is_none() && count < BATCH_MAX {
             return Ok(false);

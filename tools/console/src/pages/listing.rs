@@ -282,7 +282,7 @@ mod tests {
         GetMaxOffsetResponseHeader, GetMinOffsetResponseHeader, PullMessageRequestHeader,
         PullMessageResponseHeader,
     };
-    use protocol::message::{MessageFields, encode_record, patch_record};
+    use protocol::message::{MessageFields, encode_record, set_offsets_and_store_time};
     use protocol::{BytesMut, RemotingCommand, RequestCode, ResponseCode};
 
     use super::*;
@@ -310,7 +310,7 @@ mod tests {
                     let fields = MessageFields::new("T", query.queue_id, b"large", host, host);
                     encode_record(&fields, &mut body).ok()?;
                     let stored = offset * i64::from(QUEUES) + i64::from(query.queue_id);
-                    patch_record(&mut body[start..], offset.cast_unsigned(), 0, stored);
+                    set_offsets_and_store_time(&mut body[start..], offset.cast_unsigned(), 0, stored);
                     returned.fetch_add(1, Ordering::Relaxed);
                 }
                 let header = PullMessageResponseHeader {

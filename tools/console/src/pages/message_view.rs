@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use admin::message_history::{is_hidden, original_topic};
+use admin::message_history::{is_half_or_delayed, original_topic};
 use admin::messages::raw_compression;
 use protocol::message::MessageExt;
 use protocol::{properties, topic};
@@ -66,7 +66,7 @@ impl MessageRow {
             size: message.body.len(),
             preview: preview(&message.body),
             is_raw: raw_compression(message).is_some(),
-            waits_for: is_hidden(message).then_some(if is_half { "transaction" } else { "delayed" }),
+            waits_for: is_half_or_delayed(message).then_some(if is_half { "transaction" } else { "delayed" }),
             is_resent: false,
             physical_offset: message.physical_offset,
         }

@@ -27,7 +27,7 @@ pub(super) async fn find(console: &Console, query: &QueryString) -> Result<Messa
         (ContentFilter::new(query.text("filter")), QueueCursor::from_query(query, "cursor")?);
     let (order, bounds) = match query.text("by") {
         Some("id") => {
-            let _permit = console.read_permits.acquire().await;
+            let _permit = console.message_read_permits.acquire().await;
             let found = by_id(console, query.text("topic"), query.require("text")?, None).await?;
             let rows = found.iter().map(|found| MessageRow::new(&found.broker, &found.message)).collect();
             let down = if found.is_none() { down_brokers(console).await } else { Vec::new() };
@@ -40,12 +40,17 @@ pub(super) async fn find(console: &Console, query: &QueryString) -> Result<Messa
             let time = query.number("time")?.ok_or(ConsoleError::InvalidParameter { name: "time" })?;
             (ScanOrder::Earliest, ReadBounds { time: Some(time), from: cursor, ..ReadBounds::default() })
         }
-        Some("open") => {
-            (ScanOrder::Earliest, ReadBounds { only_open: true, from: cursor, ..ReadBounds::default() })
-        }
+        Some("open") => (
+            ScanOrder::Earliest,
+            ReadBounds { only_open_dead_letters: true, from: cursor, ..ReadBounds::default() },
+        ),
         Some("offset") => (
             ScanOrder::Earliest,
-            ReadBounds { only: StartPosition::from_query(query)?, from: cursor, ..ReadBounds::default() },
+            ReadBounds {
+                only_queue: StartPosition::from_query(query)?,
+                from: cursor,
+                ..ReadBounds::default()
+            },
         ),
         _ => {
             let (time, from) = (query.number("opened")?, QueueCursor::from_query(query, "since")?);
@@ -101,7 +106,7 @@ async fn traces(
                 is_success: record.is_success,
             }));
         };
-        let _permit = console.read_permits.acquire().await;
+        let _permit = console.message_read_permits.acquire().await;
         let outcome =
             message_history::query_since(&console.session, first, &broker, &address, &header, add).await;
         if outcome.is_err_and(|error| is_unavailable(&error)) {
@@ -114,7 +119,7 @@ async fn traces(
 
 /// A message without its history, for an expanded list row.
 pub(super) async fn content(console: &Console, query: &QueryString) -> Result<MessageDetails, ConsoleError> {
-    let _permit = console.read_permits.acquire().await;
+    let _permit = console.message_read_permits.acquire().await;
     let found = require(console, query.require("topic")?, query.require("id")?, query.text("key")).await?;
     Ok(MessageDetails::new(&found.broker, &found.message))
 }
@@ -122,7 +127,7 @@ pub(super) async fn content(console: &Console, query: &QueryString) -> Result<Me
 /// The message with `id`, and what each group did with it. The unique key `key` is the fallback if the offset id no
 /// longer finds it.
 pub(super) async fn show(console: &Console, query: &QueryString) -> Result<MessagePage, ConsoleError> {
-    let (permit, topic) = (console.read_permits.acquire().await, query.require("topic")?);
+    let (permit, topic) = (console.message_read_permits.acquire().await, query.require("topic")?);
     let mut found = require(console, topic, query.require("id")?, query.text("key")).await?;
     let mut message = MessageDetails::new(&found.broker, &found.message);
     // Drop the body, so that the permit can be released before the slow history queries.
@@ -133,10 +138,10 @@ pub(super) async fn show(console: &Console, query: &QueryString) -> Result<Messa
         Err(error) => (None, Some(ConsoleError::from(error).to_string())),
     };
     // A delayed message's id refers to its pending copy in a system topic. Show the delivered copy if there is one.
-    let is_pending_copy = message_history::is_hidden(&found.message) && found.message.topic != topic;
+    let is_pending_copy = message_history::is_half_or_delayed(&found.message) && found.message.topic != topic;
     let in_topic = story.iter().flat_map(|story| &story.records).find(|record| record.topic == topic);
     if is_pending_copy && let Some(record) = in_topic {
-        let _permit = console.read_permits.acquire().await;
+        let _permit = console.message_read_permits.acquire().await;
         if let Ok(Some(delivered)) = by_id(console, Some(topic), &record.offset_id, None).await {
             message = MessageDetails::new(&delivered.broker, &delivered.message);
         }

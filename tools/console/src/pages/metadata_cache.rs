@@ -209,7 +209,7 @@ impl MetadataCache {
     pub async fn masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
         let is_cached = self.masters.0.lock().await.is_some();
         let load = async {
-            let request = self.listed_masters(session);
+            let request = self.fetch_masters(session);
             if !is_cached {
                 return request.await;
             }
@@ -219,13 +219,16 @@ impl MetadataCache {
     }
 
     /// Fetches the masters from the name servers, bypassing the cache, as changes require.
-    pub async fn listed_masters(&self, session: &Session) -> Result<MasterAddresses, AdminError> {
-        Ok(master_addresses(&self.listed_processes(session).await?))
+    pub async fn fetch_masters(&self, session: &Session) -> Result<MasterAddresses, AdminError> {
+        Ok(master_addresses(&self.fetch_all_processes(session).await?))
     }
 
-    /// Like [`Self::listed_masters`], but falls back to the cache if the name servers fail or time out.
-    pub async fn latest_masters(&self, session: &Session) -> Result<Arc<MasterAddresses>, AdminError> {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, self.listed_masters(session)).await {
+    /// Like [`Self::fetch_masters`], but falls back to the cache if the name servers fail or time out.
+    pub async fn fresh_or_cached_masters(
+        &self,
+        session: &Session,
+    ) -> Result<Arc<MasterAddresses>, AdminError> {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, self.fetch_masters(session)).await {
             Ok(Ok(masters)) => Ok(Arc::new(masters)),
             _ => self.masters(session).await,
         }
@@ -233,7 +236,7 @@ impl MetadataCache {
 
     /// Fetches all broker processes from the name servers. Uses the first response that lists a master, because a name
     /// server that has just started lists none. If all fail, returns the last error.
-    pub async fn listed_processes(&self, session: &Session) -> Result<ProcessAddresses, AdminError> {
+    pub async fn fetch_all_processes(&self, session: &Session) -> Result<ProcessAddresses, AdminError> {
         let requests = session.name_servers()?.iter().map(|address| fetch_processes(session, address));
         let (mut responses, mut outcome) =
             (FuturesUnordered::from_iter(requests), Err(AdminError::NoNameServer));

@@ -86,7 +86,7 @@ pub(crate) async fn show(
     endpoint: &str,
     query: &QueryString,
 ) -> Result<Vec<u8>, ConsoleError> {
-    console.monitor.record_request(now_ms());
+    console.monitor.record_page_request(now_ms());
     if POLLED_ENDPOINTS.contains(&endpoint) {
         console.monitor.wait_for_fresh_polls().await;
     }
@@ -295,7 +295,7 @@ fn all_brokers(console: &Console, masters: &MasterAddresses) -> BTreeMap<String,
 
 /// The broker names that currently have no master; empty if no name server has ever responded.
 async fn down_brokers(console: &Console) -> Vec<String> {
-    masterless(console, console.metadata.latest_masters(&console.session).await.ok())
+    masterless(console, console.metadata.fresh_or_cached_masters(&console.session).await.ok())
 }
 
 fn masterless(console: &Console, masters: Option<Arc<MasterAddresses>>) -> Vec<String> {

@@ -12,7 +12,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::error_causes::known_cause;
 use crate::monitor::{BrokerEvent, ChartPoint, ClusterView, GroupView, Notice, PageFindings};
-use crate::pages::topics::server_names;
+use crate::pages::topics::cluster_and_broker_names;
 use crate::probe::Availability;
 use crate::response_cache::{BrokerDataGaps, RESPONSE_TIMEOUT};
 
@@ -99,7 +99,7 @@ pub(super) async fn topic_count(console: &Console, cluster: &ClusterView) -> (Op
     let mut late = BrokerDataGaps::default();
     match tokio::time::timeout(RESPONSE_TIMEOUT, console.metadata.topics(&console.session)).await {
         Ok(Ok(topics)) => {
-            let names = server_names(console);
+            let names = cluster_and_broker_names(console);
             let own = topics
                 .all
                 .iter()

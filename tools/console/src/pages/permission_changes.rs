@@ -69,7 +69,7 @@ pub(super) async fn creation(
     console: &Console,
     form: PermissionForm,
 ) -> Result<ResourceChange, ConsoleError> {
-    let brokers = all_brokers(console, &console.metadata.listed_masters(&console.session).await?);
+    let brokers = all_brokers(console, &console.metadata.fetch_masters(&console.session).await?);
     let is_repeated = |one: &GrantedPermission| {
         one.brokers.len() < brokers.len() && form.applied_to(one.permission.clone()) == one.permission
     };

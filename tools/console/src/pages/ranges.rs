@@ -67,11 +67,11 @@ pub(super) struct ReadBounds {
     pub from: QueueCursor,
     pub to: QueueCursor,
     /// The only queue that is read.
-    pub only: Option<StartPosition>,
+    pub only_queue: Option<StartPosition>,
     /// A smaller page size than the default.
     pub count: Option<usize>,
     /// Whether dead letters that were resent or dismissed are left out.
-    pub only_open: bool,
+    pub only_open_dead_letters: bool,
 }
 
 /// A queue, and the offset at which its first page starts.
@@ -147,7 +147,7 @@ pub(super) async fn for_topic(
     {
         late.record_unreadable(&data.broker_name);
     }
-    if let Some(StartPosition { broker, queue: id, .. }) = &bounds.only {
+    if let Some(StartPosition { broker, queue: id, .. }) = &bounds.only_queue {
         queues.retain(|queue| queue.broker_name == *broker && queue.queue_id == *id);
         // A broker name that is down is in no route, and `late` names it.
         if queues.is_empty() && !late.contains(broker) {
@@ -179,12 +179,12 @@ impl QueueRange {
         let session = &console.session;
         let (min, max) =
             (offsets::min(session, address, &queue).await?, offsets::max(session, address, &queue).await?);
-        let min = if bounds.only_open {
+        let min = if bounds.only_open_dead_letters {
             min.max(dead_letters::first_open_offset(session, address, &queue).await?)
         } else {
             min
         };
-        let first = bounds.only.as_ref().map(|position| position.offset);
+        let first = bounds.only_queue.as_ref().map(|position| position.offset);
         let from = match (bounds.from.get(&queue).or(first), bounds.time) {
             (Some(offset), _) => offset,
             (None, Some(time)) => offsets::at_time(session, address, &queue, time).await?,
@@ -201,7 +201,7 @@ impl QueueRange {
         part: Range<i64>,
         mut each: impl FnMut(&MessageExt),
     ) -> Result<i64, AdminError> {
-        let _permit = console.read_permits.acquire().await;
+        let _permit = console.message_read_permits.acquire().await;
         let (session, Range { start, end }) = (&console.session, part);
         // After a gap in the queue, a broker returns later messages, possibly beyond `end`.
         let visit_in_range = |message: MessageExt| {

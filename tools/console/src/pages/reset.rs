@@ -16,7 +16,7 @@ use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::error_causes::describe;
 use crate::http::QueryString;
-use crate::pages::changes::is_within_tolerance;
+use crate::pages::changes::is_growth_tolerable;
 use crate::pages::down_brokers;
 use crate::response_cache::BrokerDataGaps;
 
@@ -85,7 +85,7 @@ impl ResetEffect {
 
     /// Whether confirming this effect also covers `current`.
     fn covers(&self, current: &Self) -> bool {
-        let covers = |shown, current| current == 0 || (shown > 0 && is_within_tolerance(shown, current));
+        let covers = |shown, current| current == 0 || (shown > 0 && is_growth_tolerable(shown, current));
         covers(self.again, current.again) && covers(self.skipped, current.skipped)
     }
 }

@@ -183,7 +183,7 @@ async fn queue_for_message_group(
     topic: &str,
     group: &str,
 ) -> Result<MessageQueue, ConsoleError> {
-    let mut brokers = console.session.route_for_keys(topic).await?.queue_datas;
+    let mut brokers = console.session.route_with_down_queues(topic).await?.queue_datas;
     brokers.retain(|data| perm::is_writable(data.perm));
     brokers.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
     let queues: Vec<(&str, i32)> = brokers
@@ -216,7 +216,7 @@ pub(super) async fn redeliver(
     request: RedeliverRequest,
 ) -> Result<RedeliverResponse, ConsoleError> {
     topic::validate_group(&request.group)?;
-    let _permit = console.read_permits.acquire().await;
+    let _permit = console.message_read_permits.acquire().await;
     let found = messages::require(console, &request.topic, &request.id, None).await?;
     let warning = match message_history::redeliver(&console.session, &found, &request.group).await? {
         Redelivery::Done => None,

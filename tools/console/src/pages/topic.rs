@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::console::Console;
 use crate::error::ConsoleError;
 use crate::monitor::{ChartPoint, TopicLag};
-use crate::pages::topics::{fetch_stats, server_names, statistics};
+use crate::pages::topics::{cluster_and_broker_names, fetch_topic_stats, statistics};
 use crate::response_cache::BrokerDataGaps;
 
 #[derive(Debug, Serialize)]
@@ -75,7 +75,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<TopicPage, Con
     let unknown = || ConsoleError::NotFound { what: "topic", name: name.to_owned() };
     let resource = list.find(name).ok_or_else(unknown)?;
     let brokers: Vec<String> = resource.configs.keys().cloned().collect();
-    let (stats, mut late) = fetch_stats(console, name, &brokers).await;
+    let (stats, mut late) = fetch_topic_stats(console, name, &brokers).await;
     // A broker that has never sent its list may have the topic too.
     for broker in list.late.unresponsive().iter().filter(|broker| !list.late.has_stale_data(broker)) {
         late.record_missing(broker);
@@ -85,7 +85,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<TopicPage, Con
     let (config, series) = (resource.config(), console.monitor.topics.series(name));
     Ok(TopicPage {
         name: name.to_owned(),
-        kind: TopicKind::classify(name, &server_names(console)),
+        kind: TopicKind::classify(name, &cluster_and_broker_names(console)),
         message_type: config.attributes.get(MESSAGE_TYPE).cloned().unwrap_or_default(),
         read_queues: config.read_queue_nums,
         write_queues: config.write_queue_nums,

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::console::Console;
 use crate::error::ConsoleError;
-use crate::pages::topics::fetch_stats;
+use crate::pages::topics::fetch_topic_stats;
 use crate::response_cache::{BrokerDataGaps, RESPONSE_TIMEOUT};
 
 /// The most requests for one estimate.
@@ -34,7 +34,7 @@ pub(super) async fn show(console: &Console, name: &str) -> Result<TopicSize, Con
     let list = console.metadata.topics_refreshed_if_missing(&console.session, name).await?;
     let unknown = || ConsoleError::NotFound { what: "topic", name: name.to_owned() };
     let brokers: Vec<String> = list.find(name).ok_or_else(unknown)?.configs.into_keys().collect();
-    let (stats, late) = fetch_stats(console, name, &brokers).await;
+    let (stats, late) = fetch_topic_stats(console, name, &brokers).await;
     let (mut queues, mut ranges) = (Vec::new(), Vec::new());
     for (broker, stats) in &stats {
         for (queue, offsets) in &stats.offset_table {

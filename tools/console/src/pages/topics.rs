@@ -44,7 +44,7 @@ pub(super) async fn show(
     query: &QueryString,
 ) -> Result<PagedRows<TopicRow>, ConsoleError> {
     let list = console.metadata.topics(&console.session).await?;
-    let names = server_names(console);
+    let names = cluster_and_broker_names(console);
     let mut found: Vec<_> =
         list.all.iter().filter(|topic| matches_query(&topic.name, &names, query)).collect();
     sort(&mut found, query, |topic, column| {
@@ -72,13 +72,13 @@ fn key(topic: &Resource<TopicConfig>, statistics: Option<TopicStatistics>, colum
 }
 
 /// The names of clusters and brokers.
-pub(super) fn server_names(console: &Console) -> BTreeSet<String> {
+pub(super) fn cluster_and_broker_names(console: &Console) -> BTreeSet<String> {
     let view = console.monitor.cluster.read().clone();
     view.brokers.iter().flat_map(|broker| [broker.cluster.clone(), broker.name.clone()]).collect()
 }
 
 /// Whether the topic has the requested `kind`, and its name contains `text`, ignoring case.
-fn matches_query(name: &str, server_names: &BTreeSet<String>, query: &QueryString) -> bool {
+fn matches_query(name: &str, cluster_and_broker_names: &BTreeSet<String>, query: &QueryString) -> bool {
     let kind = match query.text("kind") {
         Some("all") => None,
         Some("retry") => Some(TopicKind::Retry),
@@ -86,7 +86,7 @@ fn matches_query(name: &str, server_names: &BTreeSet<String>, query: &QueryStrin
         Some("system") => Some(TopicKind::System),
         _ => Some(TopicKind::Application),
     };
-    kind.is_none_or(|kind| kind == TopicKind::classify(name, server_names))
+    kind.is_none_or(|kind| kind == TopicKind::classify(name, cluster_and_broker_names))
         && contains_ignore_case(name, query.text("text"))
 }
 
@@ -101,7 +101,7 @@ async fn with_statistics(
     topic: Resource<TopicConfig>,
 ) -> (Resource<TopicConfig>, Option<TopicStatistics>, BrokerDataGaps) {
     let brokers: Vec<String> = topic.configs.keys().cloned().collect();
-    let (stats, late) = fetch_stats(console, &topic.name, &brokers).await;
+    let (stats, late) = fetch_topic_stats(console, &topic.name, &brokers).await;
     let statistics = statistics(console, &topic.name, &stats);
     (topic, statistics, late)
 }
@@ -120,7 +120,7 @@ pub(super) fn statistics(
 fn row(
     topic: Resource<TopicConfig>,
     statistics: Option<TopicStatistics>,
-    server_names: &BTreeSet<String>,
+    cluster_and_broker_names: &BTreeSet<String>,
 ) -> TopicRow {
     let (config, TopicStatistics { rate, last, .. }) = (topic.config(), statistics.unwrap_or_default());
     let shown = |one: &TopicConfig| {
@@ -128,7 +128,7 @@ fn row(
     };
     TopicRow {
         is_mixed: topic.configs.values().any(|one| shown(one) != shown(config)),
-        kind: TopicKind::classify(&topic.name, server_names),
+        kind: TopicKind::classify(&topic.name, cluster_and_broker_names),
         message_type: config.attributes.get(MESSAGE_TYPE).cloned().unwrap_or_default(),
         read_queues: config.read_queue_nums,
         write_queues: config.write_queue_nums,
@@ -142,7 +142,7 @@ fn row(
 }
 
 /// A topic's offsets at each of `brokers` that has it, and the brokers whose offsets are stale or missing.
-pub(super) async fn fetch_stats(
+pub(super) async fn fetch_topic_stats(
     console: &Console,
     topic: &str,
     brokers: &[String],
@@ -165,8 +165,9 @@ mod tests {
 
     #[test]
     fn a_list_shows_application_topics_unless_others_are_requested() {
-        let server_names = ["broker-a".to_owned()].into();
-        let matches_query = |name, query| matches_query(name, &server_names, &QueryString::parse(query));
+        let cluster_and_broker_names = ["broker-a".to_owned()].into();
+        let matches_query =
+            |name, query| matches_query(name, &cluster_and_broker_names, &QueryString::parse(query));
         assert!(!matches_query("broker-a", "") && !matches_query("broker-a_REPLY_TOPIC", ""));
         assert!(
             matches_query("Orders", "")

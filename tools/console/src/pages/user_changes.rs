@@ -107,7 +107,7 @@ fn check_not_console_user(console: &Console, name: &str) -> Result<(), ConsoleEr
 }
 
 async fn check_not_broker_user(console: &Console, name: &str) -> Result<(), ConsoleError> {
-    let brokers = all_brokers(console, &console.metadata.listed_masters(&console.session).await?);
+    let brokers = all_brokers(console, &console.metadata.fetch_masters(&console.session).await?);
     let broker = inner_users(console, &brokers).await.remove(name);
     broker.map_or(Ok(()), |broker| Err(ConsoleError::LocksOutBrokers { name: name.to_owned(), broker }))
 }

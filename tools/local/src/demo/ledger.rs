@@ -55,7 +55,7 @@ impl Ledger {
     }
 
     /// Records a send that failed with an unknown outcome.
-    pub(crate) fn record_unknown(&self) {
+    pub(crate) fn record_unknown_outcome(&self) {
         self.unknown.fetch_add(1, Relaxed);
     }
 
@@ -232,7 +232,7 @@ mod tests {
         ledger.record_acked(0, 20);
         ledger.record_acked(1, 31);
         ledger.record_acked(2, 42);
-        ledger.record_unknown();
+        ledger.record_unknown_outcome();
         ledger.record_consumed(0, 25, encode_location(1, 7));
         ledger.record_consumed(0, 60, encode_location(1, 7));
         ledger.record_consumed(3, 50, encode_location(2, 7));

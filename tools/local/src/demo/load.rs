@@ -96,7 +96,7 @@ impl DemoLoad {
     }
 
     /// Whether every send has an outcome.
-    pub(crate) fn is_sent(&mut self) -> bool {
+    pub(crate) fn has_finished_sending(&mut self) -> bool {
         while self.workers.try_join_next().is_some() {}
         self.workers.is_empty()
     }
@@ -142,7 +142,7 @@ async fn start_consumer(
                     );
                 }
                 BodyCheck::Corrupt => ledger.record_corrupt(),
-                BodyCheck::Foreign => {}
+                BodyCheck::OtherRun => {}
             }
         }
         std::future::ready(ConsumeOutcome::Success)
@@ -162,7 +162,7 @@ async fn send_loop(context: Arc<SendContext>) {
         match context.producer.send(message).await {
             Ok(_) => context.ledger.record_acked(number, context.clock.now()),
             Err(error) => {
-                context.ledger.record_unknown();
+                context.ledger.record_unknown_outcome();
                 context.failure.send_if_modified(|first| match first {
                     Some(_) => false,
                     None => {

@@ -109,13 +109,13 @@ async fn run_to_completion(
         if let Some(failover) = failover {
             failover.advance(cluster, screen, load.clock, (acked, progress.messages)).await?;
         }
-        let is_sent = load.is_sent();
-        if is_sent && load.ledger.is_all_consumed() {
+        let has_finished_sending = load.has_finished_sending();
+        if has_finished_sending && load.ledger.is_all_consumed() {
             break;
         }
         if last_progress.0 != acked + consumed {
             last_progress = (acked + consumed, Instant::now());
-        } else if is_sent && last_progress.1.elapsed() > STALL_TIMEOUT {
+        } else if has_finished_sending && last_progress.1.elapsed() > STALL_TIMEOUT {
             // The table shows what is missing.
             break;
         }

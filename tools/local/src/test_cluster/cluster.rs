@@ -186,7 +186,7 @@ impl TestCluster {
 
     /// Kills and restarts the leader, which then forwards the requests of clients with stale routes.
     pub(super) async fn kill_leader(&mut self) -> anyhow::Result<()> {
-        self.await_all().await?;
+        self.await_all_roles().await?;
         self.find_leader(None).await?;
         let killed = self.leader;
         self.replicas[killed].call(&ReplicaCommand::StoreProgress).await?;
@@ -197,7 +197,7 @@ impl TestCluster {
         }
         self.replicas[killed] = ReplicaProcess::spawn(self.directory.path(), killed)?;
         self.start_replicas(killed..killed + 1).await?;
-        self.await_all().await
+        self.await_all_roles().await
     }
 
     pub(super) async fn stop(mut self) {
@@ -217,7 +217,7 @@ impl TestCluster {
     }
 
     /// Waits until every replica leads or follows.
-    async fn await_all(&mut self) -> anyhow::Result<()> {
+    async fn await_all_roles(&mut self) -> anyhow::Result<()> {
         let command = ReplicaCommand::AwaitRole { term_min: self.term };
         try_join_all(self.replicas.iter_mut().map(|replica| replica.call(&command))).await.map(drop)
     }

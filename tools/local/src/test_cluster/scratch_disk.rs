@@ -67,7 +67,7 @@ impl Disk for ScratchDisk {
     }
 
     /// A restarted replica concludes from an unchanged value that it has lost nothing.
-    fn mount_epoch(&self, _path: &Path) -> Option<u128> {
+    fn boot_and_mount_id(&self, _path: &Path) -> Option<u128> {
         Some(1)
     }
 

@@ -31,8 +31,11 @@ fn table(page: &mut String, title: &str, sections: &[&dyn ConfigSection], is_sha
                 .filter(|_| key.name.contains("Path"))
                 .map_or_else(|| default.clone(), |rest| format!("$HOME{rest}"));
             let default = if default.is_empty() { default } else { format!("`{default}`") };
-            let notes =
-                [(key.is_live(), "dynamic"), (key.is_local(), "file only"), (is_shared(key.name), "group")];
+            let notes = [
+                (key.applies_without_restart(), "dynamic"),
+                (key.is_local(), "file only"),
+                (is_shared(key.name), "group"),
+            ];
             let notes: Vec<_> = notes.into_iter().filter_map(|(holds, note)| holds.then_some(note)).collect();
             let meaning = key.doc.replace('|', "\\|").replace('<', "&lt;");
             writeln!(

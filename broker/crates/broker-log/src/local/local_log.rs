@@ -165,7 +165,7 @@ impl LocalLog {
     /// Rewrites the marker file `origin`, so that existing copies of the store are recognized as copies.
     fn renew_origin(&self) {
         if self.may_mark_original
-            && let Err(error) = self.directory.mark_original()
+            && let Err(error) = self.directory.mark_store_as_original()
         {
             tracing::warn!(%error, "failed to write the marker file `origin`; a restore of this store may not be noticed");
         }
@@ -234,12 +234,12 @@ impl LocalLog {
 
 impl BrokerLog for LocalLog {
     fn append(&self, append: MessageAppend) {
-        let MessageAppend { queue, records, wait, is_awaited, admission, done } = append;
+        let MessageAppend { queue, records, wait, has_waiting_producer, admission, done } = append;
         if let HaRole::Slave(_) = self.role {
             return done.complete(Err(LogError::NotLeader { leader: None }));
         }
         let is_appended_here = event_loop_tick::defer(&self.append_at_tick_end);
-        let requester = if is_awaited { PutSource::Producer } else { PutSource::Other };
+        let requester = if has_waiting_producer { PutSource::Producer } else { PutSource::Other };
         self.store.put_with_admission(
             admission,
             requester,

@@ -163,7 +163,7 @@ impl StateFiles {
     }
 
     /// Replaces a slave's table by the master's; returns whether they differed.
-    pub(crate) fn adopt(&self, table: TableId, text: &[u8]) -> Result<bool, LogError> {
+    pub(crate) fn install_from_master(&self, table: TableId, text: &[u8]) -> Result<bool, LogError> {
         let mut saved = self.inner.saved.lock();
         let Some((id, file)) = self.inner.tables.files().find(|(id, _)| *id == table) else {
             return Ok(false);
@@ -179,7 +179,7 @@ impl StateFiles {
         self.inner.tables.files()
     }
 
-    pub(crate) fn synced_tables(&self) -> Vec<SyncedTable> {
+    pub(crate) fn tables_copied_by_slaves(&self) -> Vec<SyncedTable> {
         let synced = |(id, file): (TableId, &dyn TableFile)| {
             let (code, is_optional) = (file.slave_sync_request_code()?, file.is_optional());
             Some(SyncedTable {
@@ -284,7 +284,7 @@ impl StateFilesInner {
             match effect {
                 Effect::QueuesDeleted { topic } => deleted_topics.push(topic),
                 Effect::GroupDeleted { .. } | Effect::OffsetsDeleted { .. } | Effect::DigestDue => {}
-                Effect::TopicsChanged => effects.owner.topics_changed(),
+                Effect::TopicsChanged => effects.owner.request_name_server_registration(),
             }
         }
         Ok(())

@@ -36,7 +36,7 @@ impl LogOwner for TestOwner {
         std::mem::take(&mut *self.0.lock())
     }
     fn leadership_changed(&self) {}
-    fn topics_changed(&self) {}
+    fn request_name_server_registration(&self) {}
 }
 
 struct Fixture {

@@ -28,7 +28,7 @@ use disk::{Bug, DiskReserve, Segments, planted};
 use parking_lot::RwLock;
 use raft_log::{RaftLog, Role};
 use runtime::Runtime;
-use store::{AdmissionClass, MessageStore};
+use store::{DiskAdmissionClass, MessageStore};
 use store_dir::WritableStoreDir;
 
 use self::appending::append_state::AppendState;
@@ -67,7 +67,7 @@ const _: () = {
     assert!(message::MAGIC_ENTRY == raft_log::ENTRY_HEADER_MAGIC);
     assert!(message::ENTRY_KIND_AT == raft_log::ENTRY_KIND_OFFSET);
     assert!(message::ENTRY_KIND_MESSAGES == raft_log::EntryKind::Records.number());
-    assert!(message::ENTRY_KIND_CHANGES == raft_log::EntryKind::System.number());
+    assert!(message::ENTRY_KIND_METADATA_CHANGES == raft_log::EntryKind::System.number());
     assert!(message::MAGIC_FILLER == raft_log::FILLER_MAGIC);
     assert!(message::FILLER_BYTES_MIN == raft_log::FILLER_BYTES);
 };
@@ -106,7 +106,7 @@ pub struct RaftReplica {
     append_state: AppendState,
     applier: Arc<Applier>,
     clock: Arc<GroupClock>,
-    name_state: BrokerNameState,
+    name_ownership: BrokerNameState,
     leader_state: Arc<LeaderState>,
     succession: SuccessionState,
     membership_lock: MembershipLock,
@@ -145,12 +145,12 @@ impl RaftReplica {
 
     /// How many bytes at the start of the group's log this replica is missing. If any, it is called incomplete.
     pub fn missing_bytes(&self) -> u64 {
-        let start = self.log_start.start_needed_to_serve();
+        let start = self.log_start.log_start_needed_to_serve();
         if planted(Bug::IncompleteServes) { 0 } else { self.retained().start.saturating_sub(start) }
     }
 
     /// A follower that the quorum needs, and that has no free space for this class of append.
-    pub fn follower_without_space(&self, admission: AdmissionClass) -> Option<u64> {
+    pub fn follower_without_space(&self, admission: DiskAdmissionClass) -> Option<u64> {
         let limit = self.retention.space_limit()?;
         // The status includes uncommitted entries, but lags under load.
         let end = self.log.status().borrow().last_position.max(self.log.applied().1);

@@ -79,7 +79,7 @@ impl RaftReplica {
 
     /// Whether this replica has led since startup, and knows of no later leader's entry that it is missing.
     fn was_last_leader(&self) -> bool {
-        self.name_state.has_led() && self.log.leader_last_index() <= self.log.applied().0
+        self.name_ownership.has_led() && self.log.leader_last_index() <= self.log.applied().0
     }
 
     /// Whether this process was paused a moment ago, so that a request which it reads now may have waited that long.
@@ -145,8 +145,8 @@ impl RaftReplica {
         self.peers.iter().any(|peer| matches_ip(&peer.address)) || self.addresses.any(matches_ip)
     }
 
-    pub(crate) fn admit_request(&self) -> RequestGuard<'_> {
-        self.leader_state.admit_request()
+    pub(crate) fn delay_leader_transfer(&self) -> RequestGuard<'_> {
+        self.leader_state.delay_leader_transfer()
     }
 
     pub(crate) fn defer_leader_transfer(&self) -> TransferGuard {
@@ -173,7 +173,7 @@ impl BrokerLog for RaftReplica {
             return append.done.complete(Err(LogError::FollowerFull { node }));
         }
         // A move re-appends an undelivered message, so that retention can delete its segment.
-        let is_move = append.admission == store::AdmissionClass::Move;
+        let is_move = append.admission == store::DiskAdmissionClass::Move;
         let proposal =
             stamper::make_proposal(append, &self.append_state.in_flight, &self.store, self.runtime.now());
         let Some(proposal) = proposal else { return };
@@ -194,7 +194,7 @@ impl BrokerLog for RaftReplica {
         {
             return done(Err(error));
         }
-        self.log.queue_system(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
+        self.log.queue_system_command(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
         self.append_state.submit_queued();
     }
 

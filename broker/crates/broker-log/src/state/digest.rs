@@ -7,7 +7,7 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 
 use crc_fast::CrcAlgorithm::Crc64Nvme;
-use runtime::mix;
+use runtime::hash_u64;
 use serde::{Deserialize, Serialize};
 
 /// The digest of some state. The default is the digest of empty state.
@@ -34,7 +34,7 @@ impl Digest {
         }
         name.update(&queue.to_be_bytes());
         // Mix, because a CRC is linear: two differences could cancel each other in a sum.
-        Self { hash: mix(mix(name.finalize()).wrapping_add(offset)), size: offset }
+        Self { hash: hash_u64(hash_u64(name.finalize()).wrapping_add(offset)), size: offset }
     }
 }
 

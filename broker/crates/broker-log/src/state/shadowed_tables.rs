@@ -140,7 +140,7 @@ impl ShadowedTables {
         let (mut small, mut copies, mut content) = (Vec::new(), Vec::new(), Vec::new());
         let mut self_freezing = Vec::new();
         for table in tables.all() {
-            match table.new_shadow_copy() {
+            match table.new_shadow_for_snapshots() {
                 Some(copy) => {
                     copies.push(copy);
                     content.push(Change { table: table.id(), bytes: table.snapshot() });

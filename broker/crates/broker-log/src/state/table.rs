@@ -45,11 +45,11 @@ pub trait Table: Send + Sync + Debug {
     /// An empty shadow copy, for a table that may become large. The copy changes only through `apply` and `restore`,
     /// and must then encode to the same bytes. A replica encodes snapshots from it while this table keeps changing. A
     /// table without a copy blocks the Raft thread while it is encoded, so it must be small.
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         None
     }
 
-    /// An alternative to `new_shadow_copy` for a large table that can share memory with its earlier states: captures the table
+    /// An alternative to `new_shadow_for_snapshots` for a large table that can share memory with its earlier states: captures the table
     /// cheaply, for a later `snapshot`. Such a table maintains its digest incrementally.
     fn freeze(&self) -> Option<FrozenTable> {
         None

@@ -130,7 +130,7 @@ impl Table for TestTable {
         Ok(())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         let Self { id, file, persistence, .. } = *self;
         (!self.is_small).then(|| Arc::new(Self { persistence, ..Self::write_ahead(id, file) }) as _)
     }

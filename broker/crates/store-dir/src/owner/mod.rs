@@ -204,7 +204,7 @@ impl WritableStoreDir {
 
     /// Removes the operator's `accept-log` marker after a start, so that it cannot hide a later mismatch.
     pub fn remove_accept_log_marker(&self) -> Result<(), DiskError> {
-        if !self.facts.accepts_log {
+        if !self.facts.has_accept_log_marker {
             return Ok(());
         }
         let path = self.facts.root.join(marker::ACCEPT_LOG);
@@ -213,7 +213,7 @@ impl WritableStoreDir {
     }
 
     /// Marks the store as the original, which distinguishes it from all existing copies.
-    pub fn mark_original(&self) -> Result<(), DiskError> {
+    pub fn mark_store_as_original(&self) -> Result<(), DiskError> {
         let root = &self.facts.root;
         self.remove_marker(marker::RESTORED)?;
         if self.disk.file_identity(root).is_none() {

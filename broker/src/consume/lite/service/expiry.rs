@@ -89,10 +89,10 @@ impl LiteService {
                 Some(now.ms - ttl_ms.max(ttl_min_ms))
             }
             // A promoted slave may be missing the configuration of a live topic.
-            None => (writer.log.has_peers() || !writer.store.has_topic(parent)).then_some(now.ms),
+            None => (writer.log.is_raft_replica() || !writer.store.has_topic(parent)).then_some(now.ms),
         };
         let parents: Vec<Box<str>> =
-            writer.store.light().with_ends(|ends| ends.parents().keys().cloned().collect());
+            writer.store.light().with_queue_ends(|ends| ends.parents().keys().cloned().collect());
         let limits: BTreeMap<&str, i64> =
             parents.iter().filter_map(|parent| Some((&**parent, expired_before_ms(parent)?))).collect();
         let is_expired = |parent: Option<&str>, queue: &LightQueue| {

@@ -147,7 +147,7 @@ impl LiteService {
         if !topic.is_readable() {
             return Err(BrokerError::TopicNotReadable { topic: parent.to_owned() });
         }
-        writer.store.light().check_indexed()?;
+        writer.store.light().check_covers_whole_log()?;
         // Accepted messages stay readable after light queues are disabled or the topic's type changes.
         if writer.store.light().lite_topic_count(parent) == 0 {
             if !topic.is_lite() {
@@ -235,7 +235,7 @@ async fn fire_timers(table: Arc<LiteTable>) {
             groups.wakes_at_ms = next_ms.unwrap_or(i64::MAX);
             next_ms
         };
-        let earlier = table.earlier_timer.notified();
+        let earlier = table.timer_wakeup.notified();
         match next_ms.map(|at_ms| at_ms.saturating_sub(now_ms).clamp(1, TIMER_SLEEP_MAX_MS)) {
             Some(ms) => _ = tokio::time::timeout(Duration::from_millis(ms.unsigned_abs()), earlier).await,
             None => earlier.await,

@@ -20,7 +20,7 @@ use protocol::header::{
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, ResponseCode, properties};
 use remoting::ResponseReservation;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
@@ -219,7 +219,7 @@ impl LiteService {
         );
         let (service, receive) =
             (Arc::clone(self), LiteReceive { header, caller: request.caller, tags, deadline, proxied });
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match service.receive(&receive, &mut reply).await {
                 Ok(received) => respond(&receive, reply, received),
                 Err(error) => reply.respond(Err(error)),
@@ -415,7 +415,7 @@ impl LiteService {
         }
         // The caller is gone, so return the messages, unless a retry of the receive has replayed them.
         if receive.caller.is_cancelled()
-            && !self.parts.in_flight.attempts.lock().is_repeated(bound.group, at_ms)
+            && !self.parts.in_flight.attempts.lock().was_replayed(bound.group, at_ms)
         {
             for name in delivered_names {
                 self.propose(

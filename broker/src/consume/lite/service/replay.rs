@@ -79,7 +79,7 @@ impl LiteService {
         let (header, at_ms) = (&receive.header, deliveries[0].1.popped_ms);
         // The response to a receive for 0 messages reaches no client.
         if header.max_msg_num > 0 {
-            self.parts.in_flight.attempts.lock().add_repeated(&header.consumer_group, at_ms);
+            self.parts.in_flight.attempts.lock().record_replay(&header.consumer_group, at_ms);
         }
         // Extend before the read, so as not to overwrite a time that the consumer sets during it.
         let mut extensions = Vec::new();

@@ -129,7 +129,7 @@ pub(crate) struct LiteTable {
     groups: Mutex<LiteGroups>,
     /// The consumer groups' settings, which name their parent topics.
     pub(super) configs: Arc<GroupTable>,
-    pub(super) earlier_timer: Notify,
+    pub(super) timer_wakeup: Notify,
     runtime: Runtime,
 }
 
@@ -144,7 +144,7 @@ impl LiteTable {
             unsaved: None,
         };
         let (configs, runtime) = (Arc::clone(configs), runtime.clone());
-        Self { groups: Mutex::new(groups), configs, earlier_timer: Notify::new(), runtime }
+        Self { groups: Mutex::new(groups), configs, timer_wakeup: Notify::new(), runtime }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, LiteGroups> {
@@ -160,7 +160,7 @@ impl LiteTable {
         let next = groups.get(bound).and_then(|entry| entry.dispatch.next_timer_ms());
         if let Some(next) = next.filter(|next| *next < groups.wakes_at_ms) {
             groups.wakes_at_ms = next;
-            self.earlier_timer.notify_one();
+            self.timer_wakeup.notify_one();
         }
     }
 

@@ -72,8 +72,8 @@ impl PopFeature {
         tasks.spawn_periodic("leases of push consumers", LEASE_EXPIRY_INTERVAL, move || {
             in_flight.leases.lock().expire(runtime.now());
             in_flight.attempts.lock().expire(runtime.now());
-            in_flight.receives.lock().expire(runtime.now());
-            in_flight.returns.lock().expire(runtime.now());
+            in_flight.proxied_receives.lock().expire(runtime.now());
+            in_flight.restart_counts.lock().expire(runtime.now());
         });
     }
 }

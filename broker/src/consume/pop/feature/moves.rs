@@ -11,8 +11,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{TryStreamExt, stream};
 use progress::{AckAction, Delivery, DeliveryId, GroupQueue};
 use protocol::message::patch_queue_position;
-use protocol::topic::POP_COPIES;
-use store::{AdmissionClass, MessageStore, StoreError};
+use protocol::topic::POPPED_MESSAGE_COPIES;
+use store::{DiskAdmissionClass, MessageStore, StoreError};
 
 use super::PopFeature;
 use crate::config::LiveConfig;
@@ -48,7 +48,8 @@ impl PopFeature {
             self.table.retries_before(store.queue_positions(), before, usize::MAX, self.runtime.unix_ms());
         let mut seen = BTreeSet::new();
         for PendingRetry { name, offset, copy, position, .. } in retries {
-            let (topic, id) = if copy.is_some() { (POP_COPIES, 0) } else { (&*name.topic, name.queue) };
+            let (topic, id) =
+                if copy.is_some() { (POPPED_MESSAGE_COPIES, 0) } else { (&*name.topic, name.queue) };
             if seen.insert(position)
                 && let Some(queue) = store.find_queue(topic, id)
                 && let Some(unit) = queue.unit(copy.unwrap_or(offset))?
@@ -109,7 +110,9 @@ impl PopFeature {
 /// Whether to dead-letter an unmovable message now. A first delivery gets a grace period, unless sends are being
 /// refused.
 pub(crate) fn may_dead_letter(last: &Delivery, store: &MessageStore, now_ms: i64) -> bool {
-    has_failed(last) || now_ms - last.popped_ms >= PROCESSING_GRACE_MS || !store.admits(AdmissionClass::Send)
+    has_failed(last)
+        || now_ms - last.popped_ms >= PROCESSING_GRACE_MS
+        || !store.admits(DiskAdmissionClass::Send)
 }
 
 pub(crate) fn report_dead_letters(name: &GroupQueue, count: usize, reason: &str) {
@@ -183,8 +186,8 @@ async fn copy_forward(service: &Arc<PopService>, retry: PendingRetry) -> Result<
     let mut record = BytesMut::from(&record[..]);
     patch_queue_position(&mut record, signed_id(retry.name.queue), retry.offset);
     let writer = &service.parts.dead_letters.writer;
-    let copy = writer.fields(POP_COPIES, 0, &record, writer.store_host());
-    await_append(|done| writer.append_with_admission(AdmissionClass::Move, &copy, false, done)).await?;
+    let copy = writer.fields(POPPED_MESSAGE_COPIES, 0, &record, writer.store_host());
+    await_append(|done| writer.append_with_admission(DiskAdmissionClass::Move, &copy, false, done)).await?;
     Ok(())
 }
 
@@ -193,7 +196,11 @@ async fn dead_letter(service: &Arc<PopService>, retry: PendingRetry) -> Result<(
         && let Some(group) = service.parts.groups.find(&retry.name.group)
     {
         let record = with_reconsume_times(&record, retry.last.attempts().saturating_sub(1));
-        service.parts.dead_letters.store_in_dead_letter_queue(&group, &record, AdmissionClass::Move).await?;
+        service
+            .parts
+            .dead_letters
+            .store_in_dead_letter_queue(&group, &record, DiskAdmissionClass::Move)
+            .await?;
     }
     ack_retry(service, &retry).await
 }

@@ -57,7 +57,7 @@ impl DeliveryTracker for PopService {
         action: AckAction,
         respond: impl FnOnce(Result<AckResult, BrokerError>) + Send + 'static,
     ) {
-        let AckTarget { group, topic, id, expires, .. } = target;
+        let AckTarget { group, topic, id, ignore_if_expired, .. } = target;
         let ack_result = match self.parts.table.find(group, topic, id.queue) {
             Some(queue) => self.ack_in_queue(&queue, target, action),
             None if self.parts.groups.find(group).is_none() || self.topic(topic).is_none() => {
@@ -70,7 +70,7 @@ impl DeliveryTracker for PopService {
         }
         let (this, group, topic) = (Arc::clone(self), group.clone(), topic.clone());
         let job = move |respond: Box<dyn FnOnce(Result<AckResult, BrokerError>) + Send>| {
-            let target = AckTarget { group: &group, topic: &topic, lite_topic: "", id, expires };
+            let target = AckTarget { group: &group, topic: &topic, lite_topic: "", id, ignore_if_expired };
             respond(this.ack_inherited(target, action));
         };
         // Owner 0 is no connection: these jobs share one limit, and do not count towards a client's other requests.
@@ -148,7 +148,7 @@ impl PopService {
         let now_ms = self.parts.runtime.unix_ms();
         let DeliveryId { offset, popped_ms, is_ordered, .. } = target.id;
         let mut state = queue.lock();
-        if state.is_detached {
+        if state.is_obsolete {
             return None;
         }
         let budget = &self.parts.table.budget;
@@ -158,11 +158,11 @@ impl PopService {
             AckAction::Renew(..) if planted(Bug::UnconfirmedRenewed) => false,
             AckAction::Renew(..) => {
                 // A test's clock may jump past the limit.
-                let is_too_long = now_ms - popped_ms >= RENEW_MS_MAX && !self.parts.advance.is_adjustable();
+                let is_too_long = now_ms - popped_ms >= RENEW_MS_MAX && !self.parts.advance.is_test_clock();
                 popped_ms <= *inherited_until_ms || is_too_long
             }
             // A push consumer keeps its message until the next delivery, even after its lease expires.
-            _ => target.expires && last.visible_ms <= now_ms && !last.held_by.is_client(),
+            _ => target.ignore_if_expired && last.visible_ms <= now_ms && !last.held_by.is_client(),
         };
         if pop_state.unacked_delivery(offset, popped_ms).is_some_and(is_expired) {
             return Some(AckResult::Expired);
@@ -211,11 +211,11 @@ impl PopService {
                 return Ok(AckResult::UnknownDelivery);
             }
             let mut state = queue.lock();
-            if state.is_detached {
+            if state.is_obsolete {
                 continue;
             }
             if let PopQueueState::Ordinary(deliveries) = &mut state.pop_state {
-                deliveries.apply_ack_ahead(offset, popped_ms, action, now_ms);
+                deliveries.apply_ack_of_untracked_delivery(offset, popped_ms, action, now_ms);
                 self.parts.table.mark_dirty(&queue, &mut state);
             }
             return Ok(AckResult::Accepted);

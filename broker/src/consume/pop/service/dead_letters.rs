@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::{PopRequest, PopService};
 use crate::consume::pop::ack_requests::store_dead_letter;
@@ -27,7 +27,7 @@ impl PopService {
         }
         claim.skips_wakeup = false;
         let (this, group) = (Arc::clone(self), Arc::clone(&pop.group));
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             let mut done = 0;
             for redelivery in claim.redeliveries.iter().take_while(|redelivery| is_read(redelivery)) {
                 if let ReadState::Found(record) = &redelivery.read

@@ -12,7 +12,7 @@ use progress::{Deliveries, Delivery, GroupQueue, PersistedQueue, PopClaim, PopQu
 use store::{GetStatus, PropertiesFilter, ReadRequest, ReadResult, TagsFilter};
 
 use super::{PopRequest, PopService, requested_queues};
-use crate::clients::{MixedRead, SubscriptionFilter, split_records};
+use crate::clients::{MixedFilterRead, SubscriptionFilter, split_records};
 use crate::consume::pop::claimed::{ClaimedMessage, ClaimedRedelivery, FetchResult, QueueClaim, ReadState};
 use crate::consume::pop::queue::{LiveQueueState, PopQueue};
 use crate::error::BrokerError;
@@ -26,7 +26,7 @@ const EMPTY_READS_MAX: usize = 16;
 pub(super) struct QueueFetch<'a> {
     pop: &'a PopRequest,
     /// Set while the group's members have different filters: the read stops at a message that only another member wants.
-    mixed: Option<&'a MixedRead>,
+    mixed: Option<&'a MixedFilterRead>,
     queue: &'a Arc<PopQueue>,
     /// The offset of the first message that the log still has.
     min: u64,
@@ -58,10 +58,10 @@ impl PopService {
     pub(super) fn fetch(
         self: &Arc<Self>,
         pop: &PopRequest,
-        mixed: Option<&MixedRead>,
+        mixed: Option<&MixedFilterRead>,
         now_ms: i64,
     ) -> Result<FetchResult, BrokerError> {
-        self.parts.table.count_dormant(now_ms);
+        self.parts.table.count_unacked_of_unloaded_queues(now_ms);
         let mut fetched = FetchResult::default();
         let queues = pop.topic.read_queues();
         let first = self.rotation.fetch_add(1, Relaxed) as u32;
@@ -110,7 +110,7 @@ impl PopService {
             let result = if pop.is_ordered {
                 self.claim_ordered(&fetch, &mut fetched)
             } else {
-                self.claim_ordinary(&fetch, &mut fetched)
+                self.claim_unordered(&fetch, &mut fetched)
             };
             fetched.defer_remote_error(result)?;
         }
@@ -122,7 +122,7 @@ impl PopService {
         self.parts.table.copies.first_copied_offset(self.parts.store.queue_positions(), topic, queue)
     }
 
-    fn claim_ordinary(
+    fn claim_unordered(
         self: &Arc<Self>,
         fetch: &QueueFetch<'_>,
         fetched: &mut FetchResult,
@@ -130,12 +130,12 @@ impl PopService {
         let QueueFetch { queue, now_ms, end, .. } = *fetch;
         let claim = {
             let Some(mut state) = self.lock_for_claim(fetch, fetched) else { return Ok(()) };
-            let deliveries = state.pop_state.make_ordinary();
+            let deliveries = state.pop_state.make_unordered();
             // Skip what retention has deleted. Unacked messages with a copy stay.
             deliveries.ack_before(fetch.retained_from);
             deliveries.advance(fetch.min);
-            let end = self.parts.table.budget.visible_end(queue, &mut state, end);
-            let deliveries = state.pop_state.make_ordinary();
+            let end = self.parts.table.budget.end_within_budget(queue, &mut state, end);
+            let deliveries = state.pop_state.make_unordered();
             fetched.rest_count += deliveries.available(now_ms, end);
             deliveries.claim(now_ms, end, fetch.count_max)
         };
@@ -247,15 +247,15 @@ impl PopService {
     ) -> Option<MutexGuard<'a, LiveQueueState>> {
         let QueueFetch { queue, now_ms, .. } = *fetch;
         let mut state = queue.lock();
-        if state.is_detached || state.is_claimed {
-            fetched.has_more |= state.is_detached;
+        if state.is_obsolete || state.is_claimed {
+            fetched.has_more |= state.is_obsolete;
             fetched.is_busy |= state.is_claimed;
             return None;
         }
         (state.last_used_ms, state.has_consumer) = (now_ms, true);
         let filter = &fetch.pop.filter;
         if state.filter.as_ref() != Some(filter) {
-            state.filter = filter.is_small().then(|| Arc::clone(filter));
+            state.filter = filter.is_small_enough_to_cache().then(|| Arc::clone(filter));
         }
         self.parts.table.reconcile_offset(queue, &mut state);
         let next = state.pop_state.delivered_end().max(fetch.min);
@@ -315,7 +315,7 @@ impl PopService {
             }
             let stop = fetch
                 .mixed
-                .and_then(|mixed| self.parts.clients.apply_mixed_read(group, topic, mixed, &mut read));
+                .and_then(|mixed| self.parts.clients.apply_mixed_filter_read(group, topic, mixed, &mut read));
             for record in split_records(&read.slices).filter(|record| fetch.pop.tags.matches(record)) {
                 claim.fresh.push(ClaimedMessage::new(record)?);
             }
@@ -333,7 +333,8 @@ impl PopService {
     fn read(&self, fetch: &QueueFetch<'_>, offset: u64, count_max: usize) -> Result<ReadResult, BrokerError> {
         let filter = fetch.mixed.map_or(&fetch.pop.filter, |mixed| &mixed.read_filter);
         let tags = |tags_code: i64| filter.matches_tags(tags_code);
-        let by_properties = filter.reads_messages().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
+        let by_properties =
+            filter.needs_whole_message().then(|| Arc::clone(filter) as Arc<dyn PropertiesFilter>);
         let mut read = self.read_queue(&ReadRequest {
             topic: fetch.pop.topic.name(),
             queue_id: fetch.queue.name.queue,
@@ -351,7 +352,7 @@ impl PopService {
 
     /// Whether a pop would find something. This changes nothing: it neither creates the group, nor takes a queue from a consumer.
     pub(super) fn has_messages(&self, pop: &PopRequest, now_ms: i64) -> Result<bool, BrokerError> {
-        self.parts.table.count_dormant(now_ms);
+        self.parts.table.count_unacked_of_unloaded_queues(now_ms);
         let (group, topic) = (pop.group_name(), pop.topic.name());
         if self.is_past_expired_queue(pop) {
             return Ok(self.parts.store.max_offset(topic, 0) > 0);
@@ -362,7 +363,7 @@ impl PopService {
             let has_messages = if let Some(queue) = self.parts.table.find(group, topic, id) {
                 let mut state = queue.lock();
                 self.parts.table.reconcile_offset(&queue, &mut state);
-                let end = self.parts.table.budget.visible_end(&queue, &mut state, end);
+                let end = self.parts.table.budget.end_within_budget(&queue, &mut state, end);
                 state.pop_state.has_available(pop.attempt_id(), now_ms, end)
             } else {
                 let name = GroupQueue { group: group.into(), topic: topic.into(), queue: id };
@@ -487,11 +488,11 @@ impl PopService {
 
 /// Releases the redeliveries that are for members with another filter; returns whether there were any. A remoting
 /// client would ack them unprocessed.
-fn leave_redeliveries(mixed: &MixedRead, claim: &mut QueueClaim) -> bool {
+fn leave_redeliveries(mixed: &MixedFilterRead, claim: &mut QueueClaim) -> bool {
     let mut has_left_for_others = false;
     for redelivery in &mut claim.redeliveries {
         if let ReadState::Found(record) = &redelivery.read
-            && mixed.stops_at(record)
+            && mixed.must_leave_to_other_member(record)
         {
             has_left_for_others = true;
             redelivery.read = ReadState::Pending;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::{PopRequest, PopService};
 use crate::log::LogError;
@@ -37,7 +37,7 @@ impl PopService {
     pub(super) fn prepare_group_start(self: &Arc<Self>, mut pop: PopRequest) -> Option<PopRequest> {
         let (parts, group, topic) = (&self.parts, pop.group_name(), pop.topic.name());
         if pop.init_mode == InitMode::First
-            || parts.table.is_popped(group, topic)
+            || parts.table.has_group_popped(group, topic)
             || !parts.offsets.queue_offsets(group, topic).is_empty()
         {
             return Some(pop);
@@ -49,7 +49,7 @@ impl PopService {
         }
         pop.init_mode = InitMode::LastAfterQuery;
         let this = Arc::clone(self);
-        parts.tasks.spawn(in_current_process(async move {
+        parts.tasks.spawn(inherit_simulated_process(async move {
             this.parts.initial_offsets.decide_start(pop.group_name(), pop.topic.name()).await;
             this.submit(pop);
         }));
@@ -69,7 +69,7 @@ impl PopService {
         // If the log drops the initial offsets, the group starts at the first message.
         pop.init_mode = InitMode::First;
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match this.parts.initial_offsets.persist(Vec::new()).await {
                 // Consumers continue on a full disk.
                 Ok(()) | Err(LogError::DiskFull | LogError::File(_)) => this.submit(pop),

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use disk::{Bug, planted};
 use progress::{AttemptKey, LeaseOwner};
 use remoting::ResponseReservation;
-use runtime::{BlockingPool, Runtime, in_current_process};
+use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use store::MessageStore;
 
 use super::claimed::FetchResult;
@@ -82,7 +82,7 @@ pub(crate) struct PopParts {
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    pub(crate) backlog_read_throttle: Arc<BacklogReadThrottle>,
     /// Stores messages that exhausted their attempts.
     pub(crate) dead_letters: Arc<SendBackService>,
     /// Threads that read messages.
@@ -303,7 +303,7 @@ impl PopService {
         }
         if let Some(download) = fetched.download.take() {
             let (this, topic, group) = (Arc::clone(self), Arc::clone(&pop.topic), Arc::clone(&pop.group));
-            self.parts.tasks.spawn(in_current_process(async move {
+            self.parts.tasks.spawn(inherit_simulated_process(async move {
                 download.wait().await;
                 this.parts.pending_pops.wake_group(topic.name(), &group.config.group_name);
             }));
@@ -329,7 +329,7 @@ impl PopService {
     fn try_acquire_read_budget(&self, pop: &PopRequest, fetched: &FetchResult) -> bool {
         pop.has_read_budget
             || !fetched.is_backlog()
-            || self.parts.backlog_reads.budget().try_acquire(fetched.bytes)
+            || self.parts.backlog_read_throttle.budget().try_acquire(fetched.bytes)
     }
 
     /// Reruns a pop when its congested connection has buffer space. Its messages are released meanwhile, so no invisible time
@@ -344,7 +344,7 @@ impl PopService {
         // A consumer on another connection can have the messages at once.
         self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             let deadline = pop.deadline.max(pop.started_at + BUSY_TIMEOUT);
             match tokio::time::timeout_at(deadline.into(), reservation.wait_until_granted()).await {
                 Ok(()) => this.submit(PopRequest { reservation: Some(reservation), ..pop }),
@@ -364,8 +364,8 @@ impl PopService {
         drop(fetched);
         let this = Arc::clone(self);
         let group = Arc::clone(&pop.group);
-        self.parts.tasks.spawn(in_current_process(async move {
-            this.parts.backlog_reads.wait(&group.config.group_name, delayed).await;
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
+            this.parts.backlog_read_throttle.wait(&group.config.group_name, delayed).await;
             this.submit(PopRequest { has_read_budget: true, ..pop });
         }));
     }

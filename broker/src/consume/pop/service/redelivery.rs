@@ -125,7 +125,7 @@ impl PopService {
             return refused(RedeliveryRejection::Unacknowledged);
         };
         let mut state = queue.lock();
-        if state.is_detached || state.is_resetting {
+        if state.is_obsolete || state.is_resetting {
             return Err(LogError::Busy.into());
         }
         parts.table.reconcile_offset(&queue, &mut state);

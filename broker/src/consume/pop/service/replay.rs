@@ -8,7 +8,7 @@ use progress::{
 use super::{PopRequest, PopService, requested_queues};
 use crate::consume::pop::claimed::with_reconsume_times;
 use crate::consume::pop::pop_result::{PopDelivery, PopResult};
-use crate::consume::pop::table::fifo_change;
+use crate::consume::pop::table::ordered_delivery_change;
 use crate::error::BrokerError;
 use crate::state::Change;
 
@@ -96,7 +96,7 @@ impl PopService {
                     AckAction::Renew(invisible_ms, owner),
                     now_ms,
                 );
-                if lookup != AckLookup::Resolved(AckResult::Accepted) || state.is_detached {
+                if lookup != AckLookup::Resolved(AckResult::Accepted) || state.is_obsolete {
                     break;
                 }
                 delivered.add(if count == 0 { record } else { with_reconsume_times(&record, count) }, count);
@@ -107,7 +107,7 @@ impl PopService {
             }
             self.parts.table.mark_dirty(&queue, &mut state);
             if let PopQueueState::Ordered(fifo) = &state.pop_state {
-                changes.push(fifo_change(&queue.name, fifo));
+                changes.push(ordered_delivery_change(&queue.name, fifo));
             }
             delivered.offsets.push((id, offsets));
         }
@@ -116,7 +116,7 @@ impl PopService {
         }
         // The response to a pop for 0 messages reaches no client.
         if pop.count_max > 0 {
-            self.parts.in_flight.attempts.lock().add_repeated(group, popped_ms);
+            self.parts.in_flight.attempts.lock().record_replay(group, popped_ms);
         }
         Some((PopResult::Messages(delivered), changes))
     }

@@ -7,7 +7,7 @@ use progress::{LeaseOwner, POP_COUNT_MAX};
 use protocol::body::SubscriptionGroupConfig;
 use protocol::header::PopMessageRequestHeader;
 use protocol::perm;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::first_pop::InitMode;
 use super::{PopRequest, PopService};
@@ -45,7 +45,7 @@ impl PopService {
             return self.check_and_start(&header, init_mode, group, reply);
         }
         if header.max_msg_nums == 0 {
-            return match self.parts.groups.check_new(name) {
+            return match self.parts.groups.check_auto_creation(name) {
                 Ok(()) => {
                     let group = Group::new(SubscriptionGroupConfig::new(name.as_str()));
                     self.check_and_start(&header, init_mode, Arc::new(group), reply)
@@ -54,7 +54,7 @@ impl PopService {
             };
         }
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match this.parts.groups.get_or_create(&header.consumer_group).await {
                 Ok(group) => this.check_and_start(&header, init_mode, group, reply),
                 Err(error) => reply.respond(Err(error)),

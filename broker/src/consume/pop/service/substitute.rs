@@ -2,7 +2,7 @@
 //! (docs/design/consumers.md#retries-and-dead-letters).
 //!
 //! A POP group can only be redelivered an offset of its topic, and a dead letter does not record its original's offset. So it
-//! borrows the offset of any deleted message, and is stored in `POP_COPIES` as that message's copy.
+//! borrows the offset of any deleted message, and is stored in `POPPED_MESSAGE_COPIES` as that message's copy.
 //!
 //! Invariant: an offset is borrowed only if no group has it unacked, at this leader or in the log, because all groups
 //! share the copies.
@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use progress::GroupQueue;
-use protocol::message::{MessageFields, MessageView, encode_record, patch_record};
+use protocol::message::{MessageFields, MessageView, encode_record, set_offsets_and_store_time};
 use protocol::properties::{self as names, Properties};
-use protocol::topic::POP_COPIES;
-use store::{AdmissionClass, PutStatus, StoreError};
+use protocol::topic::POPPED_MESSAGE_COPIES;
+use store::{DiskAdmissionClass, PutStatus, StoreError};
 
 use super::PopService;
 use crate::error::{BrokerError, RedeliveryRejection};
@@ -44,11 +44,12 @@ impl PopService {
         })
         .await?;
         let writer = &self.parts.dead_letters.writer;
-        let copy = writer.fields(POP_COPIES, 0, &substitute.record, writer.store_host());
+        let copy = writer.fields(POPPED_MESSAGE_COPIES, 0, &substitute.record, writer.store_host());
         // The tool marks the dead letter as resent next, so the copy must be as durable as a send.
-        let put =
-            await_append(|done| writer.append_with_admission(AdmissionClass::Delivery, &copy, true, done))
-                .await?;
+        let put = await_append(|done| {
+            writer.append_with_admission(DiskAdmissionClass::Delivery, &copy, true, done)
+        })
+        .await?;
         if put.status == PutStatus::FlushDiskTimeout {
             return Err(StoreError::Unconfirmed.into());
         }
@@ -78,7 +79,7 @@ impl PopService {
         let fields = self.parts.dead_letters.writer.copy_fields(&letter, &properties, topic, queue.queue);
         let mut record = BytesMut::new();
         encode_record(&MessageFields { reconsume_times: 0, ..fields }, &mut record)?;
-        patch_record(&mut record, offset, letter.physical_offset, letter.store_timestamp);
+        set_offsets_and_store_time(&mut record, offset, letter.physical_offset, letter.store_timestamp);
         Ok(SubstituteMessage { queue, offset, record: record.freeze() })
     }
 

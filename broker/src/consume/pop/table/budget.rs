@@ -23,7 +23,7 @@ const MEMORY_DIVISOR: u64 = 2;
 const FREE_FACTOR: usize = 3;
 /// The reserve is the budget divided by this.
 const RESERVE_DIVISOR: usize = 16;
-const DORMANT_COUNT_INTERVAL_MS: u64 = 1_000;
+const UNLOADED_COUNT_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug)]
 pub(in crate::consume::pop) struct UnackedBudget {
@@ -34,8 +34,8 @@ pub(in crate::consume::pop) struct UnackedBudget {
     groups: Mutex<HashMap<Box<str>, Weak<AtomicUsize>>>,
     group_count: AtomicUsize,
     /// The unacked messages of queues that are only in the replicated state.
-    dormant: AtomicUsize,
-    dormant_counted_ms: AtomicI64,
+    unloaded: AtomicUsize,
+    unloaded_counted_ms: AtomicI64,
 }
 
 /// One queue's unacked messages in the budget, released on drop.
@@ -71,8 +71,8 @@ impl UnackedBudget {
             live: Arc::default(),
             groups: Mutex::default(),
             group_count: AtomicUsize::new(0),
-            dormant: AtomicUsize::new(0),
-            dormant_counted_ms: AtomicI64::new(0),
+            unloaded: AtomicUsize::new(0),
+            unloaded_counted_ms: AtomicI64::new(0),
         }
     }
 
@@ -91,7 +91,7 @@ impl UnackedBudget {
     }
 
     /// The end of a queue as pops see it: without new messages while the group has used up its share.
-    pub(in crate::consume::pop) fn visible_end(
+    pub(in crate::consume::pop) fn end_within_budget(
         &self,
         queue: &PopQueue,
         state: &mut LiveQueueState,
@@ -113,7 +113,7 @@ impl UnackedBudget {
 
     /// The number of unacked messages at which a group gets no new ones.
     fn share(&self) -> usize {
-        let free = self.messages_max.saturating_sub(self.live.load(Relaxed) + self.dormant.load(Relaxed));
+        let free = self.messages_max.saturating_sub(self.live.load(Relaxed) + self.unloaded.load(Relaxed));
         let reserved = self.messages_max / RESERVE_DIVISOR / self.group_count.load(Relaxed).max(1);
         free.saturating_mul(FREE_FACTOR).max(reserved).max(1)
     }
@@ -136,12 +136,12 @@ impl UnackedBudget {
 impl PopTable {
     /// Counts the unacked messages that an earlier leader left in queues not popped since. They take their full memory
     /// at the next pop.
-    pub(in crate::consume::pop) fn count_dormant(&self, now_ms: i64) {
+    pub(in crate::consume::pop) fn count_unacked_of_unloaded_queues(&self, now_ms: i64) {
         let budget = &self.budget;
-        if now_ms.abs_diff(budget.dormant_counted_ms.load(Relaxed)) < DORMANT_COUNT_INTERVAL_MS {
+        if now_ms.abs_diff(budget.unloaded_counted_ms.load(Relaxed)) < UNLOADED_COUNT_INTERVAL_MS {
             return;
         }
-        budget.dormant_counted_ms.store(now_ms, Relaxed);
+        budget.unloaded_counted_ms.store(now_ms, Relaxed);
         budget.prune_groups();
         let unacked_count = |(name, persisted): (&GroupQueue, &PersistedQueue)| match persisted {
             PersistedQueue::Ordinary(persisted) if !persisted.open.is_empty() => {
@@ -153,6 +153,6 @@ impl PopTable {
         let mut logged: Vec<(GroupQueue, usize)> =
             self.persisted.lock().0.iter().filter_map(unacked_count).collect();
         logged.retain(|(name, _)| self.find(&name.group, &name.topic, name.queue).is_none());
-        budget.dormant.store(logged.iter().map(|(_, count)| count).sum(), Relaxed);
+        budget.unloaded.store(logged.iter().map(|(_, count)| count).sum(), Relaxed);
     }
 }

@@ -131,7 +131,7 @@ impl PopTable {
     }
 
     /// Whether the group has popped from the topic under this leader.
-    pub(crate) fn is_popped(&self, group: &str, topic: &str) -> bool {
+    pub(crate) fn has_group_popped(&self, group: &str, topic: &str) -> bool {
         self.live.read().groups.get(group).is_some_and(|topics| topics.contains_key(topic))
     }
 
@@ -198,7 +198,7 @@ impl PopTable {
             if before.is_resetting {
                 return None;
             }
-            before.is_detached = true;
+            before.is_obsolete = true;
         }
         let queue = Arc::new(PopQueue::new(name, pop_state, now_ms));
         let mut state = queue.lock();
@@ -258,7 +258,7 @@ impl PopTable {
             if let Some(next_ms) = state.pop_state.next_due_ms().filter(|next_ms| *next_ms > now_ms) {
                 self.set_alarm(queue, &mut state, next_ms);
             }
-            !state.is_detached
+            !state.is_obsolete
         });
         due
     }
@@ -272,7 +272,7 @@ impl PopTable {
             let mut state = queue.lock();
             debug_assert!(state.is_dirty, "a queue is in the dirty list once, and only while flagged");
             state.is_dirty = false;
-            if !state.is_detached {
+            if !state.is_obsolete {
                 let GroupQueue { group, topic, queue: id } = &queue.name;
                 let is_bug_planted = planted(Bug::PoppedIsDone);
                 let done = if is_bug_planted {
@@ -305,7 +305,7 @@ impl PopTable {
             let (mut state, name) = (queue.lock(), &queue.name);
             debug_assert!(state.is_awaiting_log, "a queue awaits the log only while flagged");
             // After a reset, the next pop replaces this state.
-            let is_finished = state.is_detached
+            let is_finished = state.is_obsolete
                 || self.offsets.pending_reset(&name.group, &name.topic, name.queue).is_some();
             let is_unused = now_ms - state.last_used_ms >= IDLE_TIMEOUT_MS;
             state.is_awaiting_log = !is_finished
@@ -333,7 +333,7 @@ impl PopTable {
                 state.is_dirty = true;
                 self.dirty.lock().push(Arc::clone(queue));
             }
-            state.is_detached = is_committed;
+            state.is_obsolete = is_committed;
             is_committed
         };
         self.live.write().remove(is_finished);
@@ -362,7 +362,7 @@ impl PopTable {
         live.remove(|queue| {
             let should_remove = should_remove(&queue.name);
             if should_remove {
-                queue.lock().is_detached = true;
+                queue.lock().is_obsolete = true;
             }
             should_remove
         });
@@ -445,7 +445,7 @@ pub(super) fn encode_pop_change(change: &PopChange) -> Change {
 }
 
 /// The change that logs the last delivery of a FIFO queue, and with it the group's consumer offset.
-pub(super) fn fifo_change(name: &GroupQueue, queue: &FifoQueue) -> Change {
+pub(super) fn ordered_delivery_change(name: &GroupQueue, queue: &FifoQueue) -> Change {
     encode_pop_change(&PopChange::Keep {
         queues: vec![(name.clone(), Some(PersistedQueue::Ordered(queue.clone())))],
     })
@@ -494,7 +494,7 @@ impl Table for PopTable {
         Ok(())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         // Changes and snapshots of this table use neither consumer offsets nor the budget.
         Some(Arc::new(Self::new(&Arc::new(OffsetTable::new(0)), 0)))
     }

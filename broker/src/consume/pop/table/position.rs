@@ -99,7 +99,7 @@ impl PopTable {
     ) -> Result<Option<Vec<Change>>, LogError> {
         let before = self.find(&name.group, &name.topic, name.queue);
         let mut state = before.as_ref().map(|queue| queue.lock());
-        if state.as_ref().is_some_and(|state| state.is_detached || state.is_resetting) {
+        if state.as_ref().is_some_and(|state| state.is_obsolete || state.is_resetting) {
             return Err(LogError::Busy);
         }
         let persisted = self.persisted_queue(name);
@@ -124,7 +124,7 @@ impl PopTable {
         }
         // Pops that are reading the old state deliver nothing.
         let carried = state.as_mut().map(|state| {
-            state.is_detached = true;
+            state.is_obsolete = true;
             (state.offset_before_rewind, state.has_consumer, state.pause)
         });
         drop(state);

@@ -1,11 +1,11 @@
 //! Finds the unacked messages of POP groups that *pin* the log: retention must keep them for redelivery. Under disk pressure it
-//! *moves* one: it appends a copy to `POP_COPIES`, and deletes the original.
+//! *moves* one: it appends a copy to `POPPED_MESSAGE_COPIES`, and deletes the original.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use progress::{Delivery, GroupQueue, PersistedQueue, PopQueueState};
-use protocol::topic::POP_COPIES;
+use protocol::topic::POPPED_MESSAGE_COPIES;
 use store::QueuePositions;
 
 use super::PopTable;
@@ -28,7 +28,7 @@ pub(in crate::consume::pop) struct PendingRetry {
     pub(in crate::consume::pop) is_ordered: bool,
     pub(in crate::consume::pop) offset: u64,
     pub(in crate::consume::pop) last: Delivery,
-    /// The offset in `POP_COPIES`, if the message has moved.
+    /// The offset in `POPPED_MESSAGE_COPIES`, if the message has moved.
     pub(in crate::consume::pop) copy: Option<u64>,
     pub(in crate::consume::pop) position: u64,
 }
@@ -85,7 +85,7 @@ impl PopTable {
                 continue;
             }
             let original_position = |offset| queues.needed_from(&name.topic, name.queue, offset);
-            let copy_position = |copy| queues.needed_from(POP_COPIES, 0, copy);
+            let copy_position = |copy| queues.needed_from(POPPED_MESSAGE_COPIES, 0, copy);
             let copies =
                 self.copies.with_copies(queues, &name.topic, name.queue, |copies| Some(copies.clone()));
             let copies = copies.unwrap_or_default();
@@ -147,7 +147,7 @@ impl PopTable {
             let deleted =
                 self.unacked_messages(&name, live.as_deref()).take_while(|(offset, _)| *offset < min);
             if let Some(copy) = deleted.filter_map(|(offset, _)| copies.get(&offset).copied()).min() {
-                firsts.push((name.clone(), queues.needed_from(POP_COPIES, 0, copy)));
+                firsts.push((name.clone(), queues.needed_from(POPPED_MESSAGE_COPIES, 0, copy)));
             }
         }
         firsts
@@ -167,7 +167,7 @@ impl PopTable {
         for queue in [&self.dirty, &self.awaiting_log].into_iter().flat_map(|changed| changed.lock().clone())
         {
             let state = queue.lock();
-            if !state.is_detached {
+            if !state.is_obsolete {
                 let is_ordered = matches!(state.pop_state, PopQueueState::Ordered(_));
                 let next = state.pop_state.delivered_end();
                 all.insert(
@@ -189,7 +189,7 @@ impl PopTable {
         // Most callers need only the first message.
         let mut count = 1;
         let next_page = move || {
-            let state = live.map(PopQueue::lock).filter(|state| !state.is_detached);
+            let state = live.map(PopQueue::lock).filter(|state| !state.is_obsolete);
             let page: Vec<_> = match state {
                 Some(state) => state.pop_state.unacked_from(from).take(count).collect(),
                 None => self.persisted.lock().0.get(name)?.unacked_from(from).take(count).collect(),

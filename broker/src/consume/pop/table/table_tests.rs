@@ -34,7 +34,7 @@ fn apply_buffered(table: &PopTable, now_ms: i64) -> usize {
 
 fn change(table: &PopTable, queue: &Arc<PopQueue>, change: impl FnOnce(&mut Deliveries)) {
     let mut state = queue.lock();
-    change(state.pop_state.make_ordinary());
+    change(state.pop_state.make_unordered());
     table.mark_dirty(queue, &mut state);
 }
 
@@ -58,7 +58,7 @@ fn a_quick_consumer_costs_the_log_only_its_offset_and_is_evicted_when_idle() {
     assert_eq!(table.offsets.get("G", "T", 0), Some(19));
     apply_buffered(&table, LATER_MS + 200_000);
     apply_buffered(&table, LATER_MS + 300_000);
-    assert!(table.find("G", "T", 0).is_none() && queue.lock().is_detached);
+    assert!(table.find("G", "T", 0).is_none() && queue.lock().is_obsolete);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn what_belongs_to_a_topic_or_group_goes_with_it() {
         assert!(table.persisted_queue(&name(0)).is_some() && table.find("G", "T", 0).is_some());
         table.remove_deleted(deleted);
         assert!(table.persisted_queue(&name(0)).is_none() && table.find("G", "T", 0).is_none());
-        assert!(queue.lock().is_detached, "a thread that still has the queue sees it");
+        assert!(queue.lock().is_obsolete, "a thread that still has the queue sees it");
         let initial = PopQueueState::Ordinary(Deliveries::new(0, 0));
         assert!(table.add(generation, name(0), initial, 0).unwrap().is_none(), "what was read before is old");
         assert_eq!(apply_buffered(&table, 9_000), 0);

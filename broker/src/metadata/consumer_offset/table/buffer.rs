@@ -29,7 +29,7 @@ impl OffsetTable {
         // `update` returns whether the slot has yet to be added to the flush list.
         let is_first = match self.with_slot(group, topic, queue, &update) {
             Some(is_first) => is_first,
-            None if !self.admits(group, topic) => false,
+            None if !self.has_capacity_for(group, topic) => false,
             None => self.add_slot(group, topic, queue, &update),
         };
         if is_first && let Some(name) = self.queue_key(group, topic, queue) {

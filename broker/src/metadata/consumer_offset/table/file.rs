@@ -143,7 +143,7 @@ impl TableFile for OffsetTable {
     }
 
     fn take_unsaved(&self, bytes_max: usize) -> Option<Vec<Change>> {
-        let has_removed =
+        let needs_full_save =
             self.full_saves_due.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         let (mut commits, mut bytes) = (Vec::new(), 0);
         for group in self.group_names() {
@@ -161,7 +161,7 @@ impl TableFile for OffsetTable {
         }
         let starts = self.take_unsaved_starts();
         bytes += starts.iter().map(|change| change.bytes.len()).sum::<usize>();
-        (bytes <= bytes_max && !has_removed).then(|| {
+        (bytes <= bytes_max && !needs_full_save).then(|| {
             commits.sort_unstable();
             [commit_all(commits), starts].concat()
         })

@@ -34,7 +34,7 @@ impl OffsetTable {
     }
 
     /// Whether the leader has capacity for a new queue of this group and topic.
-    pub(super) fn admits(&self, group: &str, topic: &str) -> bool {
+    pub(super) fn has_capacity_for(&self, group: &str, topic: &str) -> bool {
         let has_reserve = !light_queue::is_light(group) && !light_queue::is_light(topic);
         self.slot_count.load(Relaxed) < if has_reserve { self.limit_with_reserve() } else { self.limit }
     }

@@ -29,14 +29,14 @@ pub(super) struct SharedLossEpochs {
 }
 
 impl SharedLossEpochs {
-    pub(super) fn first_missed_loss(
+    pub(super) fn first_loss_since_verified(
         &self,
         consumer: Option<&str>,
         topic: &str,
         queue: u32,
         log_start: u64,
     ) -> Option<u64> {
-        self.state.read().first_missed_loss(consumer, topic, queue, log_start)
+        self.state.read().first_loss_since_verified(consumer, topic, queue, log_start)
     }
 
     /// Whether consumers may hold offsets from another Raft group's or master's log.
@@ -77,12 +77,12 @@ impl OffsetTable {
 
     /// Like [`Self::start_loss_epoch`] at `position`, for consumers that may come from an unrelated log. No offset beyond
     /// the committed one is then trusted.
-    pub(crate) fn start_foreign_epoch(position: u64) -> Change {
+    pub(crate) fn start_epoch_for_unrelated_log(position: u64) -> Change {
         loss_change(LossChange::Restore { position: position.max(EMPTY_LOG), is_foreign: true })
     }
 
     /// After a power cut, makes each queue skip the offsets that consumers may have seen. Returns the change that records this.
-    pub(crate) fn leave_offset_gaps(store: &MessageStore) -> Change {
+    pub(crate) fn skip_offsets_after_power_cut(store: &MessageStore) -> Change {
         let position = store.applied();
         store.resume_after_power_cut(position);
         loss_change(LossChange::PowerCut { position })
@@ -112,7 +112,7 @@ impl OffsetTable {
         queue: u32,
     ) -> Option<u64> {
         self.loss_epoch_position(store)?;
-        let position = self.losses.first_missed_loss(None, topic, queue, store.commit_log_min())?;
+        let position = self.losses.first_loss_since_verified(None, topic, queue, store.commit_log_min())?;
         Some(end_at_loss(store, topic, queue, position).unwrap_or(0))
     }
 
@@ -147,6 +147,6 @@ mod tests {
         offsets.apply(change).unwrap();
         let saved = r#"{"power_cut_at":0,"restored_at":9,"began_ms":5,"verified":{},"verified_count":0,"earlier":[]}"#;
         assert_eq!(offsets.losses.snapshot(), serde_json::from_str(saved).unwrap());
-        assert_eq!(offsets.losses.first_missed_loss(None, "T", 0, 0), Some(9));
+        assert_eq!(offsets.losses.first_loss_since_verified(None, "T", 0, 0), Some(9));
     }
 }

@@ -190,7 +190,7 @@ impl OffsetTable {
 
     /// Fails if the table is full and has no offset of the group in this queue.
     pub(crate) fn check_capacity(&self, group: &str, topic: &str, queue: u32) -> Result<(), BrokerError> {
-        if self.admits(group, topic) || self.with_slot(group, topic, queue, |_| ()).is_some() {
+        if self.has_capacity_for(group, topic) || self.with_slot(group, topic, queue, |_| ()).is_some() {
             return Ok(());
         }
         Err(BrokerError::LimitReached { what: "consumer offsets; delete unused groups", max: self.limit })
@@ -449,7 +449,7 @@ impl Table for OffsetTable {
         *self.digest.lock() + Digest::from_bytes(&encode(&self.resets.all()))
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(self.limit)))
     }
 

@@ -105,7 +105,7 @@ struct RewoundConsumer {
 impl VerifiedReaders {
     fn history(&self, consumer: QueueConsumer<'_>, claim: &ConsumerOffsetClaim<'_>) -> ConnectionHistory {
         let (QueueConsumer { topic, queue, caller, .. }, offset) = (consumer, claim.offset);
-        let is_claimed = |query: &OffsetQuery| {
+        let is_queried_offset = |query: &OffsetQuery| {
             query.offset == Some(offset)
                 && (!query.has_no_group_offset
                     || matches!(claim.message_model, GroupMessageModel::Broadcasting(_)))
@@ -118,7 +118,7 @@ impl VerifiedReaders {
         } else if self
             .queries
             .get(&(caller.connection_id(), caller.address(), topic.into(), queue))
-            .is_some_and(is_claimed)
+            .is_some_and(is_queried_offset)
         {
             ConnectionHistory::QueriedOffset
         } else {
@@ -207,8 +207,12 @@ impl OffsetTable {
         };
         let stored = self.get(group, topic, queue);
         let claim = ConsumerOffsetClaim { offset, is_commit, group, message_model: message_model(), stored };
-        let missed =
-            self.losses.first_missed_loss(claim.owner().as_deref(), topic, queue, store.commit_log_min());
+        let missed = self.losses.first_loss_since_verified(
+            claim.owner().as_deref(),
+            topic,
+            queue,
+            store.commit_log_min(),
+        );
         let Some(position) = missed else { return Ok(OffsetProvenance::Trusted) };
         let history = {
             let readers = self.readers(loss_epoch_position);
@@ -239,7 +243,7 @@ impl OffsetTable {
     ///
     /// For a rewound client that has not resumed, the result is capped at the rewind target: a Java 4.9 broadcasting
     /// consumer drops that offset and queries where to start.
-    pub(crate) fn record_offset_query(
+    pub(crate) fn record_and_cap_queried_offset(
         &self,
         store: &MessageStore,
         caller: &Caller,
@@ -260,7 +264,7 @@ impl OffsetTable {
 
     /// Records that a client queried its group's offset, or commits no more than it pulls from. Unless it was already reading
     /// the queue, it cannot hold a commit from the lost log then.
-    pub(crate) fn record_trusted_start(&self, store: &MessageStore, consumer: QueueConsumer<'_>) {
+    pub(crate) fn trust_commits_after_data_loss(&self, store: &MessageStore, consumer: QueueConsumer<'_>) {
         let Some(loss_epoch_position) = self.loss_epoch_position(store) else { return };
         let mut all = self.readers(loss_epoch_position);
         let mut readers = all.by_queue.get(&consumer.queue_key()).into_iter().flatten();

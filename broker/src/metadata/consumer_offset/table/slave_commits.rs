@@ -72,7 +72,7 @@ impl OffsetTable {
 
     /// On a master: the offset to commit for a request, which may come from a slave. If the slave's queue held other
     /// messages, the topic was recreated, and the slave's offset would skip new messages.
-    pub(crate) fn offset_to_accept(
+    pub(crate) fn correct_commit_from_slave(
         &self,
         store: &MessageStore,
         request: &RemotingCommand,

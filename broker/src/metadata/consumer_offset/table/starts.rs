@@ -104,7 +104,7 @@ impl OffsetTable {
     }
 
     /// Records that this process knows the groups that started elsewhere before it became the leader.
-    pub(crate) fn finish_catch_up(&self) {
+    pub(crate) fn finish_outage_catch_up(&self) {
         self.starts.write().last_outage = None;
     }
 

@@ -89,7 +89,7 @@ impl TieredCommands {
     /// Locks the leader's state, and confirms that this broker leads and owns its key prefix in the bucket.
     async fn lock_prepared_leader(&self) -> Result<MutexGuard<'_, TieredLeader>, UploadError> {
         let mut leader = self.leader.lock().await;
-        leader.prepare().await?;
+        leader.confirm_leader_and_owner().await?;
         Ok(leader)
     }
 

@@ -69,7 +69,7 @@ impl TieredCommands {
             }
             let at = service.reader().catalog().revision;
             leader.commit_span_changes(queues, |queues| CatalogChange::Revive { at, queues }).await?;
-            service.save().await?;
+            service.persist_catalog().await?;
         }
         Ok(change)
     }

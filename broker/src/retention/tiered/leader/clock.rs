@@ -66,7 +66,7 @@ impl TieredLeader {
         };
         if is_due && self.is_sole_replica() {
             commit_changes(&*self.parts().log, &[table::change(&CatalogChange::Time { ms })]).await?;
-            self.service.save().await?;
+            self.service.persist_catalog().await?;
         }
         Ok(())
     }

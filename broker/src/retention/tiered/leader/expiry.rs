@@ -50,7 +50,7 @@ impl TieredLeader {
 
     /// Starts or resumes an expiry scan, and commits what has expired.
     pub(in crate::retention::tiered) async fn expire(&mut self) -> Result<(), UploadError> {
-        debug_assert!(self.has_claimed, "only the owner of the prefix expires objects");
+        debug_assert!(self.owns_key_prefix, "only the owner of the prefix expires objects");
         if !std::mem::take(&mut self.is_scanning) {
             self.last_scan_at = Instant::now();
             self.start_gc().await?;
@@ -150,7 +150,7 @@ impl TieredLeader {
             return Ok(());
         };
         let catalog = service.reader().catalog().clone();
-        service.save().await?;
+        service.persist_catalog().await?;
         let (objects, collector) = (Arc::clone(objects), Arc::clone(&self.collector));
         let published = self.published.map_or(0, |published| published.name.revision);
         let until_ms = self.retention_time().0.saturating_sub(self.retention().grace_ms());

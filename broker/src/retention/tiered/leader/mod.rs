@@ -46,9 +46,9 @@ pub(super) struct TieredLeader {
     pub(super) service: Arc<TieredService>,
     published: Option<PublishedManifest>,
     /// Whether this store is confirmed to own its key prefix in the bucket.
-    has_claimed: bool,
+    owns_key_prefix: bool,
     /// The last manifest of the prefix's previous owner whose objects were protected for the grace period.
-    retired: Option<ManifestName>,
+    protected_previous_manifest: Option<ManifestName>,
     /// The effective retention, and the version of the settings applied to it.
     pub(super) retention: Option<TieredRetention>,
     settings: Option<SettingsVersion>,
@@ -85,8 +85,8 @@ impl TieredLeader {
         Self {
             service,
             published: None,
-            has_claimed: false,
-            retired: None,
+            owns_key_prefix: false,
+            protected_previous_manifest: None,
             retention: None,
             settings: None,
             last_retention_time: None,
@@ -158,7 +158,7 @@ impl TieredLeader {
     }
 
     /// Confirms leadership and prefix ownership. Precedes every change to the bucket.
-    pub(super) async fn prepare(&mut self) -> Result<(), UploadError> {
+    pub(super) async fn confirm_leader_and_owner(&mut self) -> Result<(), UploadError> {
         self.confirm_leadership().await?;
         self.claim_prefix().await
     }
@@ -174,7 +174,7 @@ impl TieredLeader {
         if !(is_finished || is_failing || is_due || lost.is_some() || !self.to_rewrite.is_empty()) {
             return Ok(false);
         }
-        self.prepare().await?;
+        self.confirm_leader_and_owner().await?;
         // Expire first: a full bucket accepts no manifest until something is deleted.
         if self.is_scan_due() {
             self.scan_result = Some(self.expire().await);
@@ -223,7 +223,7 @@ impl TieredLeader {
         let TieredParts { feature, store, log, .. } = &self.service.parts;
         let (config, end, now) =
             (feature.config.get(), finished_segments_end(store, store.applied()), Instant::now());
-        if !log.has_peers() {
+        if !log.is_raft_replica() {
             return end.min(finished_segments_end(store, store.flushed()));
         } else if config.store.flush_disk_type == FlushDiskType::SyncFlush {
             return end;
@@ -241,7 +241,7 @@ impl TieredLeader {
     }
 
     async fn upload(&mut self, segment: u64) -> Result<(), UploadError> {
-        debug_assert!(self.has_claimed, "only the owner of the prefix uploads");
+        debug_assert!(self.owns_key_prefix, "only the owner of the prefix uploads");
         let (object, summaries) = self.create_object(segment, true).await?;
         let (at, end) = (object.revision, self.service.reader().catalog().end);
         if (1..segment).contains(&end) {

@@ -76,14 +76,14 @@ impl TieredLeader {
             None if objects.keys().await?.is_empty() => self.commit(0, 1, ListEdit::default()).await?,
             None => return Err(UploadError::ForeignPrefix { location }),
         }
-        if !self.has_claimed && service.reader().catalog().retention.is_none() {
+        if !self.owns_key_prefix && service.reader().catalog().retention.is_none() {
             let newest = self.newest_readable(&names).await?;
             self.raise_retention(
                 &newest.map(|newest| newest.retention(&service.desired_retention())).unwrap_or_default(),
             );
         }
-        self.has_claimed = true;
-        origin.mark_original();
+        self.owns_key_prefix = true;
+        origin.mark_store_as_original();
         self.published = self.published.filter(|published| names.contains(&published.name));
         self.apply_settings().await?;
         self.sync_clock().await;
@@ -96,8 +96,8 @@ impl TieredLeader {
         if !changes.is_empty() {
             commit_changes(&*self.parts().log, &changes).await?;
         }
-        self.service.save().await?;
-        self.parts().feature.origin.mark_original();
+        self.service.persist_catalog().await?;
+        self.parts().feature.origin.mark_store_as_original();
         Ok(())
     }
 
@@ -153,14 +153,14 @@ impl TieredLeader {
 
     /// Deletes all manifests but this owner's newest ones. An earlier owner may have uploaded until it noticed the take-over.
     async fn delete_manifests(&mut self, names: &[ManifestName], identity: u64) -> Result<(), UploadError> {
-        debug_assert!(self.has_claimed, "only the owner of the prefix deletes manifests");
+        debug_assert!(self.owns_key_prefix, "only the owner of the prefix deletes manifests");
         let (own, foreign): (Vec<ManifestName>, Vec<ManifestName>) =
             names.iter().partition(|name| name.identity == identity);
-        if foreign.last() > self.retired.as_ref() {
+        if foreign.last() > self.protected_previous_manifest.as_ref() {
             if let Some(manifest) = self.newest_readable(&foreign).await? {
                 self.retain_for_grace_period(manifest).await?;
             }
-            self.retired = foreign.last().copied();
+            self.protected_previous_manifest = foreign.last().copied();
         }
         for old in foreign.iter().chain(&own[..own.len().saturating_sub(MANIFESTS_RETAINED)]) {
             // Uploads must continue even if the bucket refuses deletions.
@@ -186,7 +186,7 @@ impl TieredLeader {
         // Each revision has a random token, so equal tokens mean the same catalog.
         if has_all && (own.token == other.token || (own.revision > other.revision && own.end >= other.end)) {
             return Ok(());
-        } else if self.has_claimed {
+        } else if self.owns_key_prefix {
             return Err(UploadError::SecondWriter { location });
         }
         if self.parts().feature.origin.provenance() != CopyProvenance::Replacement {
@@ -242,7 +242,7 @@ impl TieredLeader {
         let service = Arc::clone(&self.service);
         let (objects, mut plan) = (service.objects()?, TieredChange::default());
         let location = objects.location();
-        match self.prepare().await {
+        match self.confirm_leader_and_owner().await {
             Ok(()) => {
                 plan.notes.push(format!("this broker already owns {location}"));
                 return Ok(plan);
@@ -273,7 +273,7 @@ impl TieredLeader {
         }
         if should_apply {
             (self.published, self.gc_task, self.collector) = (None, None, Arc::default());
-            (self.expiry_scan, self.last_grace_save, self.retired) = (None, None, None);
+            (self.expiry_scan, self.last_grace_save, self.protected_previous_manifest) = (None, None, None);
             if let Some((manifest, difference)) = newest {
                 self.advance_past_manifest(manifest, &difference).await?;
             }
@@ -288,7 +288,7 @@ impl TieredLeader {
             commit_changes(&*service.parts.log, &changes).await?;
             self.apply_settings().await?;
             self.publish().await?;
-            self.prepare().await?;
+            self.confirm_leader_and_owner().await?;
             tracing::warn!(location, "this broker has taken over the prefix");
         }
         Ok(plan)
@@ -336,7 +336,7 @@ impl TieredLeader {
             return Ok(());
         }
         let (table_revisions, catalog) = (self.table_revisions(), self.service.reader().catalog().clone());
-        self.service.save().await?;
+        self.service.persist_catalog().await?;
         let (name, service) = (ManifestName::for_catalog(&catalog), Arc::clone(&self.service));
         let files = self
             .parts()

@@ -71,7 +71,7 @@ impl TieredLeader {
         self.published.iter_mut().for_each(|published| published.is_outdated = true);
         self.record_retention().await.inspect_err(|_| self.retention = before)?;
         self.apply_settings().await?;
-        self.service.save().await
+        self.service.persist_catalog().await
     }
 
     async fn record_retention(&self) -> Result<(), UploadError> {

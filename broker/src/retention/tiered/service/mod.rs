@@ -128,7 +128,7 @@ impl TieredService {
     }
 
     /// Persists the catalog, and lets retention delete the segments that it lists.
-    pub(super) async fn save(&self) -> Result<(), UploadError> {
+    pub(super) async fn persist_catalog(&self) -> Result<(), UploadError> {
         let (log, end) = (Arc::clone(&self.parts.log), self.reader().catalog().end);
         self.parts.feature.runtime.run_blocking(move || log.persist_tables(&[TABLE])).await?;
         self.reader().set_durable_end(end);
@@ -168,7 +168,7 @@ impl TieredService {
         let (TieredParts { feature, store, .. }, mut saved_end, mut last_state) = (&self.parts, 0, None);
         for ticks in (0..10).cycle() {
             let end = self.reader().catalog().end;
-            if end != saved_end && self.save().await.is_ok() {
+            if end != saved_end && self.persist_catalog().await.is_ok() {
                 saved_end = end;
             }
             let next = feature.next_segment(store);
@@ -199,7 +199,7 @@ impl TieredService {
             *log.leadership().borrow(),
             Leadership::Slave | Leadership::Follower { leader: Some(_), .. }
         ) {
-            feature.origin.mark_original();
+            feature.origin.mark_store_as_original();
         }
         if self.reader().bucket().is_some()
             && let Err(error) = feature.origin.write()
@@ -245,7 +245,7 @@ impl TieredService {
         let mut copied_changes = None;
         loop {
             let changes = self.parts.feature.table.revision();
-            if bucket.take_index_missing() {
+            if bucket.take_index_copy_missing() {
                 copied = None;
             }
             let is_due = copied.is_none() || copied_changes != Some(changes);

@@ -24,7 +24,7 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl ConnectionState {
-    /// Schedules a scan by [`Self::advance_to`] for `at`, unless an earlier one is due.
+    /// Schedules a scan by [`Self::advance_clock_to`] for `at`, unless an earlier one is due.
     pub(in crate::http2) fn schedule_check(&mut self, at: Instant) {
         if self.next_check_at.is_none_or(|due| at < due) {
             let at = at.max(self.now + CHECK_INTERVAL_MIN);
@@ -37,12 +37,12 @@ impl ConnectionState {
     }
 
     /// Whether a client that does not read or write gets only [`SHORT_STALL_TIMEOUT`].
-    pub(in crate::http2) fn is_under_pressure(&self) -> bool {
-        self.phase != ShutdownPhase::Open || self.env.account.must_shed()
+    pub(in crate::http2) fn has_short_stall_timeout(&self) -> bool {
+        self.phase != ShutdownPhase::Open || self.env.account.must_drop_stalled_calls()
     }
 
     /// Updates the time, and ends expired calls.
-    pub(in crate::http2) fn advance_to(&mut self, now: Instant) {
+    pub(in crate::http2) fn advance_clock_to(&mut self, now: Instant) {
         self.now = now;
         if self.next_check_at.take_if(|due| *due <= now).is_none() {
             return;
@@ -57,14 +57,14 @@ impl ConnectionState {
         // Abort the calls that hold the most memory first.
         stalled.sort_unstable();
         for (_, slot) in stalled {
-            if !self.is_under_pressure() {
+            if !self.has_short_stall_timeout() {
                 break;
             }
             let error =
                 if self.phase == ShutdownPhase::Open { GrpcError::OverBudget } else { GrpcError::Stopping };
             self.abort(slot, error);
         }
-        if self.env.account.must_shed() {
+        if self.env.account.must_drop_stalled_calls() {
             self.streams.shrink();
         }
     }

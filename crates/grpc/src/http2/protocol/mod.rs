@@ -70,7 +70,7 @@ pub(super) struct ConnectionState {
     pub(super) last_stream_id: u32,
     pub(super) window: ReceiveWindow,
     /// The initial send window of a stream.
-    pub(super) call_window: i64,
+    pub(super) initial_stream_window: i64,
     pub(super) out: SendBuffer,
     /// The slots (in `streams`) of requests that continue in a later read.
     pub(super) partial_requests: SmallVec<u32, 4>,
@@ -104,7 +104,7 @@ impl ConnectionState {
             streams: StreamTable::default(),
             last_stream_id: 0,
             window: ReceiveWindow::new(CONNECTION_WINDOW),
-            call_window: WINDOW_DEFAULT,
+            initial_stream_window: WINDOW_DEFAULT,
             out,
             partial_requests: SmallVec::new(),
             has_started_calls: false,
@@ -149,8 +149,8 @@ impl ConnectionState {
     fn detach_buffers(&mut self) {
         while let Some(slot) = self.partial_requests.pop() {
             match self.streams.get_mut(slot).map(|stream| &mut stream.body) {
-                Some(RequestBody::Buffered { messages, .. }) => messages.detach_buffer(),
-                Some(RequestBody::Streaming(commands)) => commands.detach_buffer(),
+                Some(RequestBody::Buffered { messages, .. }) => messages.copy_out_of_read_buffer(),
+                Some(RequestBody::Streaming(commands)) => commands.copy_out_of_read_buffer(),
                 Some(RequestBody::Discarded) | None => continue,
             }
             self.schedule_stall_check();
@@ -181,10 +181,10 @@ impl ConnectionState {
             },
             Frame::Pong(_) | Frame::PartialHeaders | Frame::Ignored => {}
         }
-        self.count_frame()
+        self.count_toward_flood_limit()
     }
 
-    pub(super) fn count_frame(&mut self) -> Result<(), ProtocolViolation> {
+    pub(super) fn count_toward_flood_limit(&mut self) -> Result<(), ProtocolViolation> {
         if self.out.flood_limiter.try_count() {
             Ok(())
         } else {
@@ -210,9 +210,9 @@ impl ConnectionState {
         if let Some(bytes) = settings.payload_bytes_max {
             self.out.payload_bytes_max = bytes.min(PAYLOAD_BYTES_MAX);
         }
-        if let Some(window) = settings.call_window {
-            let more = window - self.call_window;
-            self.call_window = window;
+        if let Some(window) = settings.initial_stream_window {
+            let more = window - self.initial_stream_window;
+            self.initial_stream_window = window;
             for slot in self.streams.occupied_slots() {
                 let Some(stream) = self.streams.get_mut(slot) else { continue };
                 stream.response.window += more;
@@ -253,7 +253,7 @@ impl ConnectionState {
     /// Resets a stream for a client error, which counts towards the flood limit.
     pub(super) fn reset(&mut self, id: u32, code: ErrorCode) -> Result<(), ProtocolViolation> {
         self.cancel(id, code);
-        self.count_frame()
+        self.count_toward_flood_limit()
     }
 
     /// Resets a stream without counting towards the flood limit.

@@ -32,7 +32,7 @@ pub(in crate::http2) struct ReadReceiptTracker {
 impl ReadReceiptTracker {
     /// Tracks a finished response, if the service still holds its receipt.
     pub(in crate::http2) fn add(&mut self, stream: u32, read_receipt: ReadReceipt) {
-        if read_receipt.has_observer() && self.written.len() < CALLS_MAX {
+        if read_receipt.is_held_by_service() && self.written.len() < CALLS_MAX {
             self.written.push((stream, read_receipt));
         }
     }

@@ -80,7 +80,7 @@ impl ConnectionState {
             () => return self.open_stream(id, head, is_end),
         };
         self.out.put_headers(id, status, flag::END_STREAM);
-        if is_end { self.count_frame() } else { self.reset(id, ErrorCode::NoError) }
+        if is_end { self.count_toward_flood_limit() } else { self.reset(id, ErrorCode::NoError) }
     }
 
     pub(in crate::http2) fn open_stream(
@@ -91,7 +91,8 @@ impl ConnectionState {
     ) -> Result<(), ProtocolViolation> {
         let RequestHead { method, mut call, content_length, .. } = head;
         call.account = Some(Arc::clone(&self.env.account));
-        let mut stream = Stream::new(id, RequestBody::Discarded, ResponseState::new(self.call_window));
+        let mut stream =
+            Stream::new(id, RequestBody::Discarded, ResponseState::new(self.initial_stream_window));
         call.is_from_nginx = self.is_nginx;
         // A receipt tells, by a PING, whether the client has read the response. nginx would answer the PING itself.
         call.read_receipt =
@@ -120,7 +121,7 @@ impl ConnectionState {
         let mut reservation = MemoryReservation::new(&self.env.account);
         let class = match method {
             Method::SingleRequest(_) | Method::Standard(StandardMethod::HealthCheck) => MemoryClass::Urgent,
-            Method::Standard(_) => MemoryClass::Anonymous,
+            Method::Standard(_) => MemoryClass::Unauthenticated,
             _ => MemoryClass::LongLived,
         };
         let is_standard = matches!(method, Method::Standard(_));
@@ -179,7 +180,7 @@ impl ConnectionState {
             put_window_update(&mut self.out.bytes, 0, more);
         }
         if bytes.is_empty() && !is_end {
-            self.count_frame()?;
+            self.count_toward_flood_limit()?;
         }
         let Some(slot) = self.streams.slot_of(id) else {
             self.check_opened(id)?;
@@ -197,7 +198,7 @@ impl ConnectionState {
 
     /// Handles a frame on a closed stream.
     pub(in crate::http2) fn on_closed(&mut self, id: u32) -> Result<(), ProtocolViolation> {
-        self.count_frame()?;
+        self.count_toward_flood_limit()?;
         // The client may have sent the frame before it saw the reset or the GOAWAY.
         if self.recent_resets.contains(&id) || self.phase == ShutdownPhase::Draining {
             return Ok(());
@@ -268,7 +269,7 @@ impl ConnectionState {
         let service = Arc::clone(&self.env.service);
         let reply = catch_panic(|| match method {
             Method::SingleRequest(handler) => {
-                messages.charge_decoded(call.method().unwrap_or_default(), &message)?;
+                messages.charge_decoded_size(call.method().unwrap_or_default(), &message)?;
                 handler(service, call, RawRequest { message, reservation: messages.into_reservation() })
             }
             Method::Telemetry | Method::Standard(_) => {

@@ -22,7 +22,7 @@ impl CommitLogAppender {
         capacity: WindowCapacity,
     ) {
         if source == PutSource::Other
-            || self.pending.can_bypass(started_at, self.end.position, capacity, self.started_at)
+            || self.pending.can_write_at_once(started_at, self.end.position, capacity, self.started_at)
         {
             self.assign_offsets(plan, put, source, started_at);
         } else {

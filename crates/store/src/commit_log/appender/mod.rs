@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use disk::{DiskError, GroupFlush};
-use protocol::message::{FILLER_BYTES_MIN, encode_filler, patch_record};
+use protocol::message::{FILLER_BYTES_MIN, encode_filler, set_offsets_and_store_time};
 use runtime::{NextStep, Work};
 use smallvec::SmallVec;
 
@@ -259,7 +259,7 @@ impl CommitLogAppender {
             }
             let end = starts.get(nth + 1).map_or(put.records.len(), |end| *end as usize);
             let record = &mut put.records[start as usize..end];
-            patch_record(record, queue_offset, position, self.end.timestamp);
+            set_offsets_and_store_time(record, queue_offset, position, self.end.timestamp);
             is_light |= assign_light_offsets(&self.state, record, position);
             // Last, because the checksum covers fields that were just filled in.
             fill_checksum(record, position);
@@ -303,15 +303,18 @@ impl CommitLogAppender {
                 return Err(StoreError::ZeroRunInProperties { at, bytes: put.records.len() });
             }
             let properties = IndexedProperties::parse(record.properties);
-            if self.state.index.is_some() && record.is_indexed() {
+            if self.state.index.is_some() && record.has_key_index_entries() {
                 properties.for_each_key(queue.topic_hash(), |hash| {
                     plan.keys.push(IndexEntry { hash, physical_offset: at as u64 });
                 });
             }
-            if record.is_queued() {
+            if record.has_consume_queue_entry() {
                 // Count a delay from `now`, not from the store time, because the wall clock decides when the message is due.
-                let tags_code =
-                    properties.tags_code(queue.is_schedule(), self.now, &self.state.config.delay_levels);
+                let tags_code = properties.tags_code(
+                    queue.is_delay_level_queue(),
+                    self.now,
+                    &self.state.config.delay_levels,
+                );
                 let unit = ConsumeQueueUnit {
                     physical_offset: at as u64,
                     bytes: record.bytes.len() as u32,
@@ -475,8 +478,8 @@ impl CommitLogAppender {
         }
         if is_async {
             self.flush.record_written(position);
-            self.state.notify_readable();
-            self.state.advance();
+            self.state.notify_readable_by_slaves();
+            self.state.apply_confirmed_batches();
         } else {
             self.flush.request(position);
         }

@@ -50,7 +50,7 @@ impl CommitLogAppender {
                 return done(Err(StoreError::NotContiguous { position, end }));
             }
             if !position.is_multiple_of(self.state.segments.segment_bytes()) {
-                return done(Err(self.state.size_mismatch_error(position)));
+                return done(Err(self.state.segment_size_mismatch_error(position)));
             }
             self.start_at(position);
         }

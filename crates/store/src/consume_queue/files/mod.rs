@@ -105,7 +105,7 @@ impl QueueFiles {
     }
 
     /// The first unit that a file could hold, and the unit after the last.
-    pub(crate) fn span(&self) -> (u64, u64) {
+    pub(crate) fn offset_span(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.start / UNIT_BYTES, (state.start + state.count * self.file_bytes()) / UNIT_BYTES)
     }
@@ -213,7 +213,7 @@ impl QueueFiles {
     /// units are contiguous.
     pub(crate) fn truncate(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
-        let (first, limit) = self.span();
+        let (first, limit) = self.offset_span();
         let mut at = end.max(first);
         let mut units = Vec::new();
         // Start with a small read: usually there is nothing to zero.
@@ -235,7 +235,7 @@ impl QueueFiles {
     /// Like `truncate`, but after a crash: a power cut may have persisted later units and lost earlier ones.
     pub(crate) fn truncate_torn(&self, end: u64) -> Result<(), StoreError> {
         self.drop_after(end)?;
-        let (first, limit) = self.span();
+        let (first, limit) = self.offset_span();
         let end = end.max(first);
         if end == limit {
             return Ok(());
@@ -408,7 +408,7 @@ impl QueueFiles {
         let is_first = self.state.lock().count == 0;
         if is_first {
             // Prefill before counting the file, so that a retry after a full disk starts over.
-            self.fill(start / UNIT_BYTES, from, ConsumeQueueUnit::PREFILL)?;
+            self.fill(start / UNIT_BYTES, from, ConsumeQueueUnit::HOLE)?;
         }
         let mut state = self.state.lock();
         assert!(
@@ -502,7 +502,7 @@ mod tests {
 
     use super::super::queue::ConsumeQueue;
     use super::*;
-    use crate::consume_queue::queue::extend::Continuity;
+    use crate::consume_queue::queue::extend::OffsetSource;
 
     const FILE_UNITS: u64 = 20;
     /// All messages of these tests lie before.
@@ -516,7 +516,7 @@ mod tests {
 
     fn extend(queue: &ConsumeQueue, offset: u64) {
         let unit = ConsumeQueueUnit { physical_offset: offset * 100, bytes: 100, tags_code: 0 };
-        queue.extend(offset, unit, Continuity::Restored).unwrap();
+        queue.extend(offset, unit, OffsetSource::LogScan).unwrap();
     }
 
     #[test]
@@ -549,7 +549,7 @@ mod tests {
         after.load().unwrap();
         after.retain_before(LOG_END, &|_| Ok(true)).unwrap();
         assert_eq!(after.max_offset(), 14);
-        assert_eq!(after.unit(11).unwrap(), Some(ConsumeQueueUnit::PREFILL));
+        assert_eq!(after.unit(11).unwrap(), Some(ConsumeQueueUnit::HOLE));
         assert_eq!(after.unit(12).unwrap().map(|unit| unit.physical_offset), Some(1200));
     }
 

@@ -29,20 +29,20 @@ const BUFFERED_PER_QUEUE: usize = 8;
 /// buffered queue in the list of ends, the count of its units, and where the message before them ends in the log. Each
 /// unit has its distance from the message before, its size, and its tags code.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct BufferedUnits(pub(in crate::consume_queue) Vec<u8>);
+pub(crate) struct UnitsInCheckpoint(pub(in crate::consume_queue) Vec<u8>);
 
 /// What a checkpoint does with the units in memory.
 #[derive(Debug, Default)]
-pub(crate) struct BufferPlan {
+pub(crate) struct WriteOutPlan {
     /// The units that it buffers.
-    pub(crate) units: BufferedUnits,
+    pub(crate) units: UnitsInCheckpoint,
     /// The position of the oldest message among them.
     pub(crate) oldest: Option<u64>,
     /// The queues that it has to write out.
     pub(crate) to_write: Vec<Arc<ConsumeQueue>>,
 }
 
-impl BufferPlan {
+impl WriteOutPlan {
     /// Writes out the longest queues (at least `written_min`) and those due in the rotation for checkpoint number `turn`, and
     /// buffers the others' units. `ends[i]` is the end of `queues[i]`.
     pub(crate) fn new(
@@ -51,7 +51,7 @@ impl BufferPlan {
         written_min: usize,
         turn: usize,
     ) -> Self {
-        let lengths: Vec<usize> = queues.iter().map(|queue| queue.unwritten()).collect();
+        let lengths: Vec<usize> = queues.iter().map(|queue| queue.in_memory_units()).collect();
         let or_in_turn = |(number, is_written): (usize, bool)| {
             (number, is_written || (number + turn).is_multiple_of(ROTATION_PERIOD))
         };
@@ -60,7 +60,7 @@ impl BufferPlan {
 
     /// For a close that has too many queues to write: buffers every queue with fewer than `WRITE_OUT_UNITS` in memory.
     pub(crate) fn for_fast_close(queues: &[Arc<ConsumeQueue>], ends: &[QueueEnd]) -> Self {
-        let lengths = queues.iter().map(|queue| queue.unwritten()).enumerate();
+        let lengths = queues.iter().map(|queue| queue.in_memory_units()).enumerate();
         let non_empty = lengths.filter(|(_, length)| *length > 0);
         Self::from_selection(
             queues,
@@ -143,12 +143,12 @@ impl ConsumeQueue {
             [gap, u64::from(unit.bytes), tags].into_iter().for_each(|number| put_varint(out, number));
             before = unit.end();
         }
-        self.was_buffered.store(true, Ordering::Release);
+        self.has_units_in_checkpoint.store(true, Ordering::Release);
         tail.units.front().map(|unit| unit.physical_offset)
     }
 }
 
-impl BufferedUnits {
+impl UnitsInCheckpoint {
     /// Decodes the buffered tails, each with its queue's index in `ends`. Stops at bytes that do not match `ends`.
     pub(in crate::consume_queue) fn tails<'a>(
         &'a self,
@@ -202,7 +202,7 @@ mod tests {
     use doubles::MemDisk;
     use proptest::prelude::*;
 
-    use super::super::extend::Continuity;
+    use super::super::extend::OffsetSource;
     use super::*;
     use crate::consume_queue::open_files::OpenFiles;
 
@@ -242,12 +242,12 @@ mod tests {
                 let queue = ConsumeQueue::new(disk, "/T/0".into(), 400, open_files, Arc::from("T"), queue_id);
                 for (offset, (gap, bytes, tags_code)) in (0..).zip(sizes.iter().copied()) {
                     let unit = ConsumeQueueUnit { physical_offset: queue.log_end() + gap, bytes, tags_code };
-                    queue.extend(offset, unit, Continuity::Appended).unwrap();
+                    queue.extend(offset, unit, OffsetSource::LocalAppend).unwrap();
                 }
                 queues.push(Arc::new(queue));
             }
             let ends: Vec<QueueEnd> = queues.iter().map(|queue| queue.current_end()).collect();
-            let plan = BufferPlan::new(&queues, &ends, 0, 1);
+            let plan = WriteOutPlan::new(&queues, &ends, 0, 1);
             let found: Vec<_> = plan.units.tails(&ends).map(|(number, tail)| (number, tail.units)).collect();
             let all = queues.iter().map(|queue| queue.tail.read().units.clone()).enumerate();
             prop_assert_eq!(found, all.filter(|(_, units)| !units.is_empty()).collect::<Vec<_>>());

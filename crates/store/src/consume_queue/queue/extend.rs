@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 use protocol::message::RECORD_BYTES_MIN;
 
 use super::ConsumeQueue;
-use super::gap::offset_after_gap;
+use super::gap::offset_after_power_cut_gap;
 use crate::consume_queue::tail::Tail;
 use crate::consume_queue::unit::ConsumeQueueUnit;
 use crate::error::{StoreError, ignore_disk_full};
 
 /// A larger gap in the offsets restarts the queue, unless the log has space for that many lost messages.
-pub(crate) const HOLE_MAX: u64 = 1 << 20;
+pub(crate) const CONSECUTIVE_HOLES_MAX: u64 = 1 << 20;
 /// At most this many holes (units without a message) are kept in memory.
 const HOLE_STEP: u64 = 4096;
 
@@ -24,17 +24,17 @@ const OFFSET_MAX: u64 = 1 << 48;
 
 /// Where a stored offset comes from. That decides what happens if it is not the queue's next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Continuity {
+pub(crate) enum OffsetSource {
     /// This store assigned the offset, and may have skipped offsets that were issued before.
-    Appended,
+    LocalAppend,
     /// A Raft leader assigned the offset, so a mismatch (other than the gap after a power cut) means that the entry or this
     /// replica is wrong. All replicas enqueue it in the same way, and a later comparison of their states shows which is wrong.
-    Required,
+    RaftLeader,
     /// A scan of a log that may not record topic deletions, so a queue may restart.
-    Restored,
-    /// Like `Restored`, but before consumers read the queue. A mismatching message is deferred until the next one shows
+    LogScan,
+    /// Like `LogScan`, but before consumers read the queue. A mismatching message is deferred until the next one shows
     /// whether its offset is corrupt, or until `finish_replay`.
-    Replayed,
+    RecoveryScan,
 }
 
 impl ConsumeQueue {
@@ -43,7 +43,7 @@ impl ConsumeQueue {
         &self,
         offset: u64,
         unit: ConsumeQueueUnit,
-        continuity: Continuity,
+        offset_source: OffsetSource,
     ) -> Result<(), StoreError> {
         {
             let mut tail = self.tail.write();
@@ -53,24 +53,24 @@ impl ConsumeQueue {
                 return Ok(());
             }
         }
-        let is_gap = continuity == Continuity::Appended && offset <= HOLE_STEP;
+        let is_gap = offset_source == OffsetSource::LocalAppend && offset <= HOLE_STEP;
         if self.max_offset() == 0 && !is_gap && self.has_no_files()? {
-            return match continuity {
-                Continuity::Replayed => self.push_first_or_defer(offset, unit),
+            return match offset_source {
+                OffsetSource::RecoveryScan => self.push_first_or_defer(offset, unit),
                 _ => self.push_first(offset, unit),
             };
         }
-        match continuity {
-            Continuity::Appended => self.extend_after_gap(offset, unit),
-            Continuity::Required | Continuity::Restored
-                if offset == offset_after_gap(self.max_offset())
+        match offset_source {
+            OffsetSource::LocalAppend => self.extend_after_gap(offset, unit),
+            OffsetSource::RaftLeader | OffsetSource::LogScan
+                if offset == offset_after_power_cut_gap(self.max_offset())
                     && unit.physical_offset >= self.log_end() =>
             {
                 self.extend_after_gap(offset, unit)
             }
-            Continuity::Required => self.force_extend(offset, unit),
-            Continuity::Restored => self.extend_out_of_order(offset, unit, None),
-            Continuity::Replayed => self.extend_or_defer(offset, unit),
+            OffsetSource::RaftLeader => self.force_extend(offset, unit),
+            OffsetSource::LogScan => self.extend_out_of_order(offset, unit, None),
+            OffsetSource::RecoveryScan => self.extend_or_defer(offset, unit),
         }
     }
 
@@ -96,12 +96,12 @@ impl ConsumeQueue {
         let lost_max = (unit.physical_offset - first.end()) / RECORD_BYTES_MIN as u64;
         let is_followed = offset > stored_offset && offset - stored_offset <= lost_max + 1;
         self.push_first(if is_followed { stored_offset } else { offset.saturating_sub(1) }, first)?;
-        self.extend(offset, unit, Continuity::Replayed)
+        self.extend(offset, unit, OffsetSource::RecoveryScan)
     }
 
     /// Resumes after offsets that this store skipped.
     fn extend_after_gap(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
-        if offset - self.max_offset() > HOLE_MAX {
+        if offset - self.max_offset() > CONSECUTIVE_HOLES_MAX {
             let assigned = self.next_offset();
             self.restart_at(offset)?;
             self.set_next_offset(assigned);
@@ -120,7 +120,7 @@ impl ConsumeQueue {
         }
         let (topic, queue_id, end) = (self.topic(), self.queue_id(), self.max_offset());
         tracing::error!(%topic, queue_id, end, offset, "a message's offset is not its queue's next offset; enqueuing it anyway");
-        if (end..=end + HOLE_MAX).contains(&offset) {
+        if (end..=end + CONSECUTIVE_HOLES_MAX).contains(&offset) {
             self.skip_to(offset)?;
         }
         self.push(unit);
@@ -166,7 +166,7 @@ impl ConsumeQueue {
             return self.extend_out_of_order(offset, unit, None);
         }
         // Upper bound on how many messages can precede this one.
-        let offset_max = unit.physical_offset / RECORD_BYTES_MIN as u64 + HOLE_MAX;
+        let offset_max = unit.physical_offset / RECORD_BYTES_MIN as u64 + CONSECUTIVE_HOLES_MAX;
         self.push_first(if offset > offset_max { 0 } else { offset }, unit)
     }
 
@@ -192,12 +192,12 @@ impl ConsumeQueue {
         let lost_max = (unit.physical_offset - log_end) / RECORD_BYTES_MIN as u64;
         let skipped = offset.saturating_sub(end);
         let is_restart = offset == 0 && (is_confirmed || next.is_none());
-        if is_restart || (is_confirmed && skipped > HOLE_MAX.max(lost_max)) {
+        if is_restart || (is_confirmed && skipped > CONSECUTIVE_HOLES_MAX.max(lost_max)) {
             tracing::warn!(%topic, queue_id, end, offset, "the queue restarts at a different offset: its topic was deleted and recreated");
             self.restart_at(offset)?;
         } else if skipped > 0 {
             let is_flipped = (offset ^ end).count_ones() == 1 && skipped > lost_max;
-            if !is_confirmed && (is_flipped || skipped > HOLE_MAX.max(lost_max)) {
+            if !is_confirmed && (is_flipped || skipped > CONSECUTIVE_HOLES_MAX.max(lost_max)) {
                 tracing::error!(%topic, queue_id, end, offset, "the queue offset of a message is corrupt; serving the message anyway");
             } else if !self.detect_missing_units(offset, unit) {
                 tracing::warn!(%topic, queue_id, end, offset, "the log has a gap in the offsets of a queue");
@@ -225,7 +225,7 @@ impl ConsumeQueue {
     fn close_hole(&self, offset: u64) {
         let mut filter_bitmaps = self.filter_bitmaps();
         let mut tail = self.tail.write();
-        if !std::mem::replace(&mut tail.is_shifted, true) {
+        if !std::mem::replace(&mut tail.has_logged_duplicate, true) {
             let (topic, queue_id, end) = (self.topic(), self.queue_id(), tail.end());
             tracing::warn!(%topic, queue_id, end, offset, "duplicate queue offset in the log; appending the message at the end of the queue");
         }
@@ -238,7 +238,7 @@ impl ConsumeQueue {
     }
 
     fn has_no_files(&self) -> Result<bool, StoreError> {
-        let (first, limit) = self.files()?.span();
+        let (first, limit) = self.files()?.offset_span();
         Ok(first == limit)
     }
 
@@ -246,7 +246,7 @@ impl ConsumeQueue {
     fn push(&self, unit: ConsumeQueueUnit) {
         let mut tail = self.tail.write();
         tail.units.push_back(unit);
-        self.trusted_from.store(tail.end(), Ordering::Relaxed);
+        self.known_intact_from.store(tail.end(), Ordering::Relaxed);
         self.max.store(tail.end(), Ordering::Release);
     }
 
@@ -257,7 +257,7 @@ impl ConsumeQueue {
                 let mut tail = self.tail.write();
                 let count = end.saturating_sub(tail.end()).min(HOLE_STEP) as usize;
                 tail.holes += count;
-                tail.units.extend(std::iter::repeat_n(ConsumeQueueUnit::PREFILL, count));
+                tail.units.extend(std::iter::repeat_n(ConsumeQueueUnit::HOLE, count));
                 self.max.store(tail.end(), Ordering::Release);
             }
             if self.max_offset() >= end {

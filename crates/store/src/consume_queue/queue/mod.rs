@@ -38,9 +38,9 @@ pub struct ConsumeQueue {
     queue_id: u32,
     topic_hash: KeyHash,
     /// Whether this is a queue of the delay levels' topic, whose tags codes are due times.
-    is_schedule: bool,
+    is_delay_level_queue: bool,
     /// Prefer `files()`, which checks them first.
-    pub(super) raw_files: QueueFiles,
+    pub(super) unchecked_files: QueueFiles,
     /// What the files must hold, until they were checked.
     pub(super) expected_files: Mutex<Option<ExpectedFiles>>,
     pub(super) are_files_checked: AtomicBool,
@@ -49,7 +49,7 @@ pub struct ConsumeQueue {
     /// The files are missing units, or contradict the log.
     pub(super) is_corrupt: AtomicBool,
     /// A checkpoint may hold its own copy of this queue's newest units, and then needs the file that precedes them.
-    pub(super) was_buffered: AtomicBool,
+    pub(super) has_units_in_checkpoint: AtomicBool,
     pub(super) tail: RwLock<Tail>,
     /// The offset after the last visible message: `tail.end()` for readers without a lock.
     pub(super) max: AtomicU64,
@@ -58,13 +58,13 @@ pub struct ConsumeQueue {
     /// The offset that the next appended message gets; ahead of `max` while messages wait for their flush.
     pub(super) next: AtomicU64,
     /// Offsets up to here were issued for lost messages. A consumer at such an offset waits for the next message.
-    pub(super) resumes_at: AtomicU64,
-    /// See [`trusted_from`](Self::trusted_from).
-    pub(super) trusted_from: AtomicU64,
+    pub(super) lost_offsets_end: AtomicU64,
+    /// See [`known_intact_from`](Self::known_intact_from).
+    pub(super) known_intact_from: AtomicU64,
     /// Offsets below this may be exposed to consumers before their messages are synced.
     pub(crate) exposed_bound: AtomicU64,
     /// The queue's end when `exposed_bound` was set.
-    pub(crate) exposed_end: AtomicU64,
+    pub(crate) end_at_last_bound: AtomicU64,
     /// Reading this offset triggers the next read-ahead.
     pub(crate) read_ahead_at: AtomicU64,
     is_deleted: AtomicBool,
@@ -87,24 +87,24 @@ impl ConsumeQueue {
     ) -> Self {
         Self {
             topic_hash: KeyHash::for_topic(&topic),
-            is_schedule: &*topic == protocol::topic::SCHEDULE,
+            is_delay_level_queue: &*topic == protocol::topic::SCHEDULE,
             topic,
             queue_id,
-            raw_files: QueueFiles::new(disk, directory, file_bytes, open_files),
+            unchecked_files: QueueFiles::new(disk, directory, file_bytes, open_files),
             // A crash may have left files of a queue that the store does not know.
             expected_files: Mutex::new(Some(ExpectedFiles { first: 0, end: 0, log_end: 0 })),
             are_files_checked: AtomicBool::new(false),
             has_stale_units: AtomicBool::new(false),
             is_corrupt: AtomicBool::new(false),
-            was_buffered: AtomicBool::new(false),
+            has_units_in_checkpoint: AtomicBool::new(false),
             tail: RwLock::default(),
             max: AtomicU64::new(0),
             min: AtomicU64::new(0),
             next: AtomicU64::new(0),
-            resumes_at: AtomicU64::new(0),
-            trusted_from: AtomicU64::new(0),
+            lost_offsets_end: AtomicU64::new(0),
+            known_intact_from: AtomicU64::new(0),
             exposed_bound: AtomicU64::new(0),
-            exposed_end: AtomicU64::new(0),
+            end_at_last_bound: AtomicU64::new(0),
             read_ahead_at: AtomicU64::new(u64::MAX),
             is_deleted: AtomicBool::new(false),
             filter_bitmaps: Mutex::default(),
@@ -160,7 +160,7 @@ impl ConsumeQueue {
         self.files()?.read(offset, count.min(usize::try_from(in_files).unwrap_or(usize::MAX)), out)
     }
 
-    pub(crate) fn first_unwritten_offset(&self) -> u64 {
+    pub(crate) fn first_in_memory_offset(&self) -> u64 {
         self.tail.read().start
     }
 
@@ -168,8 +168,8 @@ impl ConsumeQueue {
     /// message at `offset` lies outside it.
     pub(crate) fn neighbour_bounds(&self, offset: u64) -> Result<Range<u64>, StoreError> {
         let message = |offset: u64| self.unit(offset).map(|unit| unit.filter(ConsumeQueueUnit::is_message));
-        let (first, limit) = self.files()?.span();
-        let first = if first < limit { first } else { self.first_unwritten_offset() };
+        let (first, limit) = self.files()?.offset_span();
+        let first = if first < limit { first } else { self.first_in_memory_offset() };
         let before = if offset > first { message(offset - 1)? } else { None };
         let after = message(offset + 1)?;
         let bounds = before.map_or(0, |unit| unit.end())..after.map_or(u64::MAX, |unit| unit.physical_offset);
@@ -203,16 +203,16 @@ impl ConsumeQueue {
 
     /// From this offset on, this process enqueued only intact messages at their stored offsets, so reads of recent ones
     /// can skip verification. Read this after `max_offset`.
-    pub(crate) fn trusted_from(&self) -> u64 {
-        self.trusted_from.load(Ordering::Relaxed)
+    pub(crate) fn known_intact_from(&self) -> u64 {
+        self.known_intact_from.load(Ordering::Relaxed)
     }
 
     pub(crate) fn topic_hash(&self) -> KeyHash {
         self.topic_hash
     }
 
-    pub(crate) fn is_schedule(&self) -> bool {
-        self.is_schedule
+    pub(crate) fn is_delay_level_queue(&self) -> bool {
+        self.is_delay_level_queue
     }
 
     pub(crate) fn is_deleted(&self) -> bool {
@@ -235,12 +235,12 @@ impl ConsumeQueue {
         let is_distinct = |next: &u64| end == 0 || (next ^ end).count_ones() > 1;
         let next = (bound..).find(is_distinct).unwrap_or(bound);
         self.set_next_offset(next);
-        self.resumes_at.store(next, Ordering::Release);
+        self.lost_offsets_end.store(next, Ordering::Release);
     }
 
     /// Whether an offset past the queue's end was issued for a lost message.
     pub(crate) fn is_lost_offset(&self, offset: u64) -> bool {
-        offset > self.max_offset() && offset <= self.resumes_at.load(Ordering::Acquire)
+        offset > self.max_offset() && offset <= self.lost_offsets_end.load(Ordering::Acquire)
     }
 
     /// Discards all units; the next one will be at `offset`.
@@ -257,10 +257,10 @@ impl ConsumeQueue {
     }
 
     /// Discards all units and sets the end. One hole unit preserves that end across a restart.
-    pub(crate) fn set_end(&self, end: u64) -> Result<(), StoreError> {
+    pub(crate) fn clear_and_set_end(&self, end: u64) -> Result<(), StoreError> {
         let Some(last) = end.checked_sub(1) else { return self.restart_at(0) };
         self.restart_at(last)?;
-        self.tail.write().units.push_back(ConsumeQueueUnit::PREFILL);
+        self.tail.write().units.push_back(ConsumeQueueUnit::HOLE);
         self.max.store(end, Ordering::Release);
         self.min.store(end, Ordering::Release);
         self.next.store(end, Ordering::Relaxed);
@@ -272,7 +272,7 @@ impl ConsumeQueue {
         self.tail.read().log_end()
     }
 
-    pub(crate) fn unwritten(&self) -> usize {
+    pub(crate) fn in_memory_units(&self) -> usize {
         self.tail.read().units.len()
     }
 
@@ -313,7 +313,7 @@ impl ConsumeQueue {
     }
 
     pub(crate) fn is_unsynced(&self) -> bool {
-        !self.is_deleted() && self.raw_files.is_unsynced()
+        !self.is_deleted() && self.unchecked_files.is_unsynced()
     }
 
     /// Syncs the written units. On failure, such as a full disk, any of them may be lost, so the queue is marked
@@ -323,7 +323,7 @@ impl ConsumeQueue {
         if self.is_deleted() {
             return Ok(());
         }
-        match self.raw_files.sync() {
+        match self.unchecked_files.sync() {
             Err(error) => {
                 self.mark_corrupt();
                 if error.is_not_found() { Ok(()) } else { Err(error) }
@@ -335,19 +335,19 @@ impl ConsumeQueue {
     /// Syncs recovery's zeroing of stale units.
     pub(crate) fn sync_zeroed_units(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
-        if self.is_deleted() { Ok(()) } else { self.raw_files.sync_zeroed_units() }
+        if self.is_deleted() { Ok(()) } else { self.unchecked_files.sync_zeroed_units() }
     }
 
     /// Whether recovery's zeroing of stale units is not synced yet.
     pub(crate) fn has_unsynced_zeroing(&self) -> bool {
-        self.raw_files.has_unsynced_zeroing()
+        self.unchecked_files.has_unsynced_zeroing()
     }
 
     /// Marks the files as synced; the caller is about to sync everything written out so far.
     pub(crate) fn mark_synced(&self) {
         // Wait for an in-flight write, which could otherwise finish after the sync yet count as synced.
         let _writing = self.writing.lock();
-        self.raw_files.mark_synced();
+        self.unchecked_files.mark_synced();
     }
 
     /// Marks the queue as deleted and removes its files.
@@ -362,15 +362,15 @@ impl ConsumeQueue {
         let _writing = self.writing.lock();
         *self.expected_files.lock() = None;
         self.are_files_checked.store(true, Ordering::Release);
-        self.raw_files.detach();
+        self.unchecked_files.detach();
     }
 
     fn remove_files(&self) -> Result<(), StoreError> {
         let mut expected_files = self.expected_files.lock();
         if expected_files.is_some() {
-            self.raw_files.force_remove_all()
+            self.unchecked_files.force_remove_all()
         } else {
-            self.raw_files.remove_all()
+            self.unchecked_files.remove_all()
         }?;
         *expected_files = None;
         self.are_files_checked.store(true, Ordering::Release);
@@ -400,7 +400,7 @@ impl ConsumeQueue {
 
     /// Closes the open file unless it was used since the last call, and evicts unused filters.
     pub(crate) fn close_unused(&self, now: Instant) {
-        self.raw_files.close_unused();
+        self.unchecked_files.close_unused();
         if self.has_filters() {
             let mut filter_bitmaps = self.filter_bitmaps();
             filter_bitmaps.drop_unused(now);
@@ -432,7 +432,8 @@ impl ConsumeQueue {
         };
         self.min.fetch_max(min, Ordering::AcqRel);
         // Startup needs the file that precedes the units stored in the checkpoint.
-        let needed = if self.was_buffered.load(Ordering::Acquire) { WRITE_OUT_UNITS as u64 } else { 0 };
+        let needed =
+            if self.has_units_in_checkpoint.load(Ordering::Acquire) { WRITE_OUT_UNITS as u64 } else { 0 };
         self.files()?.drop_before(min.saturating_sub(needed))
     }
 
@@ -444,8 +445,11 @@ impl ConsumeQueue {
         log_start: u64,
         matches_log: &dyn Fn(&ConsumeQueueUnit) -> Result<bool, StoreError>,
     ) -> Result<u64, StoreError> {
-        let last =
-            if min > self.min_offset().max(self.files()?.span().0) { self.unit(min - 1)? } else { None };
+        let last = if min > self.min_offset().max(self.files()?.offset_span().0) {
+            self.unit(min - 1)?
+        } else {
+            None
+        };
         let Some(last) = last.filter(ConsumeQueueUnit::is_message) else { return Ok(min) };
         let retained = log_start..self.neighbour_bounds(min - 1)?.end.min(self.log_end());
         for physical_offset in (0..u64::BITS).map(|bit| last.physical_offset | 1 << bit) {
@@ -461,7 +465,7 @@ impl ConsumeQueue {
     /// The first offset whose message lies at or after `log_start`; the queue's end when there is none.
     pub(crate) fn first_offset_from_position(&self, log_start: u64) -> Result<u64, StoreError> {
         let files = self.files()?;
-        let first = files.span().0.max(self.min_offset());
+        let first = files.offset_span().0.max(self.min_offset());
         let (tail_start, in_tail) = {
             let tail = self.tail.read();
             let at =
@@ -512,14 +516,14 @@ impl ConsumeQueue {
     /// How far ahead to set the next `exposed_bound`: four times the queue's growth since the last one.
     pub(crate) fn next_bound_distance(&self) -> u64 {
         let has_bound = self.exposed_bound.load(Ordering::Relaxed) > 0;
-        let grown = self.max_offset().saturating_sub(self.exposed_end.load(Ordering::Relaxed));
+        let grown = self.max_offset().saturating_sub(self.end_at_last_bound.load(Ordering::Relaxed));
         if has_bound { grown.saturating_mul(4) } else { 0 }
     }
 
     /// Whether the queue has grown more than halfway to its `exposed_bound`.
     pub(crate) fn is_near_exposed_bound(&self) -> bool {
         let bound = self.exposed_bound.load(Ordering::Relaxed);
-        let half = (bound - self.exposed_end.load(Ordering::Relaxed).min(bound)) / 2;
+        let half = (bound - self.end_at_last_bound.load(Ordering::Relaxed).min(bound)) / 2;
         bound > 0 && self.max_offset() + half > bound
     }
 }

@@ -35,14 +35,14 @@ impl ConsumeQueue {
         is_trimmed: bool,
     ) {
         let QueueEnd { min, end, log_end, .. } = *checkpoint_end;
-        self.was_buffered.store(buffered.is_some(), Ordering::Release);
+        self.has_units_in_checkpoint.store(buffered.is_some(), Ordering::Release);
         let tail = buffered.unwrap_or_else(|| Tail::new(end, log_end));
         let first = if is_trimmed { tail.start } else { min };
         *self.expected_files.lock() =
             Some(ExpectedFiles { first, end: tail.start, log_end: tail.log_end_before });
         self.has_stale_units.store(may_be_torn, Ordering::Release);
         *self.tail.write() = tail;
-        self.trusted_from.store(end, Ordering::Relaxed);
+        self.known_intact_from.store(end, Ordering::Relaxed);
         self.max.store(end, Ordering::Release);
         self.next.store(end, Ordering::Relaxed);
         self.min.store(min, Ordering::Release);
@@ -81,11 +81,11 @@ impl ConsumeQueue {
                 self.are_files_checked.store(true, Ordering::Release);
             }
         }
-        Ok(&self.raw_files)
+        Ok(&self.unchecked_files)
     }
 
     fn verify_files(&self, ExpectedFiles { first, end, log_end }: ExpectedFiles) -> Result<(), StoreError> {
-        let files = &self.raw_files;
+        let files = &self.unchecked_files;
         if end == 0 {
             return files.force_remove_all();
         }
@@ -93,7 +93,7 @@ impl ConsumeQueue {
             Err(StoreError::QueueCorrupt { .. }) => return Err(self.mark_corrupt()),
             loaded => loaded?,
         }
-        let (start, limit) = files.span();
+        let (start, limit) = files.offset_span();
         // The topic was deleted and created again after the checkpoint, and the new queue has written these files.
         let is_newer = |last: ConsumeQueueUnit| last.is_message() && last.physical_offset >= log_end;
         let is_replaced = || log_end > 0 && start < end && files.unit(end - 1).is_ok_and(is_newer);
@@ -103,7 +103,7 @@ impl ConsumeQueue {
     /// Marks the files as incomplete or contradicting the log. Until they are rebuilt, the queue accepts messages but
     /// serves only those in memory.
     pub(crate) fn mark_corrupt(&self) -> StoreError {
-        let error = StoreError::QueueCorrupt { path: self.raw_files.directory().to_path_buf() };
+        let error = StoreError::QueueCorrupt { path: self.unchecked_files.directory().to_path_buf() };
         if !self.is_corrupt.swap(true, Ordering::AcqRel) {
             tracing::error!(%error);
         }
@@ -112,7 +112,7 @@ impl ConsumeQueue {
 
     /// Whether the files must be rebuilt.
     pub(crate) fn is_corrupt(&self) -> bool {
-        self.is_corrupt.load(Ordering::Acquire) || self.raw_files.is_unreadable.load(Ordering::Acquire)
+        self.is_corrupt.load(Ordering::Acquire) || self.unchecked_files.is_unreadable.load(Ordering::Acquire)
     }
 
     /// The files, or `None` if they are corrupt and must not be written.
@@ -130,23 +130,23 @@ impl ConsumeQueue {
             return Ok(());
         }
         let mut expected_files = self.expected_files.lock();
-        self.trusted_from.store(self.max_offset(), Ordering::Relaxed);
-        self.raw_files.replace_with(rebuilt.files()?)?;
+        self.known_intact_from.store(self.max_offset(), Ordering::Relaxed);
+        self.unchecked_files.replace_with(rebuilt.files()?)?;
         *expected_files = None;
         self.are_files_checked.store(true, Ordering::Release);
         self.has_stale_units.store(false, Ordering::Release);
-        self.raw_files.is_unreadable.store(false, Ordering::Release);
+        self.unchecked_files.is_unreadable.store(false, Ordering::Release);
         self.is_corrupt.store(false, Ordering::Release);
         Ok(())
     }
 
     pub(crate) fn sync_topic_directory(&self) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
-        if self.is_deleted() { Ok(()) } else { self.raw_files.sync_parent() }
+        if self.is_deleted() { Ok(()) } else { self.unchecked_files.sync_parent() }
     }
 
     /// Whether the files were checked since the store opened, and hold no stale units.
-    pub(crate) fn is_verified(&self) -> bool {
+    pub(crate) fn are_files_verified(&self) -> bool {
         self.are_files_checked.load(Ordering::Acquire) && !self.has_stale_units()
     }
 
@@ -171,7 +171,7 @@ impl ConsumeQueue {
     pub(crate) fn check_files(&self, log_start: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
         let start = self.tail.read().start;
         let files = self.files()?;
-        let (first, limit) = files.span();
+        let (first, limit) = files.offset_span();
         if self.min_offset() < first && first < start {
             // Retention never removes the file with the first retained message.
             let unit = files.unit(first)?;
@@ -190,7 +190,7 @@ impl ConsumeQueue {
 
     pub(crate) fn load(&self) -> Result<(), StoreError> {
         let mut expected_files = self.expected_files.lock();
-        self.raw_files.load()?;
+        self.unchecked_files.load()?;
         *expected_files = None;
         self.are_files_checked.store(true, Ordering::Release);
         Ok(())
@@ -202,7 +202,7 @@ impl ConsumeQueue {
     /// search can stop among those, so `matches_log` verifies the result.
     pub(crate) fn retain_before(&self, log_end: u64, matches_log: &UnitCheck<'_>) -> Result<(), StoreError> {
         let files = self.files()?;
-        let (first, limit) = files.span();
+        let (first, limit) = files.offset_span();
         let is_retained = |unit: &ConsumeQueueUnit| !unit.is_unwritten() && unit.physical_offset < log_end;
         let mut end = self.search(first, limit, &|unit| Ok(!is_retained(unit)))?;
         // Keep trailing holes (units without a message), so that the offsets of lost messages are not reissued.
@@ -226,7 +226,7 @@ impl ConsumeQueue {
         let last = if end > first { files.unit(end - 1)? } else { ConsumeQueueUnit::UNWRITTEN };
         let log_end = if last.is_message() { last.end() } else { 0 };
         *self.tail.write() = Tail { is_end_inferred: true, ..Tail::new(end, log_end) };
-        self.trusted_from.store(end, Ordering::Relaxed);
+        self.known_intact_from.store(end, Ordering::Relaxed);
         self.max.store(end, Ordering::Release);
         self.next.store(end, Ordering::Relaxed);
         self.min.store(first, Ordering::Release);

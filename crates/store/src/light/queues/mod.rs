@@ -43,7 +43,7 @@ pub struct LightQueues {
     /// Which runs hold the units of queues whose consumers lag far behind.
     pub(super) link_cache: Mutex<LinkCache>,
     assigned: Mutex<AssignedOffsets>,
-    pub(crate) is_indexed: bool,
+    pub(crate) covers_whole_log: bool,
 }
 
 #[derive(Debug)]
@@ -136,7 +136,7 @@ impl LightQueues {
         };
         let (stored, index) = (Mutex::new(stored), RwLock::new(index));
         let (link_cache, assigned) = Default::default();
-        (Self { files, stored, index, link_cache, assigned, is_indexed: false }, loaded)
+        (Self { files, stored, index, link_cache, assigned, covers_whole_log: false }, loaded)
     }
 
     /// The queue with this name.
@@ -170,7 +170,7 @@ impl LightQueues {
     }
 
     /// Runs `inspect` under a lock that blocks dispatch, so keep it short.
-    pub fn with_ends<T>(&self, inspect: impl FnOnce(&LightEnds) -> T) -> T {
+    pub fn with_queue_ends<T>(&self, inspect: impl FnOnce(&LightEnds) -> T) -> T {
         inspect(&self.index.read().ends)
     }
 
@@ -181,8 +181,8 @@ impl LightQueues {
 
     /// Fails if the log may have a message that an earlier release left out of these queues: a reader would skip it, and a writer
     /// would assign its offset again.
-    pub fn check_indexed(&self) -> Result<(), crate::StoreError> {
-        if self.is_indexed { Ok(()) } else { Err(crate::StoreError::LightUnindexed) }
+    pub fn check_covers_whole_log(&self) -> Result<(), crate::StoreError> {
+        if self.covers_whole_log { Ok(()) } else { Err(crate::StoreError::LightUnindexed) }
     }
 
     pub(crate) fn mark_ends_lost(&self) {

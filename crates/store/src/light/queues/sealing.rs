@@ -38,7 +38,7 @@ pub(in crate::light) struct Seal {
 }
 
 impl LightQueues {
-    pub(crate) fn seal_next(&self) {
+    pub(crate) fn persist_at_next_checkpoint(&self) {
         self.index.write().due = SealTrigger::Now;
     }
 
@@ -129,7 +129,7 @@ impl LightQueues {
     }
 
     /// Rewrites a corrupt run with the messages that `read` finds in the log.
-    pub(crate) fn rewrite(
+    pub(crate) fn rebuild_run(
         &self,
         run: LightRun,
         read: impl FnOnce(&mut Memtable) -> Result<(), StoreError>,

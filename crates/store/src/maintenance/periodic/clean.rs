@@ -10,7 +10,7 @@ use super::Maintenance;
 use super::pressure::expired_before;
 use crate::error::{StoreError, ignore_disk_full};
 use crate::maintenance::periodic::disk_usage::{DiskLevel, DiskUsage};
-use crate::maintenance::retention::RetentionView;
+use crate::maintenance::retention::RetentionInput;
 use crate::pending::PinnedSegments;
 
 impl Maintenance {
@@ -26,7 +26,7 @@ impl Maintenance {
             state.slaves_need_from.store(u64::MAX, Ordering::Relaxed);
         }
         let (config, segments) = (state.retention.read().clone(), self.segment_times()?);
-        let mut view = RetentionView { is_manual, ..self.view(&usage, &segments) };
+        let mut view = RetentionInput { is_manual, ..self.view(&usage, &segments) };
         // A Raft replica (no `flush`) uses the timestamps in its log, not the files' modification times.
         let expired_before = || match self.flush {
             Some(_) => view.expired_before(&config).min(view.retain_from),
@@ -59,13 +59,13 @@ impl Maintenance {
         }
         let Some(position) = decision.delete_before else { return Ok(0) };
         if position > view.unread_from {
-            state.report_unconsumed_before(position);
+            state.report_unread_deletion(position);
         }
         // The moved copies of these segments' pending messages must survive a power cut.
         flush.flush()?;
         let dropped = self.drop_before(position)?;
         if dropped > 0 {
-            state.report_deleted(dropped, decision.early);
+            state.report_deleted(dropped, decision.unexpired_segments);
         }
         if dropped > 0 && !usage.accepts_sends {
             self.update_write_gate(&self.disk_usage()?);
@@ -99,13 +99,13 @@ impl Maintenance {
     }
 
     /// The input of a periodic decision, without `unread_from` and `reclaim_before`.
-    fn view<'a>(&self, usage: &DiskUsage, segments: &'a [(u64, i64)]) -> RetentionView<'a> {
+    fn view<'a>(&self, usage: &DiskUsage, segments: &'a [(u64, i64)]) -> RetentionInput<'a> {
         let state = &self.state;
         // A replica stores a checkpoint itself before it deletes.
         let checkpoint_position = if self.flush.is_some() { self.checkpoint_position() } else { u64::MAX };
         let uploaded = state.hooks.remote.as_ref().map_or(u64::MAX, |remote| remote.retain_from());
         let is_lasting = self.shortage.lock().observe(usage, state.now());
-        RetentionView {
+        RetentionInput {
             now: state.hooks.runtime.unix_ms(),
             hour: state.hooks.runtime.clock().hour(),
             level: usage.level(),

@@ -18,7 +18,8 @@ impl Maintenance {
     /// Makes the coming close a fast one, unless a complete close is quick too.
     pub(crate) fn request_fast_close(&self) {
         let queues = self.state.queues.list();
-        let mut incomplete = queues.iter().filter(|queue| queue.unwritten() > 0 || !queue.is_verified());
+        let mut incomplete =
+            queues.iter().filter(|queue| queue.in_memory_units() > 0 || !queue.are_files_verified());
         let complete_max = self.state.config.checkpoint_queues.saturating_mul(COMPLETE_CLOSE_FACTOR);
         if incomplete.nth(complete_max).is_some() {
             self.is_fast_close.store(true, Ordering::Release);
@@ -47,16 +48,16 @@ impl Maintenance {
         if kind.is_closed() {
             self.sync_zeroed_units()?;
         }
-        self.state.light.seal_next();
+        self.state.light.persist_at_next_checkpoint();
         self.store_checkpoint(&HashSet::new(), kind)
     }
 
     /// Syncs the zeroing of stale units, which RocketMQ would otherwise read after a clean stop.
     fn sync_zeroed_units(&self) -> Result<(), StoreError> {
-        let blanked = self.state.queues.filter(|queue| queue.has_unsynced_zeroing());
-        if blanked.len() > INDIVIDUAL_SYNCS_MAX {
-            return self.sync_file_system(&blanked);
+        let zeroed = self.state.queues.filter(|queue| queue.has_unsynced_zeroing());
+        if zeroed.len() > INDIVIDUAL_SYNCS_MAX {
+            return self.sync_file_system(&zeroed);
         }
-        blanked.iter().try_for_each(|queue| queue.sync_zeroed_units())
+        zeroed.iter().try_for_each(|queue| queue.sync_zeroed_units())
     }
 }

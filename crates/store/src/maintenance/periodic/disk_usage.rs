@@ -17,7 +17,7 @@ use super::Maintenance;
 use crate::consume_queue::ConsumeQueue;
 use crate::error::StoreError;
 use crate::maintenance::retention::RetentionConfig;
-use crate::pending::{AdmissionClass, QueuePositions};
+use crate::pending::{DiskAdmissionClass, QueuePositions};
 
 /// With this many free segments, space is not scarce.
 const AMPLE_SEGMENTS: u64 = 3;
@@ -68,7 +68,7 @@ impl DiskMeasurement {
         let capacity = (self.log.used + self.log.available) as f64;
         let above_limit = (capacity * (100.0 - limit_percent) / 100.0) as u64;
         let reserve = self.pending_bytes
-            + AdmissionClass::Send.reserved_bytes(self.segment_bytes)
+            + DiskAdmissionClass::Send.reserved_bytes(self.segment_bytes)
             + self.retention_lead_bytes();
         (above_limit + self.segment_bytes)
             .max(reserve.next_multiple_of(self.segment_bytes) + self.pending_bytes / 2)
@@ -136,7 +136,7 @@ pub struct DiskUsage {
     pub accepts_sends: bool,
     /// Whether a send leaves enough space to move pending messages out of the oldest segment.
     pub has_reserve_for_pending: bool,
-    /// Whether there is space for an [`AdmissionClass::Delivery`].
+    /// Whether there is space for an [`DiskAdmissionClass::Delivery`].
     pub accepts_deliveries: bool,
 }
 
@@ -154,30 +154,33 @@ impl DiskUsage {
         } = *disk;
         let fuller = if queues.used_ratio() > log.used_ratio() { queues } else { log };
         let used_percent = fuller.used_ratio() * 100.0;
-        let reject_percent = f64::from(config.used_percent_refused);
+        let reject_percent = f64::from(config.reject_sends_above_percent);
 
         let free_after = |taken| {
             if disk.is_scarce() { disk.log_free_bytes(taken).saturating_sub(pending_bytes) } else { u64::MAX }
         };
         // The index files of timer messages grow after a send, and could leave no space for a further segment.
         let free_for_sends = free_after(pending_bytes / 2);
-        let send_reserve = AdmissionClass::Send.reserved_bytes(segment_bytes);
+        let send_reserve = DiskAdmissionClass::Send.reserved_bytes(segment_bytes);
         // Start retention as late as possible, but early enough to act before sends stop.
         let is_running_out = free_for_sends < send_reserve + disk.retention_lead_bytes();
         let percent_max =
             if is_running_out { (used_percent.ceil() as u8).saturating_sub(1) } else { u8::MAX };
-        let limit_percent = config.used_percent_forced.min(percent_max);
+        let limit_percent = config.delete_early_above_percent.min(percent_max);
 
-        let low_space_percent = limit_percent.min(config.used_percent_refused);
+        let low_space_percent = limit_percent.min(config.reject_sends_above_percent);
         // Count only written bytes: on a small disk, the segment allocated for moved messages may alone exceed the limit.
         let written = fuller.used.saturating_sub(unwritten) as f64;
         let written_max = (fuller.used + fuller.available) as f64 * reject_percent.midpoint(100.0) / 100.0;
         let accepts_deliveries = written <= written_max
             && (is_in_first_segment
-                || free_after(0) >= AdmissionClass::Delivery.reserved_bytes(segment_bytes));
+                || free_after(0) >= DiskAdmissionClass::Delivery.reserved_bytes(segment_bytes));
 
         let early_percent = f64::from(
-            config.used_percent_forced.min(config.used_percent_refused).saturating_sub(MARGIN_PERCENT),
+            config
+                .delete_early_above_percent
+                .min(config.reject_sends_above_percent)
+                .saturating_sub(MARGIN_PERCENT),
         );
         let early_bytes_to_reclaim = disk.bytes_above(early_percent);
         // Forced cleaning deletes any segment at its limit, so unread messages gain nothing beyond it.
@@ -206,7 +209,7 @@ impl DiskUsage {
         Self {
             used_percent,
             net_used_percent: net_used_percent(fuller),
-            filling_percent: config.used_percent_max.min(percent_max),
+            filling_percent: config.delete_expired_above_percent.min(percent_max),
             limit_percent,
             excess_bytes: fuller.bytes_above_percent(limit_percent),
             bytes_to_reclaim,
@@ -267,9 +270,11 @@ impl Maintenance {
     /// Like `disk_usage`, but first releases deleted segments' space if the disk needs it.
     pub(in crate::maintenance) fn usage_for_retention(&self) -> Result<DiskUsage, StoreError> {
         if self.measure()?.is_scarce() {
-            self.state.last_pin.store(self.state.applied().min(self.state.first_pending_position()), Relaxed);
+            self.state
+                .last_known_pending_position
+                .store(self.state.applied().min(self.state.first_pending_position()), Relaxed);
         }
-        self.release_if_low_on_space()?;
+        self.free_dropped_if_low_on_space()?;
         self.disk_usage()
     }
 
@@ -287,12 +292,12 @@ impl Maintenance {
     }
 
     /// Releases the space of deleted segments at once if the disk is low on space.
-    pub(in crate::maintenance) fn release_if_low_on_space(&self) -> Result<(), StoreError> {
+    pub(in crate::maintenance) fn free_dropped_if_low_on_space(&self) -> Result<(), StoreError> {
         let disk = DiskMeasurement { reclaimable: 0, ..self.measure()? };
         let is_low_on_space =
             DiskUsage::from_measurement(&disk, &self.state.retention.read()).is_low_on_space();
         if is_low_on_space {
-            self.state.segments.release_now();
+            self.state.segments.free_dropped_segments_now();
         }
         Ok(())
     }
@@ -318,11 +323,11 @@ impl Maintenance {
                 topic::TIMER,
                 topic::TRANSACTION_HALF,
                 topic::TRANSACTION_CHECK_MAX_TIME,
-                topic::POP_COPIES,
+                topic::POPPED_MESSAGE_COPIES,
             ];
             let queues = topics.iter().flat_map(|name| state.queues.topic_queues(name));
             let stored: u64 = queues.map(|queue| estimated_bytes(&queue)).sum();
-            let after_pin = state.written().saturating_sub(state.last_pin.load(Relaxed));
+            let after_pin = state.written().saturating_sub(state.last_known_pending_position.load(Relaxed));
             disk.pending_bytes = stored.min(after_pin).min(segment_bytes);
         }
         Ok(disk)

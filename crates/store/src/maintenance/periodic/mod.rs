@@ -22,7 +22,7 @@ use self::unread_risk::UnreadRisk;
 use super::ends_snapshot::EndsSnapshot;
 use super::retention::SpaceShortage;
 use crate::commit_log::store_times::ClockRollbacks;
-use crate::consume_queue::{BufferPlan, ConsumeQueue, EncodedEnds, QueueEndsFile};
+use crate::consume_queue::{ConsumeQueue, EncodedEnds, QueueEndsFile, WriteOutPlan};
 use crate::error::{StoreError, ignore_disk_full};
 use crate::index::IndexCheckpoint;
 use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
@@ -102,7 +102,7 @@ impl Maintenance {
     pub(crate) fn write_out_large_queues(&self, units: usize) -> Result<(), StoreError> {
         self.state
             .queues
-            .filter(|queue| queue.unwritten() >= units)
+            .filter(|queue| queue.in_memory_units() >= units)
             .iter()
             .try_for_each(|queue| queue.write_out())
     }
@@ -177,11 +177,11 @@ impl Maintenance {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let plan = match kind {
             CheckpointKind::Running => {
-                BufferPlan::new(&queues, &ends, self.state.config.checkpoint_queues, turn)
+                WriteOutPlan::new(&queues, &ends, self.state.config.checkpoint_queues, turn)
             }
             // After a clean stop RocketMQ reads only the queue files, so write out every queue.
-            CheckpointKind::CompleteClose => BufferPlan::new(&queues, &ends, usize::MAX, turn),
-            CheckpointKind::FastClose { .. } => BufferPlan::for_fast_close(&queues, &ends),
+            CheckpointKind::CompleteClose => WriteOutPlan::new(&queues, &ends, usize::MAX, turn),
+            CheckpointKind::FastClose { .. } => WriteOutPlan::for_fast_close(&queues, &ends),
         };
         let ends = EncodedEnds::new(position, &ends, &plan.units);
         let mut next = Checkpoint {
@@ -196,11 +196,11 @@ impl Maintenance {
             is_raft_log: self.state.is_raft_log.load(Ordering::Acquire),
             is_corrupt: false,
             is_closed: kind.is_closed(),
-            has_light: self
+            has_light_queues: self
                 .state
                 .light
                 .before_checkpoint(position, stored.position.unwrap_or(0).max(log_start))?,
-            is_light_indexed: self.state.light.is_indexed,
+            is_light_indexed: self.state.light.covers_whole_log,
             clock_rollbacks: ClockRollbacks::new(self.state.clock_rollbacks.read().before(position)),
         };
         for queue in &plan.to_write {
@@ -229,7 +229,7 @@ impl Maintenance {
         self.files.checkpoint.store(&next)?;
         *stored = next;
         // Deletions up to `position` are now durable, so those topics' files can go.
-        self.state.queues.remove_retired(position);
+        self.state.queues.remove_deleted_topic_files(position);
         self.state.light.after_checkpoint(position)
     }
 
@@ -338,7 +338,7 @@ impl Maintenance {
 
     /// Removes from queues and index everything before `start`.
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
-        self.release_if_low_on_space()?;
+        self.free_dropped_if_low_on_space()?;
         for queue in self.state.queues.list().iter() {
             if self.is_fast_close() {
                 // The next startup trims each queue when it checks its files.

@@ -17,7 +17,7 @@ pub struct DiskPressure {
     /// How full the disk is.
     pub usage: DiskUsage,
     /// Everything before this position must be deleted, expired or not, to get below the disk's limit; 0 if nothing.
-    pub forced_before: u64,
+    pub must_delete_before: u64,
     /// Everything before this position must be deleted to make space for the next segment; 0 if nothing.
     pub reclaim_before: u64,
     /// One periodic check deletes expired segments up to this position at most.
@@ -39,13 +39,17 @@ impl Maintenance {
         let is_lasting = self.shortage.lock().observe(&usage, state.now());
         let size = state.segments.segment_bytes();
         let deletion_limit = start.saturating_add(size.saturating_mul(config.segments_per_pass as u64));
-        let forced_before = start + usage.excess_bytes.next_multiple_of(size);
+        let must_delete_before = start + usage.excess_bytes.next_multiple_of(size);
         let reclaim_before = self.reclaim_before(&usage)?;
         let free_bytes = usage.log_free_bytes.saturating_add(usage.reclaimable_bytes);
         Ok(DiskPressure {
             is_delete_hour: config.delete_when.contains(&state.hooks.runtime.clock().hour()),
             usage,
-            forced_before: if is_forced && is_lasting { forced_before.min(deletion_limit) } else { 0 },
+            must_delete_before: if is_forced && is_lasting {
+                must_delete_before.min(deletion_limit)
+            } else {
+                0
+            },
             reclaim_before,
             // On a full disk, delete all expired segments at once. Otherwise another store on that disk would delete
             // unexpired ones before the next check.
@@ -59,7 +63,7 @@ impl Maintenance {
 /// entry, which all replicas agree on. Future and unreadable times are skipped.
 pub(crate) fn expired_before(state: &StoreState, limit: u64) -> u64 {
     let (segments, now_ms) = (&state.segments, state.hooks.runtime.unix_ms());
-    let expired_ms = now_ms.saturating_sub(state.retention.read().reserved_ms());
+    let expired_ms = now_ms.saturating_sub(state.retention.read().retention_ms());
     let (size, end) = (segments.segment_bytes(), state.applied());
     let starts = (segments.start() / size + 1..).map(|number| number * size);
     let starts = starts.take_while(|start| *start <= limit && *start < end);

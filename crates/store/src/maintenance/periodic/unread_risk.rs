@@ -26,7 +26,7 @@ impl UnreadRisk {
     pub(super) fn update(&mut self, state: &StoreState, config: &RetentionConfig, usage: &DiskUsage) {
         let (segments, started_at) = (&state.segments, state.now());
         let old_ms = state.hooks.runtime.unix_ms()
-            - config.reserved_ms() / EXPIRY_SOON_DIVISOR * (EXPIRY_SOON_DIVISOR - 1);
+            - config.retention_ms() / EXPIRY_SOON_DIVISOR * (EXPIRY_SOON_DIVISOR - 1);
         let is_old = |start: u64| {
             let end = start.saturating_add(segments.segment_bytes());
             end < state.applied() && segment_start_time(segments, end).is_some_and(|ms| ms <= old_ms)
@@ -39,7 +39,7 @@ impl UnreadRisk {
             state.is_unread_at_risk.store(false, Relaxed);
             self.next_search_at = None;
         } else if self.next_search_at.is_none_or(|until| started_at >= until) {
-            let first = state.unconsumed_from();
+            let first = state.first_unread_segment();
             // A message that is only in tiered storage has an unknown age, so it counts as at risk.
             let is_at_risk = first < start || (is_near(first - start) && is_old(first));
             state.is_unread_at_risk.store(is_at_risk, Relaxed);

@@ -14,7 +14,7 @@ use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::state::StoreState;
 
 /// Records with no more than this between them are read together: one fetch for all costs a third of one fetch for each.
-pub(super) const GAP_BYTES: u64 = 16 << 10;
+pub(super) const MERGED_GAP_BYTES_MAX: u64 = 16 << 10;
 
 /// The most disk requests that one reader's read-ahead issues.
 pub const READ_AHEAD_REQUESTS: usize = 64;
@@ -58,14 +58,14 @@ struct ColdReader {
 
 impl ColdReads {
     /// How many of a reader's requests reach the disk. The queues of a topic that is written in bursts share their pages.
-    fn count_unshared(&mut self, name: u64, requests: &[Range<u64>]) -> usize {
+    fn count_unshared(&mut self, queue_hash: u64, requests: &[Range<u64>]) -> usize {
         let pages = requests.iter().map(|request| request.end.div_ceil(PAGE_BYTES));
-        pages.filter(|page| *self.first_readers.entry(*page).or_insert(name) == name).count()
+        pages.filter(|page| *self.first_readers.entry(*page).or_insert(queue_hash) == queue_hash).count()
     }
 
     /// Records a reader. Returns whether whole parts would serve it and its neighbours faster than separate requests.
-    fn add_reader(&mut self, name: u64, reader: ColdReader) -> bool {
-        self.readers.insert(name, reader);
+    fn add_reader(&mut self, queue_hash: u64, reader: ColdReader) -> bool {
+        self.readers.insert(queue_hash, reader);
         let near =
             self.readers.values().filter(|other| other.position.abs_diff(reader.position) <= NEAR_BYTES);
         let mut requests = 0.0;
@@ -136,7 +136,7 @@ impl StoreState {
     }
 
     /// Records a lookup that missed the page cache.
-    pub(super) fn record_lookup(&self, position: u64) {
+    pub(super) fn record_uncached_lookup(&self, position: u64) {
         let is_one_of_many = self.cold_reads.lock().add_lookup(position, self.now());
         if is_one_of_many {
             self.prefetch_part(position / PART_BYTES);
@@ -146,14 +146,14 @@ impl StoreState {
     fn has_many_readers(&self, queue: &ConsumeQueue, requests: &[Range<u64>]) -> bool {
         let [first, .., last] = requests else { return false };
         let parts = last.start.saturating_sub(first.start).max(PART_BYTES) as f64 / PART_BYTES as f64;
-        let name = queue
+        let queue_hash = queue
             .topic()
             .bytes()
-            .fold(u64::from(queue.queue_id()), |hash, byte| runtime::mix(hash) ^ u64::from(byte));
+            .fold(u64::from(queue.queue_id()), |hash, byte| runtime::hash_u64(hash) ^ u64::from(byte));
         let (mut reads, seen_at) = (self.cold_reads.lock(), self.now());
         reads.expire(seen_at);
-        let requests_per_part = reads.count_unshared(name, &requests[1..]) as f64 / parts;
-        reads.add_reader(name, ColdReader { position: first.start, requests_per_part, seen_at })
+        let requests_per_part = reads.count_unshared(queue_hash, &requests[1..]) as f64 / parts;
+        reads.add_reader(queue_hash, ColdReader { position: first.start, requests_per_part, seen_at })
     }
 
     fn prefetch_part(&self, part: u64) {
@@ -180,7 +180,7 @@ fn merge(records: impl Iterator<Item = Range<u64>>) -> (Vec<Range<u64>>, usize) 
         let is_full = requests.len() == READ_AHEAD_REQUESTS;
         let near = requests
             .last_mut()
-            .filter(|last| record.start.checked_sub(last.end).is_some_and(|gap| gap <= GAP_BYTES));
+            .filter(|last| record.start.checked_sub(last.end).is_some_and(|gap| gap <= MERGED_GAP_BYTES_MAX));
         bytes += record.end - near.as_ref().map_or(record.start, |last| last.end);
         match near {
             _ if bytes > READ_AHEAD_BYTES => break,
@@ -214,8 +214,8 @@ mod tests {
     #[test]
     fn readers_that_share_their_pages_count_once() {
         let mut reads = ColdReads::default();
-        let mut count = |name, at: u64| {
-            reads.count_unshared(name, &[at, at + PART_BYTES].map(|start| start..start + 200))
+        let mut count = |queue_hash, at: u64| {
+            reads.count_unshared(queue_hash, &[at, at + PART_BYTES].map(|start| start..start + 200))
         };
         assert_eq!([count(1, 0), count(2, 200), count(3, PAGE_BYTES), count(1, 0)], [2, 0, 2, 2]);
     }
@@ -232,8 +232,8 @@ mod tests {
         ] {
             let (mut reads, other) =
                 (ColdReads::default(), ColdReader { position: 0, requests_per_part, seen_at: started_at });
-            for name in 0..others {
-                reads.add_reader(name, other);
+            for queue_hash in 0..others {
+                reads.add_reader(queue_hash, other);
             }
             let reader = ColdReader { position, seen_at: started_at + Duration::from_secs(seconds), ..other };
             reads.expire(reader.seen_at);

@@ -40,7 +40,7 @@ impl StoreState {
         from: u64,
         count_max: usize,
     ) -> Result<Option<(LightQueue, Vec<LightUnit>)>, StoreError> {
-        self.light.check_indexed()?;
+        self.light.check_covers_whole_log()?;
         let mut rewritten = Vec::new();
         loop {
             let run = match self.light.units(name, from, count_max.max(1), self.segments.start()) {
@@ -55,7 +55,7 @@ impl StoreState {
                 run = run.number,
                 "an index file of the light queues is corrupt; rebuilding it from the log"
             );
-            self.light.rewrite(run, |table| {
+            self.light.rebuild_run(run, |table| {
                 scan_light_events(&self.segments, run.from, run.to, |batch| {
                     table.replay(batch);
                     Ok(())
@@ -161,7 +161,7 @@ impl StoreState {
         timestamp: i64,
         boundary: TimeBoundary,
     ) -> Result<u64, StoreError> {
-        let is_before = |position| Ok(boundary.is_before(self.search_time_at(position)?, timestamp));
+        let is_before = |position| Ok(boundary.is_before(self.monotonic_store_time_at(position)?, timestamp));
         self.light_search(name, is_before)
     }
 

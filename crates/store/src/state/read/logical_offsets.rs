@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use protocol::message::{RecordHead, record_head};
 
-use crate::commit_log::{HEAD_BYTES, StoredRecord, queue_offset, set_queue_offset};
+use crate::commit_log::{RECORD_HEAD_BYTES, StoredRecord, queue_offset, set_queue_offset};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::state::StoreState;
@@ -50,7 +50,7 @@ impl StoreState {
     ) -> Result<Option<u64>, StoreError> {
         let (mut low, mut high) = (queue.min_offset(), queue.max_offset());
         // The stored offset is usually right, but unverified, so use it only as the first guess.
-        let head = self.segments.read_cached(position, HEAD_BYTES).ok().flatten();
+        let head = self.segments.read_cached(position, RECORD_HEAD_BYTES).ok().flatten();
         let mut guess =
             head.and_then(|head| queue_offset(&head)).filter(|stored| (low..high).contains(stored));
         while low < high {
@@ -99,7 +99,7 @@ impl StoreState {
 
     /// Patches the logical offset into a message that was found by position or key.
     pub(crate) fn with_logical_offset(&self, message: Bytes) -> Result<Bytes, StoreError> {
-        let Some(record) = StoredRecord::parse(&message).filter(StoredRecord::is_queued) else {
+        let Some(record) = StoredRecord::parse(&message).filter(StoredRecord::has_consume_queue_entry) else {
             return Ok(message);
         };
         let Some(queue) = self.queues.find(record.topic_text(), record.queue_id) else { return Ok(message) };

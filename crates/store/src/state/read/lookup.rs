@@ -9,7 +9,7 @@ use super::cold_reads::READ_AHEAD_REQUESTS;
 use super::key_scope::{FileSelector, KeyScope};
 use super::verified::VerifiedRead;
 use super::verified_queue::{QueueSlot, VerifiedQueue};
-use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, StoredRecord, store_timestamp};
+use crate::commit_log::{IndexedProperties, LogReader, RECORD_HEAD_BYTES, StoredRecord, store_timestamp};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::index::{IndexQuery, KeyHash, TimeSpan};
@@ -48,7 +48,7 @@ impl TimeBoundary {
 
 /// Cached search for the log's first retained message. A Raft log may begin with many entries without messages.
 #[derive(Debug, Default)]
-pub(crate) struct FirstMessage {
+pub(crate) struct FirstMessageCache {
     log_start: u64,
     scanned_to: u64,
     stored_at: Option<i64>,
@@ -134,7 +134,7 @@ impl StoreState {
     /// A message's store time. For a lost message, falls back to the unverified bytes at `position`, because `None`
     /// would sort before all others.
     fn time_of(&self, message: Option<Bytes>, position: u64) -> Result<Option<i64>, StoreError> {
-        let head = match message.map_or_else(|| self.segments.salvage(position, HEAD_BYTES), Ok) {
+        let head = match message.map_or_else(|| self.segments.salvage(position, RECORD_HEAD_BYTES), Ok) {
             Err(_) if position < self.segments.start() => return Ok(None),
             head => head?,
         };
@@ -157,7 +157,7 @@ impl StoreState {
     }
 
     /// The store time of the message at `position`, adjusted for clock rollbacks.
-    pub(crate) fn search_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
+    pub(crate) fn monotonic_store_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
         let stored = self.time_of(self.message_at(position)?, position)?;
         Ok(stored.map(|stored| self.clock_rollbacks.read().search_time(position, stored)))
     }
@@ -167,7 +167,7 @@ impl StoreState {
         let (start, end) = (self.segments.start(), self.applied());
         let mut first = self.first_message.lock();
         if first.log_start != start {
-            *first = FirstMessage { log_start: start, scanned_to: start, stored_at: None };
+            *first = FirstMessageCache { log_start: start, scanned_to: start, stored_at: None };
         }
         if first.stored_at.is_none() && first.scanned_to < end {
             let mut reader = LogReader::new(&self.segments, first.scanned_to, end).skip_corrupt();

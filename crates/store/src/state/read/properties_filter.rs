@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::verified::VerifiedRead;
 use super::verified_queue::{QueueSlot, VerifiedQueue};
 use crate::commit_log::properties_of;
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, WORD_MESSAGES};
+use crate::consume_queue::{BITMAP_WORD_MESSAGES, ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::read_request::PropertiesFilter;
 use crate::state::StoreState;
@@ -43,12 +43,12 @@ impl StoreState {
     /// Runs the filters of live consumers on messages that have just arrived, as soon as these fill a word.
     pub(crate) fn evaluate_live_filters(&self, queue: &ConsumeQueue, arrived: &[QueuedUnit]) {
         let (Some(first), Some(last)) = (arrived.first(), arrived.last()) else { return };
-        let words = first.offset / WORD_MESSAGES..(last.offset + 1) / WORD_MESSAGES;
+        let words = first.offset / BITMAP_WORD_MESSAGES..(last.offset + 1) / BITMAP_WORD_MESSAGES;
         if words.is_empty() || !queue.has_filters() {
             return;
         }
         let mut read = VerifiedQueue::new(self, queue, VerifiedRead::for_consumer(self, self.now()));
-        for offset in words.map(|word| word * WORD_MESSAGES) {
+        for offset in words.map(|word| word * BITMAP_WORD_MESSAGES) {
             if let Err(error) = evaluate_word(&mut read, offset) {
                 // A consumer that reads these messages runs the filter again, and gets the error.
                 tracing::debug!(%error, topic = %queue.topic(), offset, "failed to evaluate filters on new messages");
@@ -66,7 +66,7 @@ fn evaluate_word(read: &mut VerifiedQueue<'_>, offset: u64) -> Result<(), StoreE
         return Ok(());
     }
     let mut units = Vec::new();
-    read.units(offset, WORD_MESSAGES as usize, &mut units)?;
+    read.units(offset, BITMAP_WORD_MESSAGES as usize, &mut units)?;
     if units.is_empty() {
         // The topic was deleted meanwhile.
         return Ok(());

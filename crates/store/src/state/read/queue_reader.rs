@@ -13,7 +13,7 @@ use super::verified::VerifiedRead;
 use super::verified_queue::{QueueSlot, VerifiedQueue};
 use crate::commit_log::{StoredRecord, properties_of};
 use crate::config::ReadLimits;
-use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit, UNIT_BYTES, WORD_MESSAGES};
+use crate::consume_queue::{BITMAP_WORD_MESSAGES, ConsumeQueue, ConsumeQueueUnit, UNIT_BYTES};
 use crate::error::StoreError;
 use crate::read_request::{GetStatus, ReadRequest, ReadResult};
 use crate::state::StoreState;
@@ -91,7 +91,7 @@ impl StoreState {
         } else if offset >= max {
             // The consumer learns the queue's end, so no lower offset may be reassigned after a power cut.
             self.before_expose(queue, max, queue.log_end())?;
-            return Ok(if offset == max || self.is_in_pending_gap(queue, offset) {
+            return Ok(if offset == max || self.is_in_power_cut_gap(queue, offset) {
                 ReadResult::empty(GetStatus::OffsetOverflowOne, offset, min, max)
             } else {
                 ReadResult::empty(GetStatus::OffsetOverflowBadly, max, min, max)
@@ -164,7 +164,7 @@ impl<'a> QueueScan<'a> {
             units.clear();
             // With a filter, read up to the end of a filter bitmap word. Otherwise read one unit per requested message.
             let batch_len = if has_filter {
-                WORD_MESSAGES - at % WORD_MESSAGES
+                BITMAP_WORD_MESSAGES - at % BITMAP_WORD_MESSAGES
             } else {
                 (self.count_max - self.count) as u64
             };
@@ -173,7 +173,7 @@ impl<'a> QueueScan<'a> {
             self.read.units(at, (end - at).min(batch_len) as usize, &mut units)?;
             if units.is_empty() {
                 // A file is too short, unless retention has removed it meanwhile.
-                if self.count == 0 && (queue.min_offset()..queue.first_unwritten_offset()).contains(&at) {
+                if self.count == 0 && (queue.min_offset()..queue.first_in_memory_offset()).contains(&at) {
                     return Err(queue.mark_corrupt());
                 }
                 self.status = GetStatus::OffsetFoundNull;
@@ -256,9 +256,9 @@ impl<'a> QueueScan<'a> {
         }
         self.last_physical = Some(unit.physical_offset);
         let has_tag = self.request.tags.is_none_or(|is_match| is_match(unit.tags_code));
-        let is_filtered_out = !has_tag && (self.is_blocked || self.read.is_tag_certain(offset, units));
+        let is_filtered_out = !has_tag && (self.is_blocked || self.read.is_tags_code_verified(offset, units));
         // In a delay level's queue the tags code is the due time, and the tags filter selects what is due.
-        self.is_blocked |= !has_tag && self.read.queue.is_schedule();
+        self.is_blocked |= !has_tag && self.read.queue.is_delay_level_queue();
         if is_filtered_out || has_matched == Some(false) {
             return Ok(offset + 1);
         }
@@ -282,7 +282,7 @@ impl<'a> QueueScan<'a> {
 
     /// Whether the record's own tags match, whatever its unit says.
     fn matches_tag(&self, message: &[u8]) -> bool {
-        let tags = self.request.tags.filter(|_| !self.read.queue.is_schedule());
+        let tags = self.request.tags.filter(|_| !self.read.queue.is_delay_level_queue());
         tags.zip(StoredRecord::parse(message)).is_some_and(|(is_match, record)| is_match(record.tags_code()))
     }
 }

@@ -12,10 +12,10 @@ use bytes::{Bytes, BytesMut};
 use disk::{Bug, DiskError, planted};
 use protocol::message::{RecordHead, physical_offset, record_head};
 
-use super::cold_reads::GAP_BYTES;
+use super::cold_reads::MERGED_GAP_BYTES_MAX;
 use crate::commit_log::{
-    Enclosing, HEAD_BYTES, PAGE_BYTES, RECORD_BYTES_MAX, StoredRecord, VerifiedEntry, handle_corrupt_entry,
-    set_physical_offset,
+    Enclosing, PAGE_BYTES, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, StoredRecord, VerifiedEntry,
+    handle_corrupt_entry, set_physical_offset,
 };
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
@@ -30,9 +30,9 @@ const FETCHED_BYTES_MAX: u64 = 512 << 10;
 
 /// The log's end at two recent times, older first. Maintained by readers, so that appends need no clock.
 #[derive(Debug, Default)]
-pub(crate) struct RecentEnds([Option<(Instant, u64)>; 2]);
+pub(crate) struct RecentLogEnds([Option<(Instant, u64)>; 2]);
 
-impl RecentEnds {
+impl RecentLogEnds {
     /// The position from which the log is fresh, given its current `end`.
     fn fresh_from(&mut self, now: Instant, end: u64) -> u64 {
         let age = |at: Instant| now.saturating_duration_since(at);
@@ -51,7 +51,7 @@ pub(super) enum RecordCheck<'b> {
     /// The record matches its entry's checksum or its page checksums.
     Intact(StoredRecord<'b>),
     /// A record whose own fields show no corruption.
-    Plausible(StoredRecord<'b>),
+    SelfConsistent(StoredRecord<'b>),
     /// The log is intact there, and has no such record.
     Absent,
     /// No intact record: it is corrupt, or there never was one.
@@ -92,7 +92,7 @@ impl<'a> VerifiedRead<'a> {
 
     /// A read for a consumer, which does not check what was just written.
     pub(crate) fn for_consumer(state: &'a StoreState, now: Instant) -> Self {
-        let fresh_from = state.recent_ends.lock().fresh_from(now, state.applied());
+        let fresh_from = state.recent_log_ends.lock().fresh_from(now, state.applied());
         Self { fresh_from, ..Self::new(state) }
     }
 
@@ -121,13 +121,13 @@ impl<'a> VerifiedRead<'a> {
         let segment_bytes = self.state.segments.segment_bytes();
         let visible = self.state.applied().saturating_sub(position);
         let left = (segment_bytes - position % segment_bytes).min(visible).min(RECORD_BYTES_MAX);
-        if left < HEAD_BYTES as u64 {
+        if left < RECORD_HEAD_BYTES as u64 {
             return Ok(None);
         }
-        let head = self.fetch(position, HEAD_BYTES, &[])?;
+        let head = self.fetch(position, RECORD_HEAD_BYTES, &[])?;
         let len = match head.as_deref().map(record_head) {
             Some(RecordHead::Message { len }) if u64::from(len) <= left => len as usize,
-            _ => HEAD_BYTES,
+            _ => RECORD_HEAD_BYTES,
         };
         let bytes = self.fetch(position, len, &[])?;
         if planted(Bug::CopyUnverified) {
@@ -141,11 +141,11 @@ impl<'a> VerifiedRead<'a> {
                 .is_some_and(|record| self.find_unit(position, &record).is_some());
         match self.verify(position, len, bytes.as_deref())? {
             RecordCheck::Intact(_) => return Ok(bytes),
-            RecordCheck::Plausible(record) if self.matches_unit(position, &record) => {
-                return Ok(bytes.map(|bytes| with_position(bytes, position)));
+            RecordCheck::SelfConsistent(record) if self.matches_unit(position, &record) => {
+                return Ok(bytes.map(|bytes| with_corrected_position(bytes, position)));
             }
             RecordCheck::Absent => return Ok(None),
-            RecordCheck::Plausible(_) | RecordCheck::Corrupt => {}
+            RecordCheck::SelfConsistent(_) | RecordCheck::Corrupt => {}
         }
         // Only a correct stored position shows that this was a record, and not part of a body.
         if head.is_none_or(|head| physical_offset(&head) == Some(position)) {
@@ -178,8 +178,8 @@ impl<'a> VerifiedRead<'a> {
         }
         match self.verify(position, len, bytes.as_deref())? {
             RecordCheck::Intact(_) => Ok(bytes),
-            RecordCheck::Plausible(record) if !record.has_corrupt_tags(unit.tags_code) => {
-                Ok(bytes.map(|bytes| with_position(bytes, position)))
+            RecordCheck::SelfConsistent(record) if !record.has_corrupt_tags(unit.tags_code) => {
+                Ok(bytes.map(|bytes| with_corrected_position(bytes, position)))
             }
             _ => self.handle_corrupt(position, bytes.is_some()).map(|()| None),
         }
@@ -201,7 +201,8 @@ impl<'a> VerifiedRead<'a> {
             let segment_end = segments.segment_start(position) + segments.segment_bytes();
             let (mut to, limit) = (end, segment_end.min(position + FETCHED_BYTES_MAX));
             let is_near = |unit: &&ConsumeQueueUnit| {
-                let is_near = (to..=to + GAP_BYTES).contains(&unit.physical_offset) && unit.end() <= limit;
+                let is_near =
+                    (to..=to + MERGED_GAP_BYTES_MAX).contains(&unit.physical_offset) && unit.end() <= limit;
                 to = if is_near { unit.end() } else { to };
                 is_near
             };
@@ -219,7 +220,7 @@ impl<'a> VerifiedRead<'a> {
             };
             if !self.is_fresh(position) {
                 // Prefetch them all, so that the cache misses overlap.
-                near.iter().for_each(|unit| self.prefetch(unit, HEAD_BYTES));
+                near.iter().for_each(|unit| self.prefetch(unit, RECORD_HEAD_BYTES));
             }
         }
         let at = (position - self.fetched.0) as usize;
@@ -239,7 +240,7 @@ impl<'a> VerifiedRead<'a> {
         match self.cursor {
             Some((_, offset)) if offset < self.read_ahead_to => {}
             Some((queue, offset)) => self.read_ahead_to = state.read_ahead(queue, offset),
-            None => state.record_lookup(from),
+            None => state.record_uncached_lookup(from),
         }
         let start = segments.segment_start(from);
         let from = start.max(from / PAGE_BYTES * PAGE_BYTES);
@@ -314,7 +315,7 @@ impl<'a> VerifiedRead<'a> {
         }
         let record =
             record.filter(|record| record.position_matches_within_one_bit(position) && record.is_intact());
-        Ok(record.map_or(RecordCheck::Corrupt, RecordCheck::Plausible))
+        Ok(record.map_or(RecordCheck::Corrupt, RecordCheck::SelfConsistent))
     }
 
     /// Fails if another replica can repair the corrupt record. Otherwise logs the message as lost.
@@ -329,7 +330,7 @@ impl<'a> VerifiedRead<'a> {
         } else if !segments.is_only_copy() {
             // On a replica, the Raft log repairs unreadable sectors, so do not skip the message.
             return Err(StoreError::RecordCorrupt { position });
-        } else if self.state.unreadable_file.swap(file, Ordering::Relaxed) != file {
+        } else if self.state.last_unreadable_segment.swap(file, Ordering::Relaxed) != file {
             tracing::error!(position, "skipping messages that cannot be read. Check this disk");
         }
         self.state.corrupt_before.fetch_max(position.saturating_add(1), Ordering::Relaxed);
@@ -338,7 +339,7 @@ impl<'a> VerifiedRead<'a> {
 }
 
 /// Fixes a classic record's stored position, copying the record only if that is corrupt.
-pub(super) fn with_position(record: Bytes, position: u64) -> Bytes {
+pub(super) fn with_corrected_position(record: Bytes, position: u64) -> Bytes {
     if physical_offset(&record) == Some(position) {
         return record;
     }
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn only_what_was_written_a_moment_ago_and_near_the_end_is_fresh() {
-        let (mut ends, started_at) = (RecentEnds::default(), Instant::now());
+        let (mut ends, started_at) = (RecentLogEnds::default(), Instant::now());
         let far = 1 << 30;
         for (ms, end, fresh_from) in [
             (0, 100, 100),

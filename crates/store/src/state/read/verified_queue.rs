@@ -12,7 +12,7 @@ use disk::{Bug, planted};
 use protocol::message::{FILLER_BYTES_MIN, RecordHead, record_head};
 
 use super::logical_offsets::with_logical_offsets;
-use super::verified::{RecordCheck, VerifiedRead, with_position};
+use super::verified::{RecordCheck, VerifiedRead, with_corrected_position};
 use crate::commit_log::{IndexedProperties, LogReader, RECORD_BYTES_MAX, StoredRecord};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
@@ -60,7 +60,7 @@ impl<'a> VerifiedQueue<'a> {
     ) -> Result<(), StoreError> {
         self.queue.units(offset, count, out)?;
         self.read.cursor = Some((self.queue, offset));
-        self.in_memory_from = self.queue.first_unwritten_offset();
+        self.in_memory_from = self.queue.first_in_memory_offset();
         Ok(())
     }
 
@@ -82,7 +82,7 @@ impl<'a> VerifiedQueue<'a> {
     }
 
     /// Whether the tags code at an offset is certainly that of its message. Two copies that agree need no checksum.
-    pub(super) fn is_tag_certain(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> bool {
+    pub(super) fn is_tags_code_verified(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> bool {
         if offset >= self.in_memory_from || planted(Bug::UnitsTrusted) {
             return true;
         }
@@ -107,7 +107,7 @@ impl<'a> VerifiedQueue<'a> {
 
     fn read_message(&mut self, offset: u64, units: &[ConsumeQueueUnit]) -> Result<QueueSlot, StoreError> {
         let (unit, position) = (&units[0], units[0].physical_offset);
-        let is_trusted = offset >= self.in_memory_from.max(self.queue.trusted_from());
+        let is_trusted = offset >= self.in_memory_from.max(self.queue.known_intact_from());
         let bytes = match self.fetch(offset, units)? {
             Some(bytes) if is_trusted && self.read.is_fresh(position) => {
                 return Ok(QueueSlot::Message(bytes));
@@ -121,17 +121,17 @@ impl<'a> VerifiedQueue<'a> {
         let record = match self.read.verify(position, unit.bytes as usize, bytes.as_deref())? {
             RecordCheck::Intact(record) if self.belongs_to_queue(&record) => record,
             RecordCheck::Intact(_) | RecordCheck::Absent => return Err(self.queue.mark_corrupt()),
-            RecordCheck::Plausible(record)
+            RecordCheck::SelfConsistent(record)
                 if self.belongs_to_queue(&record) && !record.has_corrupt_tags(unit.tags_code) =>
             {
                 record
             }
-            RecordCheck::Plausible(_) | RecordCheck::Corrupt => {
+            RecordCheck::SelfConsistent(_) | RecordCheck::Corrupt => {
                 return self.skip_corrupt(offset, unit, bytes.is_some());
             }
         };
         // A delayed message's due time is only in its unit's tags code, so a wrong code needs a rebuild.
-        if self.queue.is_schedule() && !self.has_tags(&record, unit) {
+        if self.queue.is_delay_level_queue() && !self.has_tags(&record, unit) {
             return Err(self.queue.mark_corrupt());
         }
         // The offsets differ either because RocketMQ assigned some twice, or because the unit points to the wrong message.
@@ -140,7 +140,7 @@ impl<'a> VerifiedQueue<'a> {
             self.check_position(offset, unit)?;
             self.check_order(offset, unit, record.queue_offset)?;
         }
-        let bytes = with_position(bytes.unwrap_or_default(), position);
+        let bytes = with_corrected_position(bytes.unwrap_or_default(), position);
         Ok(QueueSlot::Message(if shift == 0 { bytes } else { with_logical_offsets(bytes, offset) }))
     }
 
@@ -149,12 +149,14 @@ impl<'a> VerifiedQueue<'a> {
     }
 
     fn has_tags(&self, record: &StoredRecord<'_>, unit: &ConsumeQueueUnit) -> bool {
-        let (is_schedule, levels) = (self.queue.is_schedule(), &self.state.config.delay_levels);
+        let (is_delay_level_queue, levels) =
+            (self.queue.is_delay_level_queue(), &self.state.config.delay_levels);
         let properties = IndexedProperties::parse(record.properties);
-        let difference =
-            (properties.tags_code(is_schedule, record.store_timestamp, levels) ^ unit.tags_code) as u64;
+        let difference = (properties.tags_code(is_delay_level_queue, record.store_timestamp, levels)
+            ^ unit.tags_code) as u64;
         // The delay levels may have changed since, by whole seconds: that is never one bit.
-        difference == 0 || (is_schedule && (difference < DUE_TOLERANCE_MS || !difference.is_power_of_two()))
+        difference == 0
+            || (is_delay_level_queue && (difference < DUE_TOLERANCE_MS || !difference.is_power_of_two()))
     }
 
     /// Fails if a unit is out of order, or if flipping one bit of its position finds its message. Returns the visible

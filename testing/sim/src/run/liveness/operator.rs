@@ -73,7 +73,7 @@ fn needed_disk(cluster: &SimCluster, leader: u8) -> Option<u8> {
     let disk = |number| ReplicaDisk::for_replica(cluster, BrokerGroup::FIRST, number);
     let status = broker.raft_log()?.status().borrow().clone();
     // A replica whose syncs hang applies what the others have committed, but acknowledges none of it.
-    let is_third_stalled = cluster.machine(third).runtime().are_steps_delayed()
+    let is_third_stalled = cluster.machine(third).runtime().simulates_slow_workers()
         && status.peers.iter().any(|peer| peer.node == u64::from(third) && peer.matched < status.last);
     let is_third_unavailable = is_third_stalled
         || cluster.machine(third).broker().is_none_or(|third| third.store.applied() < broker.store.applied())

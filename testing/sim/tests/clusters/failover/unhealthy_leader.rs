@@ -53,7 +53,7 @@ impl BackgroundProducer {
 
 /// The reasons for which a replica transferred the leadership, each as often as it did.
 pub(super) fn transfer_reasons(cluster: &SimCluster, replica: u8) -> Vec<&'static str> {
-    let counts = cluster.machine(replica).broker().expect("it runs").transfers_by_reason();
+    let counts = cluster.machine(replica).broker().expect("it runs").health_transfers_by_reason();
     counts.into_iter().flat_map(|(reason, count)| std::iter::repeat_n(reason, count as usize)).collect()
 }
 

@@ -30,7 +30,7 @@ pub struct ApplyOutcome {
     /// The confirmed warnings, with their counts at the time of the change.
     pub impacts: Vec<String>,
     /// The parts of order configurations (RocketMQ's `orderConf`) that were written, as in `broker-a:8;broker-b:8`.
-    pub(crate) orders: Vec<String>,
+    pub(crate) order_confs: Vec<String>,
 }
 
 /// A broker name that applied a change.
@@ -59,7 +59,7 @@ pub(in crate::change) struct BrokerRequests {
 pub(in crate::change) struct NameServerUpdates {
     cluster: Option<String>,
     is_single_broker: bool,
-    pub orders: Vec<OrderConfUpdate>,
+    pub order_confs: Vec<OrderConfUpdate>,
     /// The topics whose routes and order configurations are deleted.
     pub deleted: Vec<String>,
     /// The name servers to send those deletions to.
@@ -81,18 +81,21 @@ impl ChangePlan {
     /// Applies the plan to all broker names concurrently. Fails only if a confirmation is missing, and then changes
     /// nothing.
     pub async fn apply(self, session: &Session, is_confirmed: bool) -> Result<ApplyOutcome, ChangeError> {
-        let Self { warnings, mut missed, mut work, name_servers, .. } = self;
+        let Self { warnings, mut missed, mut broker_requests, name_servers, .. } = self;
         let impacts =
             Vec::from_iter(warnings.into_iter().filter(|item| item.needs_confirmation).map(|item| item.text));
         if !impacts.is_empty() && !is_confirmed {
             return Err(ChangeError::Unconfirmed { warnings: impacts });
         }
-        work.retain(|work| !work.is_empty());
-        let sent = join_all(Vec::from_iter(work.iter().map(|work| work.send(session)))).await;
+        broker_requests.retain(|broker_requests| !broker_requests.is_empty());
+        let sent = join_all(Vec::from_iter(
+            broker_requests.iter().map(|broker_requests| broker_requests.send(session)),
+        ))
+        .await;
         let mut applied = Vec::new();
         let mut refusing_brokers = Vec::new();
         for (BrokerRequests { master: TargetMaster { broker, address, .. }, .. }, (has_topics, sent)) in
-            work.into_iter().zip(sent)
+            broker_requests.into_iter().zip(sent)
         {
             refusing_brokers.extend((!has_topics).then(|| broker.clone()));
             match sent {
@@ -101,10 +104,10 @@ impl ChangePlan {
             }
         }
         // Update the name servers last: brokers that still had a deleted topic would register it again.
-        let (mut orders, is_complete) = (Vec::new(), missed.is_empty());
+        let (mut order_confs, is_complete) = (Vec::new(), missed.is_empty());
         let name_server_result = async {
-            for order in &name_servers.orders {
-                orders.extend(
+            for order in &name_servers.order_confs {
+                order_confs.extend(
                     name_servers.write_order_conf(session, order, &refusing_brokers, is_complete).await?,
                 );
             }
@@ -115,17 +118,17 @@ impl ChangePlan {
             missed.retain(|item| item.broker != NAME_SERVER);
             missed.push(MissedBroker { broker: NAME_SERVER.to_owned(), error });
         }
-        Ok(ApplyOutcome { applied, missed, impacts, orders })
+        Ok(ApplyOutcome { applied, missed, impacts, order_confs })
     }
 
     /// The topic of the last request, for a command that prints it.
     pub(crate) fn last_topic(&self) -> Option<&TopicConfig> {
-        self.work.iter().rev().find_map(|work| work.topics.last())
+        self.broker_requests.iter().rev().find_map(|broker_requests| broker_requests.topics.last())
     }
 
     /// The consumer group of the last request, for a command that prints it.
     pub(crate) fn last_group(&self) -> Option<&SubscriptionGroupConfig> {
-        self.work.iter().rev().find_map(|work| work.groups.last())
+        self.broker_requests.iter().rev().find_map(|broker_requests| broker_requests.groups.last())
     }
 }
 
@@ -212,12 +215,22 @@ impl BrokerRequests {
 impl NameServerUpdates {
     pub fn new(targets: &ChangeTargets) -> Self {
         let ChangeTargets { cluster, is_single_broker, .. } = targets.clone();
-        Self { cluster, is_single_broker, orders: Vec::new(), deleted: Vec::new(), route_servers: Vec::new() }
+        Self {
+            cluster,
+            is_single_broker,
+            order_confs: Vec::new(),
+            deleted: Vec::new(),
+            route_servers: Vec::new(),
+        }
     }
 
     /// Checks that all name servers respond and accept the session's user, so that a deletion does not stop halfway.
-    pub async fn prepare(&mut self, session: &Session, work: &[BrokerRequests]) -> Result<(), ChangeError> {
-        if let Some((topic, first)) = self.deleted.first().zip(work.first()) {
+    pub async fn prepare(
+        &mut self,
+        session: &Session,
+        broker_requests: &[BrokerRequests],
+    ) -> Result<(), ChangeError> {
+        if let Some((topic, first)) = self.deleted.first().zip(broker_requests.first()) {
             let servers =
                 topics::precheck_deletion(session, std::slice::from_ref(&first.master.address), topic).await;
             self.route_servers = servers.map_err(ChangeError::RouteNotDeletable)?;

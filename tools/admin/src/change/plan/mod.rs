@@ -23,7 +23,7 @@ pub struct ChangePlan {
     pub warnings: Vec<PlanWarning>,
     /// The affected broker names that are down or unreadable. The plan has no requests for them.
     pub missed: Vec<MissedBroker>,
-    pub(super) work: Vec<BrokerRequests>,
+    pub(super) broker_requests: Vec<BrokerRequests>,
     pub(super) name_servers: NameServerUpdates,
 }
 
@@ -111,7 +111,7 @@ impl ChangePlan {
         Self::build_with_style(session, targets, cluster_state, changes, PlanStyle::Strict).await
     }
 
-    pub(crate) async fn for_command(
+    pub(crate) async fn build_like_rocketmq(
         session: &Session,
         targets: &ChangeTargets,
         changes: &[ResourceChange],
@@ -150,8 +150,8 @@ impl ChangePlan {
         }
         // All send limits share one setting, so write it once, after the last change.
         builder.add_send_limit_requests();
-        let PlanBuilder { differences, mut warnings, work, mut name_servers, risks, .. } = builder;
-        name_servers.prepare(session, &work).await?;
+        let PlanBuilder { differences, mut warnings, broker_requests, mut name_servers, risks, .. } = builder;
+        name_servers.prepare(session, &broker_requests).await?;
         warnings.extend(impact::assess_risks(session, &risks).await);
         warnings.extend(absence_warnings);
         if differences.iter().any(|difference| difference.verb != ChangeVerb::Delete) {
@@ -163,7 +163,7 @@ impl ChangePlan {
                 absent_brokers::take_unaffected_brokers(session, &states, &[], &mut missed).await?;
             warnings.extend(unchanged.iter().map(|name| absent_brokers::exclusion_warning(name)));
         }
-        Ok(Self { differences, warnings, missed, work, name_servers })
+        Ok(Self { differences, warnings, missed, broker_requests, name_servers })
     }
 }
 

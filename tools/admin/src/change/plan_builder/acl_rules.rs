@@ -15,7 +15,7 @@ use crate::change::plan::apply::BrokerRequests;
 /// Adds the requests that give a user the rules of `after`, and returns their plan lines. Rules are added first and a
 /// `Deny` is removed last, so that no client temporarily loses or gains a permission.
 pub(in crate::change) fn edit_rules(
-    work: &mut BrokerRequests,
+    broker_requests: &mut BrokerRequests,
     verb: ChangeVerb,
     user: &str,
     before: &UserAccount,
@@ -26,7 +26,7 @@ pub(in crate::change) fn edit_rules(
         changed.clone().map(|(key, rule)| rule_line(verb, key, before.rules.get(key), Some(rule))),
     );
     if !lines.is_empty() {
-        work.push(acl_request(
+        broker_requests.push(acl_request(
             RequestCode::AuthUpdateAcl,
             &AclRule::to_acl(user, changed.map(|(_, rule)| rule)),
         ));
@@ -36,7 +36,7 @@ pub(in crate::change) fn edit_rules(
     for (key, rule) in removed {
         parse_resource(user, &rule.resource)?;
         lines.push(rule_line(verb, key, Some(rule), None));
-        work.push(delete_request(user, Some(&rule.resource), Some(rule.kind())));
+        broker_requests.push(delete_request(user, Some(&rule.resource), Some(rule.kind())));
     }
     Ok(lines)
 }
@@ -76,7 +76,7 @@ impl PlanBuilder<'_> {
                 });
             }
             let kind = rules.first().filter(|_| resource.is_some()).map(|rule| rule.kind());
-            self.work[index].push(delete_request(user, resource, kind));
+            self.broker_requests[index].push(delete_request(user, resource, kind));
         }
         if self.is_strict() && !is_found {
             return Err(ChangeError::NotFound {

@@ -54,14 +54,15 @@ impl PlanBuilder<'_> {
         let group_topics = [topic::retry_topic(name), topic::dlq_topic(name)];
         let header =
             DeleteSubscriptionGroupRequestHeader { group_name: name.into(), clean_offset: !keeps_offsets };
-        for (state, work) in self.states.iter().zip(&mut self.work) {
+        for (state, broker_requests) in self.states.iter().zip(&mut self.broker_requests) {
             let has_topic = group_topics.iter().any(|topic| state.topics.contains_key(topic));
             if state.groups.contains_key(name) || has_topic || state.denial.is_some() {
                 self.risks
                     .push(ChangeRisk::DeletedGroup { group: name.to_owned(), master: state.master.clone() });
             }
             // Delete the group first, so that no consumer recreates its retry topic.
-            work.push(RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header));
+            broker_requests
+                .push(RemotingCommand::request_with(RequestCode::DeleteSubscriptionGroup, &header));
         }
         // The dead letter topic of a system group may have the messages of other groups.
         if name.starts_with(topic::SYSTEM_GROUP_PREFIX) || (keeps_offsets && self.targets.is_single_broker) {
@@ -84,10 +85,10 @@ impl PlanBuilder<'_> {
             ..CloneGroupOffsetRequestHeader::default()
         };
         let request = RemotingCommand::request_with(RequestCode::CloneGroupOffset, &header);
-        for (state, work) in self.states.iter().zip(&mut self.work) {
+        for (state, broker_requests) in self.states.iter().zip(&mut self.broker_requests) {
             let (group, topic) = (group.to_owned(), topic.to_owned());
             self.risks.push(ChangeRisk::DeletedOffsets { group, topic, master: state.master.clone() });
-            work.push(request.clone().with_ext("forget", "true"));
+            broker_requests.push(request.clone().with_ext("forget", "true"));
         }
         Ok(())
     }
@@ -108,7 +109,7 @@ impl PlanBuilder<'_> {
         let header = DeleteTopicRequestHeader { topic: topic.into() };
         let request = RemotingCommand::request_with(RequestCode::DeleteTopicInBroker, &header)
             .with_ext("purge", "true");
-        self.work.iter_mut().for_each(|work| work.push(request.clone()));
+        self.broker_requests.iter_mut().for_each(|broker_requests| broker_requests.push(request.clone()));
         // The name servers cannot delete the route of a single broker name.
         if !self.targets.is_single_broker {
             self.name_servers.deleted.push(topic.to_owned());

@@ -102,7 +102,7 @@ impl PlanBuilder<'_> {
                 self.warn_if_read_denied(edit.index);
                 let attributes =
                     attribute_diff(edit.before.map(|existing| &existing.attributes), &edit.after.attributes);
-                self.work[edit.index]
+                self.broker_requests[edit.index]
                     .groups
                     .push(SubscriptionGroupConfig { attributes, ..edit.after.clone() });
             }

@@ -33,7 +33,7 @@ pub(super) struct PlanBuilder<'a> {
     pub differences: Vec<ResourceDiff>,
     pub warnings: Vec<PlanWarning>,
     /// The requests for each broker name, in the order of `states`.
-    pub work: Vec<BrokerRequests>,
+    pub broker_requests: Vec<BrokerRequests>,
     pub name_servers: NameServerUpdates,
     /// The risks to check against the brokers' usage afterwards.
     pub risks: Vec<ChangeRisk>,
@@ -70,7 +70,7 @@ impl<'a> PlanBuilder<'a> {
             style,
             differences: Vec::new(),
             warnings: Vec::new(),
-            work: states.iter().map(|state| BrokerRequests::new(&state.master)).collect(),
+            broker_requests: states.iter().map(|state| BrokerRequests::new(&state.master)).collect(),
             name_servers: NameServerUpdates::new(targets),
             risks: Vec::new(),
             send_limits: states.iter().map(limits).collect(),
@@ -140,8 +140,11 @@ impl<'a> PlanBuilder<'a> {
             let base = before.or_else(|| template.filter(|_| fields.brokers().is_empty()));
             let fields = fields.for_broker(broker);
             let mut after = base.cloned().unwrap_or_else(|| fields.default_config(name));
-            for fields in
-                defaults.as_deref().filter(|_| base.is_none()).into_iter().chain(fields.layers_for(broker))
+            for fields in defaults
+                .as_deref()
+                .filter(|_| base.is_none())
+                .into_iter()
+                .chain(fields.base_and_overrides(broker))
             {
                 fields.apply_to(&mut after).map_err(invalid)?;
             }

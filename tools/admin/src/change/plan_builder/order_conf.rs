@@ -66,7 +66,7 @@ impl PlanBuilder<'_> {
             }
         }
         if !queues.is_empty() {
-            self.name_servers.orders.push(OrderConfUpdate { topic: name.clone(), creates_conf, queues });
+            self.name_servers.order_confs.push(OrderConfUpdate { topic: name.clone(), creates_conf, queues });
         }
     }
 

@@ -59,12 +59,14 @@ impl PlanBuilder<'_> {
 
     /// Adds one request for each process whose limits have changed. Must be called after the last change.
     pub(in crate::change) fn add_send_limit_requests(&mut self) {
-        for ((state, after), work) in self.states.iter().zip(&self.send_limits).zip(&mut self.work) {
+        for ((state, after), broker_requests) in
+            self.states.iter().zip(&self.send_limits).zip(&mut self.broker_requests)
+        {
             for ((address, before), after) in state.send_limits.iter().zip(after) {
                 if before != after || self.always_sends_limits {
                     let body = Properties::from_iter([(SEND_LIMITS, after.print())]).to_text();
                     let request = RemotingCommand::request(RequestCode::UpdateBrokerConfig).with_body(body);
-                    work.requests.push((address.clone(), request));
+                    broker_requests.requests.push((address.clone(), request));
                 }
             }
         }

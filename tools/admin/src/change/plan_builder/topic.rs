@@ -103,11 +103,15 @@ impl PlanBuilder<'_> {
                 self.check_queue_changes(edit);
                 let attributes =
                     attribute_diff(edit.before.map(|existing| &existing.attributes), &edit.after.attributes);
-                self.work[edit.index].topics.push(TopicConfig { attributes, ..edit.after.clone() });
+                self.broker_requests[edit.index]
+                    .topics
+                    .push(TopicConfig { attributes, ..edit.after.clone() });
             }
         }
         for ResourceEdit { index, .. } in &edits {
-            for rates in fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.send_limit) {
+            for rates in
+                fields.base_and_overrides(self.broker_name(*index)).filter_map(|fields| fields.send_limit)
+            {
                 self.put_send_limit(*index, LimitScope::Topic, name, rates)?;
             }
         }
@@ -276,7 +280,7 @@ mod tests {
             };
             let existing = TopicConfig::new("t", 8, 8, 6);
             all.for_broker("a")
-                .layers_for("a")
+                .base_and_overrides("a")
                 .fold(existing, |config, fields| changed(fields, config))
                 .read_queue_nums
         };

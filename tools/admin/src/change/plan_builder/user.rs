@@ -185,7 +185,9 @@ impl PlanBuilder<'_> {
         }
         edits.iter().try_for_each(|edit| self.edit_user(spec, edit))?;
         for ResourceEdit { index, .. } in &edits {
-            for rates in fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.send_limit) {
+            for rates in
+                fields.base_and_overrides(self.broker_name(*index)).filter_map(|fields| fields.send_limit)
+            {
                 self.put_send_limit(*index, LimitScope::User, name, rates)?;
             }
         }
@@ -215,7 +217,7 @@ impl PlanBuilder<'_> {
             self.warn(text.to_owned());
         }
         let lists = Vec::from_iter(
-            fields.layers_for(self.broker_name(*index)).filter_map(|fields| fields.rules.as_ref()),
+            fields.base_and_overrides(self.broker_name(*index)).filter_map(|fields| fields.rules.as_ref()),
         );
         if *mode == WriteMode::Put && !lists.is_empty() {
             let listed = BTreeSet::from_iter(lists.into_iter().flatten().map(AclRule::key));
@@ -270,7 +272,7 @@ impl PlanBuilder<'_> {
         };
         let blank = fields.default_config(name);
         let before = before.unwrap_or(&blank);
-        let (work, mut lines) = (&mut self.work[*index], Vec::new());
+        let (broker_requests, mut lines) = (&mut self.broker_requests[*index], Vec::new());
         let mut changed = |field, before: &String, after: &String| {
             lines.extend((before != after).then(|| field_line(verb, field, before, after)));
             (before != after).then(|| after.clone())
@@ -286,23 +288,27 @@ impl PlanBuilder<'_> {
         }
         let is_hidden = before.password.is_none();
         if verb == ChangeVerb::Create {
-            work.push(create_request(std::mem::replace(&mut user, user_named(name)), after));
+            broker_requests.push(create_request(std::mem::replace(&mut user, user_named(name)), after));
         } else if !fields.is_only_password
             && (is_hidden || after.former_password.is_some())
             && let Some(password) = user.password.take()
         {
             lines.push(former_password::plan_line());
             if before.former_password.as_ref().is_some_and(|former| *former != password) {
-                work.push(user_request(RequestCode::DropFormerPassword, &user_named(name)));
+                broker_requests.push(user_request(RequestCode::DropFormerPassword, &user_named(name)));
             }
             let added = UserInfo { password: Some(password), ..user_named(name) };
             let add = with_ttl(user_request(RequestCode::AddPassword, &added));
-            work.push(if *mode == WriteMode::Put { add } else { add.with_ext(REPLACED_BY_HAND, "true") });
+            broker_requests.push(if *mode == WriteMode::Put {
+                add
+            } else {
+                add.with_ext(REPLACED_BY_HAND, "true")
+            });
         }
-        lines.extend(edit_rules(work, verb, name, before, after)?);
+        lines.extend(edit_rules(broker_requests, verb, name, before, after)?);
         // Update the user last, so that a demoted super user already has its rules.
         if user != user_named(name) {
-            work.push(user_request(RequestCode::AuthUpdateUser, &user));
+            broker_requests.push(user_request(RequestCode::AuthUpdateUser, &user));
         }
         if !lines.is_empty() {
             self.record(verb, resource, lines, *index);
@@ -356,7 +362,7 @@ impl PlanBuilder<'_> {
     }
 
     fn send_to_all(&mut self, request: &RemotingCommand) {
-        self.work.iter_mut().for_each(|work| work.push(request.clone()));
+        self.broker_requests.iter_mut().for_each(|broker_requests| broker_requests.push(request.clone()));
     }
 }
 

@@ -61,7 +61,7 @@ impl<'a> QueriedBrokers<'a> {
     }
 
     /// Like [`Self::query`], but fails without any response, because empty output would look like an empty cluster.
-    pub async fn query_required<T>(
+    pub async fn query_requiring_response<T>(
         &self,
         request: impl AsyncFn(&str) -> Result<T, AdminError>,
     ) -> anyhow::Result<BTreeMap<String, T>> {

@@ -86,8 +86,9 @@ async fn describe(ctx: CommandContext<'_>) -> anyhow::Result<()> {
 /// Fetches all groups, because the request for a single one would create it.
 async fn fetch_groups(session: &Session) -> anyhow::Result<(QueriedBrokers<'_>, Vec<Group>)> {
     let brokers = QueriedBrokers::new(session, session.cluster_info().await?.broker_addr_table.values());
-    let lists =
-        brokers.query_required(async |address| groups::configs_at_broker(session, address).await).await?;
+    let lists = brokers
+        .query_requiring_response(async |address| groups::configs_at_broker(session, address).await)
+        .await?;
     Ok((brokers, Resource::merge(&lists)))
 }
 
@@ -204,7 +205,7 @@ impl<'a> GroupDescription<'a> {
         if !self.members.model.is_empty() {
             lines.push(("Message model", self.members.model.clone()));
         }
-        let disputed = Vec::from_iter(self.members.disputed_topics());
+        let disputed = Vec::from_iter(self.members.topics_with_differing_filters());
         if !disputed.is_empty() {
             lines.push(("Subscriptions", format!("differ between members in {}", list_cell(disputed))));
         }

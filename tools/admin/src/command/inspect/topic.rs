@@ -57,8 +57,9 @@ async fn list(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let session = ctx.session;
     let registered = session.cluster_info().await?.broker_addr_table;
     let brokers = QueriedBrokers::new(session, registered.values());
-    let lists =
-        brokers.query_required(async |address| topics::configs_at_broker(session, address).await).await?;
+    let lists = brokers
+        .query_requiring_response(async |address| topics::configs_at_broker(session, address).await)
+        .await?;
     let names_of = |broker: &BrokerData| [broker.cluster.clone(), broker.broker_name.clone()];
     let server_names = registered.values().flat_map(names_of).collect();
     let mut all = Resource::merge(&lists);
@@ -100,8 +101,8 @@ async fn describe(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         route => route?,
     };
     let brokers = QueriedBrokers::new(session, &route.broker_datas);
-    let configs =
-        brokers.query_required(async |address| topics::config_at_broker(session, address, name).await);
+    let configs = brokers
+        .query_requiring_response(async |address| topics::config_at_broker(session, address, name).await);
     let configs = configs.await?.into_iter().filter_map(|(broker, config)| Some((broker, config?))).collect();
     let topic = Resource { name: name.to_owned(), configs };
     if topic.configs.is_empty() {

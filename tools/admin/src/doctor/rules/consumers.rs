@@ -314,8 +314,9 @@ fn check_unmatched_filters(ctx: &mut RuleContext<'_>, name: &str, group: &Consum
         // Look for a typo: wrong letter case, or a separator other than `||`.
         let mut words = filter.split(['|', ',', ';', ' ']).filter(|word| !is_sql && !word.is_empty());
         let is_typo = words.any(|word| tags.iter().any(|tag| tag.eq_ignore_ascii_case(word)));
-        let is_stable = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));
-        let severity = Warning.or_note_unless(is_typo || (sampled >= UNMATCHED_MESSAGES_MIN && is_stable));
+        let has_no_recent_restart = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));
+        let severity =
+            Warning.or_note_unless(is_typo || (sampled >= UNMATCHED_MESSAGES_MIN && has_no_recent_restart));
         let summary = format!(
             "the filter \"{filter}\" matches nothing: none of the latest {}",
             pluralize(sampled, "message")

@@ -31,7 +31,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
+pub(super) fn check_named_by_operator(ctx: &mut RuleContext<'_>, name: &str) {
     if !ctx
         .snapshot
         .broker_metadata()

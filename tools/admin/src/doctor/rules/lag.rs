@@ -48,7 +48,7 @@ pub(super) struct GroupTopicLag<'a> {
     lagging: Vec<LaggingQueue<'a>>,
     lag: i64,
     oldest_ms: i64,
-    is_stable: bool,
+    has_no_recent_restart: bool,
 }
 
 /// Reports the most recent stalls first: only a few findings per rule are printed, and there may be many abandoned
@@ -132,7 +132,7 @@ impl<'a> GroupTopicLag<'a> {
             lag: per_broker.iter().map(|(.., progress)| progress.lag).sum(),
             oldest_ms: lagging.iter().map(|lagging_queue| lagging_queue.age_ms).max().unwrap_or(0),
             lagging,
-            is_stable: per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker)),
+            has_no_recent_restart: per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker)),
         }
     }
 
@@ -258,7 +258,7 @@ fn report_no_consumers(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>)
     if group_lag.rates(|progress| &progress.recent).1 > 0.0 && group_lag.oldest_ms < ctx.patience_ms / 2 {
         return;
     }
-    let is_persistent = group_lag.is_stable
+    let is_persistent = group_lag.has_no_recent_restart
         && group_lag.lagging.iter().any(|lagging_queue| lagging_queue.stalled_ms >= ctx.patience_ms / 2);
     // Nothing is consumed, so the oldest message ages by one second per second.
     let expires_in_ms = group_lag.expires_in_ms(1.0);
@@ -293,7 +293,7 @@ fn report_unsubscribed(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>)
         && group_lag.lagging.iter().any(|lagging_queue| lagging_queue.stalled_ms >= ctx.patience_ms);
     let summary =
         format!("none of its consumers subscribes to this topic any more; {}", group_lag.lag_text());
-    ctx.add(Warning.or_note_unless(is_recent && group_lag.is_stable), "topic-unsubscribed", group_lag.subject(), summary)
+    ctx.add(Warning.or_note_unless(is_recent && group_lag.has_no_recent_restart), "topic-unsubscribed", group_lag.subject(), summary)
         .evidence(format!("they subscribe to {}", format_list(group_lag.group.subscribed_topics())))
         .advice("restore the subscription. Only if the group no longer needs this topic, delete its offsets there, which keep the log from expiring:")
         .last_resort(&format!(
@@ -305,7 +305,7 @@ fn report_unsubscribed(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>)
 }
 
 fn report_stranded_retries(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) {
-    let is_persistent = group_lag.is_stable
+    let is_persistent = group_lag.has_no_recent_restart
         && group_lag.lagging.iter().any(|lagging_queue| lagging_queue.stalled_ms >= ctx.patience_ms);
     let summary = format!(
         "all consumers use gRPC, and only a remoting consumer reads these retries; {}",
@@ -334,13 +334,13 @@ fn check_blocked(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bo
             let summary = format!(
                 "blocked for {stalled} by the lock of client {disconnected}, which is no longer connected"
             );
-            ctx.add(Warning.or_note_unless(group_lag.is_stable), "blocked-queue", group_lag.subject_of(lagging), summary)
+            ctx.add(Warning.or_note_unless(group_lag.has_no_recent_restart), "blocked-queue", group_lag.subject_of(lagging), summary)
                 .advice("the lock expires a minute after its last renewal. Stop consumers gracefully, so that they release their locks.");
             continue;
         }
         let summary = format!("blocked for {stalled} by {}", group_lag.message_text(lagging));
         let finding = ctx.add(
-            Error.or_note_unless(group_lag.is_stable),
+            Error.or_note_unless(group_lag.has_no_recent_restart),
             "blocked-queue",
             group_lag.subject_of(lagging),
             summary,
@@ -393,7 +393,8 @@ fn check_stuck(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool
         };
         let is_fully_stalled = is_idle && group_lag.lag > 1;
         let severity = if is_fully_stalled && lagging.stalled_ms >= limit_ms * 3 { Error } else { Warning };
-        let severity = severity.or_note_unless(group_lag.is_stable && lagging.stalled_ms >= limit_ms);
+        let severity =
+            severity.or_note_unless(group_lag.has_no_recent_restart && lagging.stalled_ms >= limit_ms);
         let finding = group_lag.report_stuck_message(ctx, severity, lagging, lagging.stalled_ms);
         finding.evidence(format!(
             "{}; {} stalled",
@@ -427,7 +428,7 @@ fn check_stuck(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool
             format_duration(longest(&unfetched))
         );
         let finding = ctx.add(
-            severity.or_note_unless(group_lag.is_stable && longest(&unfetched) >= limit_ms),
+            severity.or_note_unless(group_lag.has_no_recent_restart && longest(&unfetched) >= limit_ms),
             "queue-not-consumed",
             group_lag.subject(),
             summary,
@@ -464,7 +465,7 @@ fn check_slow(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<'_>) -> bool 
         .consumers
         .values()
         .any(|consumer| consumer.joined_ms.is_none_or(|ms| ms >= patience_ms));
-    let is_confirmed = group_lag.is_stable && is_established;
+    let is_confirmed = group_lag.has_no_recent_restart && is_established;
     let finding = if grows(minute) && grows(recent) && growth >= LAG_GROWTH_MIN {
         let expires_in_ms = group_lag.expires_in_ms(1.0 - consumed / produced);
         let severity = if expires_in_ms.is_some_and(|ms| ms < HOUR_MS / 2) { Error } else { Warning };
@@ -527,7 +528,7 @@ fn check_long_held_message(ctx: &mut RuleContext<'_>, group_lag: &GroupTopicLag<
     if let Some(lagging) = held.max_by_key(|lagging_queue| lagging_queue.queue.held_ms) {
         group_lag.report_stuck_message(
             ctx,
-            Warning.or_note_unless(group_lag.is_stable),
+            Warning.or_note_unless(group_lag.has_no_recent_restart),
             lagging,
             lagging.queue.held_ms,
         );

@@ -35,7 +35,8 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
 
 pub(super) fn lite_groups_with_parents(metadata: &BrokerMetadata) -> impl Iterator<Item = (&str, &str)> {
     metadata.groups.subscription_group_table.iter().filter_map(|(name, config)| {
-        let parent = config.attributes.get(light_queue::BIND_TOPIC).filter(|parent| !parent.is_empty())?;
+        let parent =
+            config.attributes.get(light_queue::BIND_TOPIC_ATTRIBUTE).filter(|parent| !parent.is_empty())?;
         Some((name.as_str(), parent.as_str()))
     })
 }
@@ -73,8 +74,10 @@ fn check_binding(
     match metadata.topics.get(parent) {
         Some(config) if is_parent(config) => {}
         Some(_) => {
-            let summary =
-                format!("its {} is not a LITE topic, so it gets no messages", light_queue::BIND_TOPIC);
+            let summary = format!(
+                "its {} is not a LITE topic, so it gets no messages",
+                light_queue::BIND_TOPIC_ATTRIBUTE
+            );
             ctx.add(Error, "lite-parent", subject, summary)
                 .advice(
                     "use a group that is bound to a topic with message.type=LITE. This lists the broker's:",
@@ -89,7 +92,7 @@ fn check_binding(
                 Warning,
                 "lite-parent",
                 subject,
-                format!("its {} does not exist", light_queue::BIND_TOPIC),
+                format!("its {} does not exist", light_queue::BIND_TOPIC_ATTRIBUTE),
             )
             .advice("delete the group, or create the topic:")
             .mqadmin("updateTopic", &[("-b", &broker.address()), ("-t", &parent), ("-a", &attribute)]);

@@ -153,8 +153,8 @@ impl FindingScope<'_> {
             findings: Vec::new(),
         };
         if snapshot.broker_metadata().next().is_some() {
-            self.topic.into_iter().for_each(|topic| topics::check_requested(&mut ctx, topic));
-            self.group.into_iter().for_each(|group| groups::check_requested(&mut ctx, group));
+            self.topic.into_iter().for_each(|topic| topics::check_named_by_operator(&mut ctx, topic));
+            self.group.into_iter().for_each(|group| groups::check_named_by_operator(&mut ctx, group));
         }
         ctx.findings.extend(self.select(snapshot, &evaluate(snapshot, options)));
         finish(ctx.findings, options)

@@ -28,12 +28,12 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     let responding = snapshot
         .name_servers
         .iter()
-        .filter_map(|one| Some((one.address.as_str(), one.routes.as_ref().ok()?)));
+        .filter_map(|one| Some((one.address.as_str(), one.server_state.as_ref().ok()?)));
     let responding: Vec<(&str, &NameServerState)> = responding.collect();
     for server in &snapshot.name_servers {
-        match &server.routes {
+        match &server.server_state {
             Err(failure) => report_down(ctx, &server.address, failure, responding.is_empty()),
-            Ok(routes) => check_route_consistency(ctx, &server.address, routes, &responding),
+            Ok(server_state) => check_route_consistency(ctx, &server.address, server_state, &responding),
         }
     }
     if let Some((address, _)) = responding.first().filter(|_| {
@@ -83,7 +83,7 @@ fn refused_registration_advice(
     responding: &[(&str, &NameServerState)],
     broker_name: Option<&String>,
 ) -> Option<String> {
-    let mut refused = responding.iter().flat_map(|(_, routes)| &routes.displaced);
+    let mut refused = responding.iter().flat_map(|(_, server_state)| &server_state.displaced);
     let (address, name) =
         refused.find(|(_, name)| broker_name.is_none_or(|broker_name| broker_name == *name))?;
     Some(format!(
@@ -152,12 +152,12 @@ fn advise(finding: &mut Finding, failure: &RequestFailure, address: &str, servic
 fn check_route_consistency(
     ctx: &mut RuleContext<'_>,
     address: &str,
-    routes: &NameServerState,
+    server_state: &NameServerState,
     all: &[(&str, &NameServerState)],
 ) {
     let mut has_all_brokers = true;
     for broker in &ctx.snapshot.brokers {
-        let listed = routes.brokers.get(&broker.name).map(|data| &data.broker_addrs);
+        let listed = server_state.brokers.get(&broker.name).map(|data| &data.broker_addrs);
         let is_listed = |process: &&ProcessSnapshot| {
             listed.is_some_and(|listed| listed.values().any(|one| *one == process.address))
         };
@@ -181,7 +181,7 @@ fn check_route_consistency(
                 .advice("check that the leader can reach this name server, and that no other broker has the same name.");
         }
     }
-    let Some(topics) = routes.topics.as_ref().filter(|_| has_all_brokers) else { return };
+    let Some(topics) = server_state.topics.as_ref().filter(|_| has_all_brokers) else { return };
     let elsewhere = all.iter().filter_map(|(_, other)| other.topics.as_ref()).flatten();
     let missing: BTreeSet<&String> = elsewhere.filter(|topic| !topics.contains(*topic)).collect();
     if !missing.is_empty() {
@@ -271,7 +271,7 @@ fn check_unreachable(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
         }
     }
     for process in &broker.processes {
-        let Some(fast) = &process.fast_address else { continue };
+        let Some(fast) = &process.fast_port_address else { continue };
         let severity = if process.is_listed_master { Error } else { Warning };
         let subject =
             FindingSubject { server: Some(process.address.clone()), ..FindingSubject::broker(&broker.name) };
@@ -378,8 +378,10 @@ fn check_wiped_permission(
     broker: &BrokerSnapshot,
     all: &[(&str, &NameServerState)],
 ) {
-    let wiped_at =
-        all.iter().filter(|(_, routes)| routes.read_only.contains(&broker.name)).map(|(address, _)| address);
+    let wiped_at = all
+        .iter()
+        .filter(|(_, server_state)| server_state.read_only.contains(&broker.name))
+        .map(|(address, _)| address);
     let wiped_at: Vec<_> = wiped_at.collect();
     if !wiped_at.is_empty() && broker.setting("brokerPermission").is_some_and(perm::is_writable) {
         let rule = if wiped_at.len() == all.len() { "broker-permission" } else { "name-servers-disagree" };

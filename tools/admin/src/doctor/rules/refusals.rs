@@ -48,7 +48,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
             .map(move |refusal| (RefusingServer::Broker(broker), refusal))
     });
     let name_server_refusals = snapshot.name_servers.iter().flat_map(|server| {
-        let refusals = server.routes.iter().flat_map(|routes| &routes.refusals);
+        let refusals = server.server_state.iter().flat_map(|server_state| &server_state.refusals);
         refusals.map(|refusal| (RefusingServer::NameServer(&server.address), refusal))
     });
     // A refusal stays current for over 30 s, the interval of the Java clients' least frequent requests.

@@ -451,7 +451,7 @@ fn check_settings(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, config: &C
             if !config.is_local(key) {
                 finding.suggest_setting(&outlier.address, key, majority);
             }
-            if !config.is_live(key) {
+            if !config.applies_without_restart(key) {
                 finding.host_command(host_of(&outlier.address), "systemctl restart mqbroker");
             }
         }

@@ -106,8 +106,9 @@ fn pending_keys<'a>(snapshot: &'a ClusterSnapshot, process: &ProcessSnapshot) ->
             names.find(|name| name.split('-').next() == Some(&raft.node))
         });
     let started_ms = process.runtime_stat("bootTimestamp").unwrap_or(i64::MAX);
-    let routes = snapshot.name_servers.iter().flat_map(|server| &server.routes);
-    let records = routes.filter_map(|routes| routes.pending_settings.get(own_peer?)?.split_once(' '));
+    let server_state = snapshot.name_servers.iter().flat_map(|server| &server.server_state);
+    let records =
+        server_state.filter_map(|server_state| server_state.pending_settings.get(own_peer?)?.split_once(' '));
     let current = records.filter(|(at_ms, _)| at_ms.parse().is_ok_and(|at_ms: i64| at_ms > started_ms));
     current.flat_map(|(_, keys)| keys.split_whitespace()).collect()
 }

@@ -52,7 +52,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
+pub(super) fn check_named_by_operator(ctx: &mut RuleContext<'_>, name: &str) {
     let mut served = ctx.snapshot.broker_metadata();
     if !served.any(|(_, metadata)| metadata.topics.contains_key(name)) {
         let cluster = &ctx.snapshot.brokers[0].cluster;
@@ -86,11 +86,11 @@ fn check_unconsumed(ctx: &mut RuleContext<'_>, name: &str, consumed: &ConsumedTo
     }
     let Some(other) = consumed.subscribed.iter().find(|other| is_mistyped(name, other)) else { return };
     let is_starved = recent_messages(ctx, other) == 0;
-    let is_stable = !ctx.snapshot.brokers.iter().any(|broker| ctx.recently_restarted(broker));
+    let has_no_recent_restart = !ctx.snapshot.brokers.iter().any(|broker| ctx.recently_restarted(broker));
     let summary =
         format!("got {} in the last minutes, but no consumer group reads it", pluralize(count, "message"));
     ctx.add(
-        Warning.or_note_unless(is_starved && is_stable),
+        Warning.or_note_unless(is_starved && has_no_recent_restart),
         "topic-unconsumed",
         FindingSubject::topic(name),
         summary,

@@ -65,7 +65,8 @@ async fn change_password(cluster: &TestCluster, user: &str) {
 async fn may_pull(cluster: &TestCluster, password: &str, topic: &str) -> bool {
     let request = RemotingCommand::request(RequestCode::PullMessage);
     let request = request.with_ext("topic", topic).with_ext("consumerGroup", "billing");
-    let response = session(cluster, "shop", password).call_unchecked(&cluster.address(0), request).await;
+    let response =
+        session(cluster, "shop", password).call_allowing_error_code(&cluster.address(0), request).await;
     !auth::is_denied_response(&response.unwrap())
 }
 

@@ -26,7 +26,7 @@ async fn provoke_finding(
     let session = Session::start(None, None, None);
     retry_until_ok(async || {
         for _ in 0..3 {
-            session.call_unchecked(address, request.clone()).await.unwrap();
+            session.call_allowing_error_code(address, request.clone()).await.unwrap();
         }
         let report = cluster.doctor("").await;
         let found = report.alarms().into_iter().find(|finding| finding["rule"] == rule).cloned();
@@ -65,7 +65,10 @@ async fn refused_clients_are_named_until_they_stop_or_get_what_is_missing() {
 async fn what_healthy_clients_are_refused_is_no_finding() {
     let (cluster, session) = (TestCluster::with_orders(1).await, Session::start(None, None, None));
     for topic in ["%RETRY%billing", "%DLQ%billing", "rmq_sys_none", "RMQ_SYS_TRACE_TOPIC"] {
-        assert_ne!(session.call_unchecked(&cluster.addresses, route_request(topic)).await.unwrap().code, 0);
+        assert_ne!(
+            session.call_allowing_error_code(&cluster.addresses, route_request(topic)).await.unwrap().code,
+            0
+        );
     }
     for code in
         [RequestCode::QueryConsumerOffset, RequestCode::GetConsumerListByGroup, RequestCode::RaftStatus]
@@ -73,7 +76,7 @@ async fn what_healthy_clients_are_refused_is_no_finding() {
         let request = RemotingCommand::request(code).with_ext("consumerGroup", "billing");
         let request = request.with_ext("topic", "orders").with_ext("queueId", "0");
         let request = request.with_ext("setZeroIfNotFound", "false");
-        assert_ne!(session.call_unchecked(&cluster.address(0), request).await.unwrap().code, 0);
+        assert_ne!(session.call_allowing_error_code(&cluster.address(0), request).await.unwrap().code, 0);
     }
     assert_eq!(cluster.run("doctor").await, "The cluster is healthy.\n");
 }

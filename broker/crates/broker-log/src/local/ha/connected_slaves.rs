@@ -84,13 +84,13 @@ impl ConnectedSlaves {
         slaves.checked_sub(1).and_then(|last| acknowledged.get(last)).copied().unwrap_or(0)
     }
 
-    pub fn in_sync_count(&self, end: u64, gap_max: u64) -> usize {
-        self.table.lock().values().filter(|slave| slave.is_in_sync(end, gap_max)).count()
+    pub fn in_sync_count(&self, end: u64, slave_lag_max: u64) -> usize {
+        self.table.lock().values().filter(|slave| slave.is_in_sync(end, slave_lag_max)).count()
     }
 
     /// Whether the sends of a SYNC_MASTER can wait for a slave now.
-    pub fn replication(&self, end: u64, gap_max: u64) -> ReplicationMode {
-        if self.in_sync_count(end, gap_max) > 0 {
+    pub fn replication_mode(&self, end: u64, slave_lag_max: u64) -> ReplicationMode {
+        if self.in_sync_count(end, slave_lag_max) > 0 {
             ReplicationMode::Awaited
         } else {
             ReplicationMode::Unavailable
@@ -99,8 +99,8 @@ impl ConnectedSlaves {
 }
 
 impl SlaveProgress {
-    pub fn is_in_sync(&self, end: u64, gap_max: u64) -> bool {
-        end.saturating_sub(self.acknowledged) < gap_max
+    pub fn is_in_sync(&self, end: u64, slave_lag_max: u64) -> bool {
+        end.saturating_sub(self.acknowledged) < slave_lag_max
     }
 }
 
@@ -130,14 +130,14 @@ mod tests {
     #[test]
     fn a_slave_that_lags_too_far_is_not_waited_for() {
         let slaves = ConnectedSlaves::default();
-        assert_eq!(slaves.replication(0, 256), ReplicationMode::Unavailable);
+        assert_eq!(slaves.replication_mode(0, 256), ReplicationMode::Unavailable);
         slaves.add(1, address(), 100);
-        assert_eq!(slaves.replication(355, 256), ReplicationMode::Awaited);
-        assert_eq!(slaves.replication(356, 256), ReplicationMode::Unavailable);
+        assert_eq!(slaves.replication_mode(355, 256), ReplicationMode::Awaited);
+        assert_eq!(slaves.replication_mode(356, 256), ReplicationMode::Unavailable);
         slaves.acknowledge(1, 101);
-        assert_eq!(slaves.replication(356, 256), ReplicationMode::Awaited);
+        assert_eq!(slaves.replication_mode(356, 256), ReplicationMode::Awaited);
         slaves.remove(1);
-        assert_eq!(slaves.replication(0, 256), ReplicationMode::Unavailable);
+        assert_eq!(slaves.replication_mode(0, 256), ReplicationMode::Unavailable);
     }
 
     #[test]

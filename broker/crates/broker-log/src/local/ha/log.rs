@@ -40,7 +40,7 @@ impl StoreLog {
     pub fn new(store: Arc<MessageStore>) -> Self {
         let readable = watch::Sender::new(store.readable());
         let sender = readable.clone();
-        store.on_readable(move |end| {
+        store.on_readable_by_slaves(move |end| {
             sender.send_replace(end);
         });
         Self { store, readable }

@@ -188,7 +188,7 @@ async fn master_address(address: &watch::Receiver<Option<String>>, has_name_serv
 
 #[cfg(test)]
 mod tests {
-    use protocol::message::{MessageFields, encode_record, patch_record};
+    use protocol::message::{MessageFields, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -212,7 +212,7 @@ mod tests {
             let mut record = protocol::BytesMut::new();
             let fields = MessageFields::new("T", 0, body.as_bytes(), host, host);
             encode_record(&fields, &mut record).unwrap();
-            patch_record(&mut record, 3, 700, stored_ms);
+            set_offsets_and_store_time(&mut record, 3, 700, stored_ms);
             record
         };
         let local = stored("body", 5);

@@ -59,7 +59,7 @@ impl MasterQueueEnds {
             return;
         }
         let store = Arc::clone(&self.store);
-        if let Err(error) = self.runtime.run_blocking(move || store.record_issued_offsets(ends)).await {
+        if let Err(error) = self.runtime.run_blocking(move || store.record_master_queue_ends(ends)).await {
             tracing::error!(%error, "failed to save the master's queue offsets");
             self.pending = None;
         }

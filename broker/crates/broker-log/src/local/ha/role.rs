@@ -20,7 +20,7 @@ pub(crate) struct MasterRole {
     /// The hosts admitted to the replication port, because a slave has signed a request from there.
     pub(in crate::local) hosts: Arc<SlaveHosts>,
     /// The most bytes that a slave may lag and still count as in sync.
-    pub(super) gap_max: u64,
+    pub(super) slave_lag_max: u64,
 }
 
 /// What a slave knows of its master.
@@ -32,7 +32,7 @@ pub struct SlaveRole {
     /// The master's address for slaves.
     ha_address: watch::Sender<Option<String>>,
     /// Whether `haMasterAddress` sets `ha_address`, instead of the name servers.
-    pub(super) is_configured: bool,
+    pub(super) has_configured_ha_address: bool,
 }
 
 impl HaRole {
@@ -43,7 +43,7 @@ impl HaRole {
             Self::Master(MasterRole {
                 slaves: Arc::default(),
                 hosts: Arc::default(),
-                gap_max: config.store.gap_max(),
+                slave_lag_max: config.store.slave_lag_max(),
             })
         }
     }
@@ -51,12 +51,12 @@ impl HaRole {
 
 impl SlaveRole {
     fn new(configured: &str) -> Self {
-        let is_configured = !configured.is_empty();
+        let has_configured_ha_address = !configured.is_empty();
         Self {
             status: Arc::default(),
             address: watch::Sender::new(None),
-            ha_address: watch::Sender::new(is_configured.then(|| configured.to_owned())),
-            is_configured,
+            ha_address: watch::Sender::new(has_configured_ha_address.then(|| configured.to_owned())),
+            has_configured_ha_address,
         }
     }
 
@@ -64,7 +64,7 @@ impl SlaveRole {
     /// consumer notices.
     pub fn set_master_addresses(&self, address: &str, ha_address: &str) {
         set_if_not_empty(&self.address, address);
-        if !self.is_configured {
+        if !self.has_configured_ha_address {
             set_if_not_empty(&self.ha_address, ha_address);
         }
     }
@@ -85,8 +85,8 @@ impl SlaveRole {
     }
 
     /// Why a metadata table cannot be copied from the connected master.
-    pub fn table_error(&self) -> Option<String> {
-        self.status.table_error.lock().clone().filter(|_| self.status.is_connected())
+    pub fn metadata_copy_error(&self) -> Option<String> {
+        self.status.metadata_copy_error.lock().clone().filter(|_| self.status.is_connected())
     }
 
     pub(in crate::local) fn address(&self) -> watch::Receiver<Option<String>> {

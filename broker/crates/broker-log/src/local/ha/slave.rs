@@ -58,7 +58,7 @@ pub struct SlaveStatus {
     /// When and why the last connection, or attempt at one, failed.
     pub(super) last_failure: Mutex<Option<(Instant, String)>>,
     /// Why a metadata table could not be copied; cleared once all are.
-    pub(super) table_error: Mutex<Option<String>>,
+    pub(super) metadata_copy_error: Mutex<Option<String>>,
     last_read: Mutex<Option<Instant>>,
     last_write: Mutex<Option<Instant>>,
 }
@@ -348,7 +348,9 @@ fn starts_with_record(position: u64, body: &[u8]) -> bool {
         },
         RecordHead::Filler { .. } => true,
         // An incomplete record header is inconclusive. A restored log starts with a padding record.
-        RecordHead::Unknown { .. } | RecordHead::End => body.len() < 8 || body[..8] == store::SPACER[..8],
+        RecordHead::Unknown { .. } | RecordHead::End => {
+            body.len() < 8 || body[..8] == store::PADDING_RECORD[..8]
+        }
     }
 }
 

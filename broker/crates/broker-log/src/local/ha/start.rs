@@ -77,7 +77,8 @@ fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: List
             // `inSyncReplicas` counts the master too.
             let needed = (store_keys.in_sync_replicas.max(2) - 1) as usize;
             let (store, awaited_slaves) = (Arc::clone(&local.store), Arc::clone(&slaves));
-            let watermark = Arc::new(SyncMasterWatermark::new(store, awaited_slaves, role.gap_max, needed));
+            let watermark =
+                Arc::new(SyncMasterWatermark::new(store, awaited_slaves, role.slave_lag_max, needed));
             let watch = refresh_watermark_periodically(
                 Arc::clone(&watermark),
                 Arc::clone(&local.store),
@@ -134,7 +135,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
     tasks.spawn_periodic("master transfer rate", SECOND, move || sampled.sample());
     let owner = Arc::clone(&local.owner);
     // Register with the name servers again: their response has the master's current address.
-    let on_disconnected = Arc::new(move || owner.topics_changed());
+    let on_disconnected = Arc::new(move || owner.request_name_server_registration());
     let log_match = LogMatchCheck::new(
         &local.store,
         role.address(),
@@ -151,7 +152,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
         config: ha,
         status: Arc::clone(&role.status),
         log_match,
-        checks_same_master: !role.is_configured,
+        checks_same_master: !role.has_configured_ha_address,
         is_wrong_broker: false.into(),
         on_disconnected,
         credentials: config.auth.credentials(),

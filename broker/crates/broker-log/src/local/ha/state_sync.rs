@@ -103,7 +103,7 @@ impl StateSync {
                 _ = address.changed() => {}
                 () = tokio::time::sleep(delay) => {}
                 () = self.wait_for_local_changes() => {}
-                () = self.adopt_when_reached(&mut fetched) => {}
+                () = self.install_when_caught_up(&mut fetched) => {}
             }
         }
     }
@@ -136,7 +136,7 @@ impl StateSync {
             );
         }
         let (mut is_complete, mut tables) = (true, Vec::new());
-        for table in self.log.files.synced_tables() {
+        for table in self.log.files.tables_copied_by_slaves() {
             is_complete &= self.push_local_changes(master, table, has_lost_messages, fetched).await.is_ok();
             // A master that returns with an empty disk must not wipe the only copy of its tables. Users and ACLs
             // are copied anyway, so that revocations apply.
@@ -146,7 +146,7 @@ impl StateSync {
             }
             match self.fetch(master, table, should_log).await {
                 Ok(Some(text)) if table.depends_on_log => tables.push((table, text)),
-                Ok(Some(text)) => is_complete &= self.adopt(table, text).await,
+                Ok(Some(text)) => is_complete &= self.install_from_master(table, text).await,
                 Ok(None) => {}
                 Err(TableUnavailable) => is_complete = false,
             }
@@ -162,7 +162,7 @@ impl StateSync {
             *fetched = Some(PendingTables { master: master.to_owned(), until, tables });
         }
         if is_complete {
-            *self.status.table_error.lock() = None;
+            *self.status.metadata_copy_error.lock() = None;
             queue_ends.sync(&self.client, master).await;
         }
         is_complete
@@ -170,7 +170,7 @@ impl StateSync {
 
     /// Records an error for `mqadmin doctor`.
     fn record_error(&self, error: String) {
-        *self.status.table_error.lock() = Some(error);
+        *self.status.metadata_copy_error.lock() = Some(error);
     }
 
     /// Returns soon after a consumer has committed an offset at this slave.
@@ -242,13 +242,13 @@ impl StateSync {
     }
 
     /// Installs the tables that refer to the log, once this slave's log has reached their position. Never returns.
-    async fn adopt_when_reached(&self, fetched: &mut Option<PendingTables>) {
+    async fn install_when_caught_up(&self, fetched: &mut Option<PendingTables>) {
         let Some(PendingTables { until, .. }) = fetched else { return std::future::pending().await };
         while self.log.store.commit_log_max() < *until {
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         for (table, text) in fetched.take().into_iter().flat_map(|fetched| fetched.tables) {
-            self.adopt(table, text).await;
+            self.install_from_master(table, text).await;
         }
         std::future::pending().await
     }
@@ -312,9 +312,9 @@ impl StateSync {
         }
     }
 
-    async fn adopt(&self, SyncedTable { id, code, .. }: SyncedTable, text: Bytes) -> bool {
+    async fn install_from_master(&self, SyncedTable { id, code, .. }: SyncedTable, text: Bytes) -> bool {
         let log = Arc::clone(&self.log);
-        match self.log.runtime.run_blocking(move || log.files.adopt(id, &text)).await {
+        match self.log.runtime.run_blocking(move || log.files.install_from_master(id, &text)).await {
             Ok(differs) => {
                 self.log
                     .files
@@ -322,7 +322,7 @@ impl StateSync {
                     .filter(|(file_id, _)| *file_id == id)
                     .for_each(|(_, file)| file.on_synced_from_master());
                 if differs && code == RequestCode::GetAllTopicConfig {
-                    self.log.owner.topics_changed();
+                    self.log.owner.request_name_server_registration();
                 }
                 true
             }

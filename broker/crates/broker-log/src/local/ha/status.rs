@@ -18,7 +18,7 @@ pub(in crate::local) fn runtime_info(
     match role {
         HaRole::Master(master) => HARuntimeInfo {
             master: true,
-            in_sync_slave_nums: i32::try_from(master.slaves.in_sync_count(end, master.gap_max))
+            in_sync_slave_nums: i32::try_from(master.slaves.in_sync_count(end, master.slave_lag_max))
                 .unwrap_or(i32::MAX),
             ha_connection_info: master
                 .slaves
@@ -27,7 +27,7 @@ pub(in crate::local) fn runtime_info(
                 .map(|slave| HAConnectionRuntimeInfo {
                     addr: slave.address.to_string(),
                     diff: signed(end.saturating_sub(slave.acknowledged)),
-                    in_sync: slave.is_in_sync(end, master.gap_max),
+                    in_sync: slave.is_in_sync(end, master.slave_lag_max),
                     slave_ack_offset: signed(slave.acknowledged),
                     transfer_from_where: signed(slave.transfer_from),
                     transferred_byte_in_second: signed(slave.bytes_per_second),

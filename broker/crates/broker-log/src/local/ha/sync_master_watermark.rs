@@ -15,7 +15,7 @@ pub struct SyncMasterWatermark {
     store: Arc<MessageStore>,
     slaves: Arc<ConnectedSlaves>,
     /// A slave that lags by this many bytes is out of sync.
-    gap_max: u64,
+    slave_lag_max: u64,
     /// How many slaves must have a message.
     slaves_needed: usize,
     mode: Mutex<ReplicationMode>,
@@ -26,15 +26,15 @@ impl SyncMasterWatermark {
     pub fn new(
         store: Arc<MessageStore>,
         slaves: Arc<ConnectedSlaves>,
-        gap_max: u64,
+        slave_lag_max: u64,
         slaves_needed: usize,
     ) -> Self {
         store.set_replication(ReplicationMode::Unavailable);
-        Self { store, slaves, gap_max, slaves_needed, mode: Mutex::new(ReplicationMode::Unavailable) }
+        Self { store, slaves, slave_lag_max, slaves_needed, mode: Mutex::new(ReplicationMode::Unavailable) }
     }
 
     pub fn refresh(&self) {
-        let current_mode = self.slaves.replication(self.store.commit_log_max(), self.gap_max);
+        let current_mode = self.slaves.replication_mode(self.store.commit_log_max(), self.slave_lag_max);
         {
             let mut mode = self.mode.lock();
             if *mode != current_mode {

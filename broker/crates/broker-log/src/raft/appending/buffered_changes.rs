@@ -87,7 +87,7 @@ impl RaftReplica {
         let command = encode_changes(&changes);
         let (applier, first_error) = (Arc::clone(&self.applier), Arc::clone(first_error));
         let ticket = BufferedTicket { applier, changes, first_error, done };
-        self.log.queue_system(Some(term), &command, Box::new(ticket));
+        self.log.queue_system_command(Some(term), &command, Box::new(ticket));
         self.append_state.submit_queued();
     }
 }

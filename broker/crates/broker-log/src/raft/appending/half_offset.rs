@@ -12,7 +12,7 @@ use protocol::message::MessageView;
 use protocol::properties::{NAME_VALUE_SEPARATOR, PROPERTY_SEPARATOR, TRANSACTION_PREPARED_QUEUE_OFFSET};
 
 /// Removes the property from the first record, if that record commits a half message within `positions`.
-pub(in crate::raft) fn remove_if_half_in_range(records: &mut BytesMut, positions: &Range<u64>) {
+pub(in crate::raft) fn strip_half_offset_if_within(records: &mut BytesMut, positions: &Range<u64>) {
     let Ok(message) = MessageView::parse(&records[..]) else { return };
     if !message.committed_half_offset().is_some_and(|half| positions.contains(&half)) {
         return;

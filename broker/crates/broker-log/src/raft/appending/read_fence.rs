@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft_rules::Quorum;
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 
 use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
@@ -25,7 +25,7 @@ impl RaftReplica {
     /// Calls `done` when this replica is known to lead, and has applied everything that was acknowledged before this call.
     pub fn fence_read(&self, done: OnApplied) {
         // `Move` is the class of append that is refused last as a disk fills up.
-        if self.follower_without_space(AdmissionClass::Move).is_none() {
+        if self.follower_without_space(DiskAdmissionClass::Move).is_none() {
             return self.fence(done);
         }
         if self.append_state.unconfirmed_reads.lock().len() >= PENDING_MAX {

@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use disk::{Bug, planted};
 use protocol::message;
-use raft_log::{CommitLocation, Proposal, ProposalBatch, ProposeError, Stamper, Ticket};
+use raft_log::{CommitLocation, OffsetStamper, Proposal, ProposalBatch, ProposeError, Ticket};
 use smallvec::SmallVec;
 use store::{
-    AdmissionClass, ConsumeQueue, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError,
+    ConsumeQueue, DiskAdmissionClass, MessageStore, PutResult, PutStatus, QueueOffsetAssigner, StoreError,
 };
 
 use super::half_offset;
@@ -27,7 +27,7 @@ pub(in crate::raft) struct PutTicket {
     /// Whether the messages are a producer's send, and thus not a transaction's commit.
     is_send: bool,
     /// Whether a producer waits for the outcome.
-    is_awaited: bool,
+    has_waiting_producer: bool,
     queue_offset: u64,
     physical_offsets: SmallVec<u64, 1>,
     in_flight: Arc<InFlightPuts>,
@@ -54,8 +54,8 @@ pub(in crate::raft) fn make_proposal(
     };
     let ticket = PutTicket {
         queue: append.queue,
-        is_send: matches!(append.admission, AdmissionClass::Send),
-        is_awaited: append.is_awaited,
+        is_send: matches!(append.admission, DiskAdmissionClass::Send),
+        has_waiting_producer: append.has_waiting_producer,
         queue_offset: 0,
         physical_offsets: SmallVec::new(),
         in_flight: Arc::clone(in_flight),
@@ -93,7 +93,7 @@ impl Ticket for PutTicket {
     }
 
     fn has_deadline(&self) -> bool {
-        self.is_awaited
+        self.has_waiting_producer
     }
 
     fn complete(self: Box<Self>, outcome: Result<CommitLocation, ProposeError>) {
@@ -135,7 +135,7 @@ impl QueueStamper {
     fn stamp_one(&self, earlier: &Range<u64>, position: u64, timestamp: i64, proposal: &mut Proposal) {
         let Some(ticket) = proposal.ticket.as_any().downcast_mut::<PutTicket>() else { return };
         if !ticket.is_send {
-            half_offset::remove_if_half_in_range(&mut proposal.records, earlier);
+            half_offset::strip_half_offset_if_within(&mut proposal.records, earlier);
             ticket.bytes = proposal.records.len();
         }
         let first = self.offsets.assign(&ticket.queue, u64::from(proposal.count));
@@ -145,7 +145,12 @@ impl QueueStamper {
             let record = &mut proposal.records[at..];
             let size = record_bytes(record).expect("the records were counted when they were proposed");
             let physical_offset = position + at as u64;
-            message::patch_record(&mut record[..size], first + number, physical_offset, timestamp);
+            message::set_offsets_and_store_time(
+                &mut record[..size],
+                first + number,
+                physical_offset,
+                timestamp,
+            );
             // A message may also go into light message queues (LMQ), whose offsets are in its properties.
             self.store.fill_light_offsets_and_checksum(&mut record[..size], physical_offset);
             ticket.physical_offsets.push(physical_offset);
@@ -155,7 +160,7 @@ impl QueueStamper {
     }
 }
 
-impl Stamper for QueueStamper {
+impl OffsetStamper for QueueStamper {
     fn stamp(&mut self, _term: u64, position: u64, timestamp: u64, batch: &mut ProposalBatch) {
         // Proposals are accepted only once our term's blank entry is applied. Only then are the queue ends up to date;
         // in `reset` they were not yet.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use disk::{Bug, Rare, Segments, planted, record_branch};
+use disk::{Bug, RareBranch, Segments, planted, record_coverage};
 use parking_lot::Mutex;
 use raft_log::{
     AppliedEntry, ApplySink, Completions, EntryKind, RecoveredLog, SinkError, SnapshotRestore, SystemState,
@@ -42,8 +42,8 @@ impl RecentDeletions {
     fn explains(&self, dispatch: &DispatchResult, index: u64) -> bool {
         let is_in_flight = |topic: &Arc<str>| self.0.get(&**topic).is_some_and(|until| index < *until);
         match dispatch {
-            DispatchResult::Continues => true,
-            DispatchResult::Forced(topics) => topics.iter().all(is_in_flight),
+            DispatchResult::InSequence => true,
+            DispatchResult::OutOfSequence(topics) => topics.iter().all(is_in_flight),
             DispatchResult::Unreadable => false,
         }
     }
@@ -177,7 +177,7 @@ impl Applier {
     }
 
     /// Replays changes on the shadow copies, from which large tables are encoded, so that their backlog stays small.
-    pub(in crate::raft) fn catch_up_copies(&self) -> Result<(), SinkError> {
+    pub(in crate::raft) fn catch_up_shadow_copies(&self) -> Result<(), SinkError> {
         Ok(self.tables.catch_up()?)
     }
 
@@ -191,7 +191,7 @@ impl Applier {
         let (index, end) = (entry.id.index, entry.end);
         // The queues of a store in the legacy format may be ahead of its tables, and then contain the effects of this entry.
         let is_new_to_the_store = end > self.store.applied();
-        let (mut dispatch, mut is_digest_due) = (DispatchResult::Continues, entry.kind == EntryKind::Blank);
+        let (mut dispatch, mut is_digest_due) = (DispatchResult::InSequence, entry.kind == EntryKind::Blank);
         match entry.kind {
             EntryKind::Records if is_new_to_the_store => {
                 dispatch = self.store.apply(entry.body_position, &entry.body)?;
@@ -222,7 +222,7 @@ impl Applier {
             EntryKind::Records | EntryKind::Blank | EntryKind::Membership => self.store.skip_to(end),
         }
         // Either the entry or the local state is wrong. The next comparison with the other replicas decides which.
-        if dispatch != DispatchResult::Continues && !self.deletions.lock().explains(&dispatch, index) {
+        if dispatch != DispatchResult::InSequence && !self.deletions.lock().explains(&dispatch, index) {
             self.store.skip_to(end);
             self.integrity.mark_in_doubt(index);
         }
@@ -236,7 +236,7 @@ impl Applier {
     fn apply_effects(&self, effects: Vec<Effect>, is_new_to_the_store: bool) {
         for effect in effects {
             match effect {
-                Effect::TopicsChanged => self.owner.topics_changed(),
+                Effect::TopicsChanged => self.owner.request_name_server_registration(),
                 Effect::QueuesDeleted { topic } if is_new_to_the_store => {
                     if let Err(error) = self.store.delete_topic(&topic) {
                         tracing::error!(topic, %error, "failed to remove the queues of a deleted topic");
@@ -276,7 +276,7 @@ impl Applier {
     /// and uses the log's snapshot.
     fn restore(&self, restore: &SnapshotRestore<'_>) -> Result<(), SinkError> {
         debug_assert!(self.replacing.is_locked(), "the state is replaced only under `replacing`");
-        record_branch(Rare::SnapshotInstall);
+        record_coverage(RareBranch::SnapshotInstall);
         tracing::info!(index = restore.last.index, first = restore.first_position, "installing snapshot");
         let mut durable = self.durable.lock();
         durable.point = None;
@@ -288,7 +288,7 @@ impl Applier {
             let state = DerivedState { store: &self.store, segments: &self.segments, tables: &self.tables };
             *applied = Some(self.diverge_on_panic(|| state.install(restore, None))?);
         }
-        self.owner.topics_changed();
+        self.owner.request_name_server_registration();
         Ok(())
     }
 }
@@ -342,8 +342,9 @@ mod tests {
 
     #[test]
     fn a_deletion_explains_forced_offsets_of_its_own_topic_for_a_few_entries() {
-        let forced =
-            |topics: &[&str]| DispatchResult::Forced(topics.iter().map(|&topic| topic.into()).collect());
+        let forced = |topics: &[&str]| {
+            DispatchResult::OutOfSequence(topics.iter().map(|&topic| topic.into()).collect())
+        };
         let mut deletions = RecentDeletions::default();
         deletions.record("Gone", 10);
         deletions.record("Later", 20);

@@ -4,7 +4,7 @@
 //! log. Queues that are ahead, or whose files are lost, are rebuilt. Invariant: every replica applies a given entry to
 //! exactly the same state.
 
-use disk::{Bug, Rare, Segments, planted, record_branch};
+use disk::{Bug, RareBranch, Segments, planted, record_coverage};
 use raft_log::{RecoveredLog, SinkError, SnapshotRestore};
 use store::{MessageStore, QueueEndsPolicy};
 
@@ -56,7 +56,7 @@ impl DerivedState<'_> {
         // Queues cannot be rolled back to the saved tables, so those that are ahead are rebuilt.
         let is_ahead = store.applied() > position && log.is_some() && !planted(Bug::SnapshotAhead);
         if is_ahead {
-            record_branch(Rare::QueuesAheadOfTables);
+            record_coverage(RareBranch::QueuesAheadOfTables);
             let queues = store.applied();
             tracing::warn!(
                 queues,
@@ -67,7 +67,7 @@ impl DerivedState<'_> {
         match snapshot.filter(|_| is_ahead || point.is_none() || store.applied() <= log_start) {
             // The saved tables are missing or older than the snapshot.
             Some(snapshot) if point.is_none() || position < snapshot.next_position => {
-                record_branch(Rare::StartFromSnapshot);
+                record_coverage(RareBranch::StartFromSnapshot);
                 return self.install(&snapshot, log).map(Some);
             }
             // The saved tables are usable; only the queues start again from the snapshot.
@@ -79,7 +79,7 @@ impl DerivedState<'_> {
         }
         loaded.map_or(Ok(()), |loaded| loaded.restore(self.tables))?;
         if store.applied() < position {
-            record_branch(Rare::QueuesBehindTables);
+            record_coverage(RareBranch::QueuesBehindTables);
             let from = store.applied().max(log_start);
             self.apply_log(from, position, log)?;
             if classic_store_end.is_some() || log.is_none() {

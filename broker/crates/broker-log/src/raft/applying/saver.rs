@@ -28,7 +28,7 @@ pub(in crate::raft) async fn run_saver(replica: Arc<RaftReplica>) {
         }
         let saved = replica
             .runtime
-            .run_blocking(move || if is_due { applier.save() } else { applier.catch_up_copies() })
+            .run_blocking(move || if is_due { applier.save() } else { applier.catch_up_shadow_copies() })
             .await;
         saved_at = (is_due && saved.is_ok()).then_some(position);
         if let Err(error) = saved {

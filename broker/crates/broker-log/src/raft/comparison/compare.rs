@@ -42,11 +42,14 @@ pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
 
 async fn run_point_proposer(replica: Arc<RaftReplica>) {
     loop {
-        let _ = tokio::time::timeout(COMPARE_INTERVAL, replica.applier.integrity.point_requested.notified())
-            .await;
+        let _ = tokio::time::timeout(
+            COMPARE_INTERVAL,
+            replica.applier.integrity.digest_point_requested.notified(),
+        )
+        .await;
         if replica.log.status().borrow().ready {
             if let Err(error) =
-                commit_changes(&*replica, &[replica.announcement(replica.group_identity())]).await
+                commit_changes(&*replica, &[replica.address_announcement(replica.group_identity())]).await
             {
                 tracing::debug!(%error, "failed to start a comparison of digests");
             }
@@ -68,8 +71,10 @@ async fn run_point_requester(replica: Arc<RaftReplica>) {
         tokio::time::sleep(RETRY_DELAY).await;
         let leader = replica.log.status().borrow().leader;
         match leader.filter(|_| is_waiting(&state.borrow())) {
-            Some(leader) if leader == replica.node_id => integrity.point_requested.notify_one(),
-            Some(leader) if replica.log.is_near_leader() => request_digest_point(&replica.log, leader).await,
+            Some(leader) if leader == replica.node_id => integrity.digest_point_requested.notify_one(),
+            Some(leader) if replica.log.is_nearly_caught_up() => {
+                request_digest_point(&replica.log, leader).await
+            }
             Some(_) | None => continue,
         }
         tokio::time::sleep(POINT_REQUEST_INTERVAL).await;
@@ -81,14 +86,14 @@ async fn run_digest_comparison(replica: Arc<RaftReplica>) {
     let mut state = integrity.subscribe();
     let (mut compared, mut backoff) = (None, Duration::ZERO);
     loop {
-        let latest = |state: &IntegrityInner| state.points.back().map(|point| point.index);
+        let latest = |state: &IntegrityInner| state.digest_points.back().map(|point| point.index);
         let has_work = |state: &IntegrityInner, compared: Option<u64>| {
             state.status.state == IntegrityState::Diverged || latest(state) > compared
         };
         let Ok((integrity_state, point)) = state
             .wait_for(|state| has_work(state, compared))
             .await
-            .map(|state| (state.status.state, state.points.back().cloned()))
+            .map(|state| (state.status.state, state.digest_points.back().cloned()))
         else {
             return;
         };
@@ -121,7 +126,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
         }
     };
     match poll_voters(replica, index, &own).await {
-        Some(ComparisonResult::Differs { node, differences: parts }) if integrity.has_point(point) => {
+        Some(ComparisonResult::Differs { node, differences: parts }) if integrity.descends_from(point) => {
             tracing::error!(
                 index,
                 differs = parts.join(", "),
@@ -130,7 +135,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
             );
             replica.stop_serving();
         }
-        Some(ComparisonResult::Outranked { node, differences: parts }) if integrity.has_point(point) => {
+        Some(ComparisonResult::Outranked { node, differences: parts }) if integrity.descends_from(point) => {
             tracing::error!(
                 index,
                 differs = parts.join(", "),

@@ -80,7 +80,7 @@ async fn handle_request(applier: Arc<Applier>, runtime: Runtime, request: Vec<u8
             encode(&digest_at(&applier, &runtime, index).await)
         }
         Ok(ComparisonRequest::Point) => {
-            applier.integrity.point_requested.notify_one();
+            applier.integrity.digest_point_requested.notify_one();
             Vec::new()
         }
         Ok(ComparisonRequest::State) => {
@@ -91,7 +91,8 @@ async fn handle_request(applier: Arc<Applier>, runtime: Runtime, request: Vec<u8
 }
 
 async fn digest_at(applier: &Applier, runtime: &Runtime, index: u64) -> DigestResponse {
-    let lookup = |state: &IntegrityInner| match state.points.iter().find(|point| point.index >= index) {
+    let lookup = |state: &IntegrityInner| match state.digest_points.iter().find(|point| point.index >= index)
+    {
         _ if state.status.state == IntegrityState::Diverged => Err(DigestResponse::Abstains),
         Some(point) if point.index == index => Ok(Arc::clone(point)),
         Some(_) => Err(DigestResponse::AlreadyPast),

@@ -29,7 +29,7 @@ pub(super) struct PreparedIdentity {
     /// Whether the group has not served since it was bootstrapped or restored.
     pub(super) is_new: bool,
     /// While this group takes the broker name over: the term in which it invalidated the previous owner's consumer offsets.
-    pub(super) epoch_term: Option<u64>,
+    pub(super) loss_epoch_term: Option<u64>,
 }
 
 /// The latest responses, by name server.

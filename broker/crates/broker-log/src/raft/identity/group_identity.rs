@@ -46,18 +46,19 @@ impl RaftReplica {
     }
 
     /// Whether this replica has applied nothing that a leader has announced, and has no identity of its own.
-    pub(in crate::raft) fn is_uninitialized(&self) -> bool {
+    pub(in crate::raft) fn has_no_group_yet(&self) -> bool {
         self.addresses.is_empty() && self.log.persisted_identity().id == 0
     }
 
     pub(in crate::raft) fn claim_for_status(&self, status: &Status) -> Option<GroupClaim> {
-        let PreparedIdentity { term, start_index, is_new, epoch_term, .. } = *self.name_state.prepared.lock();
+        let PreparedIdentity { term, start_index, is_new, loss_epoch_term, .. } =
+            *self.name_ownership.prepared.lock();
         let is_leader = status.ready && term == status.term;
         let committed =
             status.committed.filter(|_| is_leader).map(|index| CommitPoint { term: status.term, index });
         let identity = self.group_identity();
         // A *loss epoch* invalidates the consumer offsets of the name's previous owner. A new group did that at its start.
-        let needs_epoch = !is_new && epoch_term != Some(status.term);
+        let needs_epoch = !is_new && loss_epoch_term != Some(status.term);
         (identity.id != 0 || !status.peers.is_empty()).then_some(GroupClaim {
             identity,
             committed,
@@ -83,7 +84,7 @@ impl RaftReplica {
     }
 
     /// Gives a deliberately imported or restored store an identity that supersedes a lost group of the same name.
-    pub(in crate::raft) fn adopt_replacement_identity(&self) {
+    pub(in crate::raft) fn take_superseding_identity(&self) {
         if self.log.holds_classic_store() {
             let seconds = self.runtime.unix_ms().unsigned_abs() / 1000;
             self.persist_identity(GroupIdentity::default().after_take_over(
@@ -101,10 +102,10 @@ impl RaftReplica {
             "only a leader that has applied its term's first entry prepares the identity"
         );
         let term = status.term;
-        if self.name_state.prepared.lock().term != term {
+        if self.name_ownership.prepared.lock().term != term {
             self.prepare_broker_name_claim();
         }
-        let mut prepared = self.name_state.prepared.lock();
+        let mut prepared = self.name_ownership.prepared.lock();
         prepared.is_new &= !self.leader_state.is_serving();
         if self.log.loss().is_some() && std::mem::replace(&mut prepared.loss_term, term) != term {
             self.persist_identity(self.group_identity().after_loss());
@@ -118,7 +119,7 @@ impl RaftReplica {
     /// still run with its offsets, as after a data loss.
     fn prepare_broker_name_claim(&self) {
         let (previous_name_owner, is_new) = (self.previous_name_owner(), self.has_never_served());
-        self.name_state.prepared.lock().is_new = is_new;
+        self.name_ownership.prepared.lock().is_new = is_new;
         let is_first_leader = is_new || !self.monitor.has_had_leader();
         // A restore or an import records its own data loss.
         if let Some(other) = previous_name_owner.filter(|other| {
@@ -130,11 +131,11 @@ impl RaftReplica {
                 other.identity,
                 other.committed
             );
-            if let Err(error) = self.log.accept_loss() {
+            if let Err(error) = self.log.record_data_loss() {
                 tracing::warn!(%error, "failed to persist the record of the data loss; a restart would discard it");
             }
         }
-        if self.is_uninitialized() {
+        if self.has_no_group_yet() {
             let generation = previous_name_owner.map_or(0, |other| other.identity.generation);
             self.persist_identity(GroupIdentity::bootstrapped(generation, self.runtime.random()));
         }
@@ -145,7 +146,7 @@ impl RaftReplica {
     fn has_never_served(&self) -> bool {
         // `restored_in` is the last generation that started from a copy of a store; 0 if none did.
         let is_unused = self.store.last_store_time() == 0 || self.group_identity().restored_in != 0;
-        self.is_being_restored() || (self.addresses.is_empty() && is_unused)
+        self.awaits_restore_corrections() || (self.addresses.is_empty() && is_unused)
     }
 
     fn persist_identity(&self, identity: GroupIdentity) {
@@ -188,7 +189,7 @@ pub(in crate::raft) async fn run_identity_sync(replica: Arc<RaftReplica>) {
             && identity.id == 0
             && !replica.addresses.is_empty()
             && let Some(identity) = replica.discover_identity().await
-            && commit_changes(&*replica, &[replica.announcement(identity)]).await.is_ok()
+            && commit_changes(&*replica, &[replica.address_announcement(identity)]).await.is_ok()
         {
             tracing::info!("the group's identity is set: {identity}");
         }

@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl RaftReplica {
     /// Whether the group was restored from a copy of a store, and has not yet reconciled its metadata.
-    pub fn is_being_restored(&self) -> bool {
+    pub fn awaits_restore_corrections(&self) -> bool {
         let identity = self.group_identity();
         matches!(self.log.loss(), Some(DataLoss::Restore))
             && identity.restored_in > 0
@@ -34,7 +34,7 @@ impl RaftReplica {
         let changes = match loss {
             DataLoss::PowerCut if planted(Bug::PowerCutReusesOffsets) => Vec::new(),
             DataLoss::PowerCut => self.owner.reconcile(&self.store, RecoveryKind::PowerCut),
-            DataLoss::Restore if self.is_being_restored() => {
+            DataLoss::Restore if self.awaits_restore_corrections() => {
                 self.owner.reconcile(&self.store, RecoveryKind::Restore)
             }
             DataLoss::Restore => self.owner.reconcile(&self.store, RecoveryKind::Copy),
@@ -54,11 +54,11 @@ impl RaftReplica {
                 .previous_name_owner()
                 .is_some_and(|other| !other.name_is_unused && other.is_unrelated_to(self.group_identity()));
         let due = (has_returned || self.is_about_to_get_broker_name()).then_some(term);
-        if due.is_some() && self.name_state.prepared.lock().epoch_term != due {
+        if due.is_some() && self.name_ownership.prepared.lock().loss_epoch_term != due {
             tracing::warn!("another Raft group has owned this broker name; its consumers will be rewound");
             self.commit_with_retry(&self.owner.reconcile(&self.store, RecoveryKind::Succession)).await?;
         }
-        self.name_state.prepared.lock().epoch_term = due;
+        self.name_ownership.prepared.lock().loss_epoch_term = due;
         Ok(())
     }
 
@@ -75,16 +75,16 @@ impl RaftReplica {
         }
     }
 
-    pub(in crate::raft) async fn clear_settled_loss(&self) {
+    pub(in crate::raft) async fn clear_handled_data_loss(&self) {
         let is_settled = |since| self.runtime.now().saturating_duration_since(since) >= LOSS_SETTLE_DELAY;
         if self.log.loss().is_some() && self.leader_state.follower_since().is_some_and(is_settled) {
-            self.clear_loss().await;
+            self.clear_data_loss().await;
         }
     }
 
-    pub(in crate::raft) async fn clear_loss(&self) {
+    pub(in crate::raft) async fn clear_data_loss(&self) {
         let log = self.raft_log();
-        if let Err(error) = self.runtime.run_blocking(move || log.clear_loss()).await {
+        if let Err(error) = self.runtime.run_blocking(move || log.clear_data_loss()).await {
             tracing::warn!(%error, "failed to clear the record of a data loss; a later leader may handle it again");
         }
     }

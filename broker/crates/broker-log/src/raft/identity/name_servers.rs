@@ -18,8 +18,8 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 impl RaftReplica {
     /// Records which Raft group a name server knows under this broker name, and its standbys (permanent learners).
     pub fn record_known_group(&self, name_server: &str, known: Option<KnownGroup>, standbys: Standbys) {
-        let mut views = self.name_state.views.lock();
-        if self.is_uninitialized() {
+        let mut views = self.name_ownership.views.lock();
+        if self.has_no_group_yet() {
             // Accumulate: a standby that has taken over is no longer listed, but still has the messages.
             views.standbys.entry(name_server.to_owned()).or_default().extend(standbys);
         }
@@ -50,26 +50,26 @@ impl RaftReplica {
                 name_server,
                 "the name servers no longer know of entries that this replica is missing; it votes without them"
             );
-            if let Err(error) = self.log.accept_loss() {
+            if let Err(error) = self.log.record_data_loss() {
                 tracing::warn!(%error, "failed to persist the record of the data loss; a restart would discard it");
             }
         }
         self.report_to_log(&mut views);
         if was_awaited || before != known {
-            self.name_state.changed.notify_one();
-            self.name_state.term_task_wakeup.notify_one();
+            self.name_ownership.changed.notify_one();
+            self.name_ownership.term_task_wakeup.notify_one();
         }
     }
 
     /// Records that a name server does not respond.
     pub fn record_unreachable_name_server(&self, name_server: &str) {
-        let mut views = self.name_state.views.lock();
+        let mut views = self.name_ownership.views.lock();
         views.awaited.remove(name_server);
         self.report_to_log(&mut views);
         let now = self.runtime.now();
         let is_timed_out = now
             >= *views.unreachable_since.entry(name_server.to_owned()).or_insert(now) + UNREACHABLE_TIMEOUT;
-        let last = views.known.get(name_server).copied().filter(|_| is_timed_out && !self.is_uninitialized());
+        let last = views.known.get(name_server).copied().filter(|_| is_timed_out && !self.has_no_group_yet());
         drop(views);
         if let Some(last) = last.filter(|last| !last.is_valid_when_unreachable(self.group_identity())) {
             tracing::warn!(
@@ -87,14 +87,14 @@ impl RaftReplica {
 
     /// Suspends voting until these name servers respond or fail, as at startup. They have replaced all earlier ones.
     pub fn mark_name_servers_pending(&self, addresses: &[String]) {
-        let mut views = self.name_state.views.lock();
+        let mut views = self.name_ownership.views.lock();
         views.awaited.extend(addresses.iter().cloned());
         self.report_to_log(&mut views);
     }
 
     /// Drops the responses of name servers that are no longer configured.
     pub fn retain_name_servers(&self, addresses: &[String]) {
-        let mut views = self.name_state.views.lock();
+        let mut views = self.name_ownership.views.lock();
         views.awaited.retain(|address| addresses.contains(address));
         views.known.retain(|address, _| addresses.contains(address));
         self.report_to_log(&mut views);
@@ -105,7 +105,7 @@ impl RaftReplica {
             return NameServerReport::Pending;
         }
         // The known group's commit point does not apply to the first candidate of a new group.
-        if self.is_uninitialized() {
+        if self.has_no_group_yet() {
             let has_messages = views.known.values().any(|known| !known.is_empty);
             return if has_messages { NameServerReport::NameTaken } else { NameServerReport::Unknown };
         }
@@ -114,16 +114,16 @@ impl RaftReplica {
 
     /// The other group that has or last had the name, unless a name server knows this replica's group.
     pub(in crate::raft) fn previous_name_owner(&self) -> Option<KnownGroup> {
-        let (views, identity) = (self.name_state.views.lock(), self.group_identity());
+        let (views, identity) = (self.name_ownership.views.lock(), self.group_identity());
         let all = || views.known.values().chain(views.removed.values());
-        let is_unknown = self.is_uninitialized() || all().all(|known| known.identity.differs_from(identity));
+        let is_unknown = self.has_no_group_yet() || all().all(|known| known.identity.differs_from(identity));
         let latest = all().max_by_key(|known| known.identity.generation).filter(|_| is_unknown)?;
         Some(KnownGroup { name_is_unused: all().all(|known| known.name_is_unused), ..*latest })
     }
 
     /// Whether a name server is about to give this group the name of an unrelated one, whose consumers may still run.
     pub(in crate::raft) fn is_about_to_get_broker_name(&self) -> bool {
-        let (views, identity) = (self.name_state.views.lock(), self.group_identity());
+        let (views, identity) = (self.name_ownership.views.lock(), self.group_identity());
         views.known.iter().chain(&views.removed).any(|(name_server, known)| {
             known.is_unrelated_to(identity)
                 && !known.name_is_unused
@@ -144,12 +144,12 @@ impl RaftReplica {
 
     /// Called when the group's identity may have changed.
     pub(in crate::raft) fn reevaluate_name_servers(&self) {
-        self.report_to_log(&mut self.name_state.views.lock());
+        self.report_to_log(&mut self.name_ownership.views.lock());
     }
 
     pub(in crate::raft) fn is_suspended_by_name_server(&self, status: &Status) -> bool {
-        let known = self.name_state.views.lock().groups();
-        let is_new = self.name_state.prepared.lock().is_new;
+        let known = self.name_ownership.views.lock().groups();
+        let is_new = self.name_ownership.prepared.lock().is_new;
         self.claim_for_status(status).is_some_and(|claim| {
             KnownGroup::suspending_objection(&known, &claim).is_some()
                 || KnownGroup::must_stop_serving(&known, claim.identity, is_new)
@@ -158,23 +158,23 @@ impl RaftReplica {
 
     /// Whether a name server would reject this replica as leader, whatever its log holds, but may accept another.
     pub(in crate::raft) fn is_rejected_by_name_server(&self) -> bool {
-        let known = self.name_state.views.lock().groups();
-        !self.is_uninitialized() && KnownGroup::rejects_only_this_replica(&known, self.group_identity())
+        let known = self.name_ownership.views.lock().groups();
+        !self.has_no_group_yet() && KnownGroup::rejects_only_this_replica(&known, self.group_identity())
     }
 
     /// Whether this replica is waiting to bootstrap a second group while one already runs under its broker name.
     pub fn would_duplicate_running_group(&self) -> bool {
-        let is_running = self.name_state.views.lock().known.values().any(|known| known.is_running);
+        let is_running = self.name_ownership.views.lock().known.values().any(|known| known.is_running);
         let diagnosis = self.monitor.last_waiting_view().and_then(|view| diagnose(&view));
         is_running
-            && self.is_uninitialized()
+            && self.has_no_group_yet()
             && diagnosis.is_some_and(|diagnosis| diagnosis.cause == DiagnosisCause::NotBootstrapped)
     }
 
     /// The name server that blocks this replica from the routes, or from serving, voting or bootstrapping, and why.
     pub(in crate::raft) fn objection(&self) -> Option<(String, ClaimObjection)> {
         let status = self.log.status().borrow().clone();
-        let views = self.name_state.views.lock();
+        let views = self.name_ownership.views.lock();
         let known = views.groups();
         let (at, objection) = match (self.claim_for_status(&status), views.last_report) {
             (None, _) => {

@@ -76,15 +76,9 @@ pub(in crate::raft) enum ComparisonResult {
     /// A majority has responded, and none has a higher-ranked digest.
     Unopposed,
     /// The state of `node` has a higher rank, and a voter that could decide between them has not reported.
-    Outranked {
-        node: u64,
-        differences: Vec<String>,
-    },
+    Outranked { node: u64, differences: Vec<String> },
     /// This replica's state differs from that of `node`, which is authoritative.
-    Differs {
-        node: u64,
-        differences: Vec<String>,
-    },
+    Differs { node: u64, differences: Vec<String> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -57,7 +57,7 @@ pub(in crate::raft) struct IntegrityInner {
     pub(in crate::raft) status: IntegrityStatus,
     /// The template of this replica's reports, without the digests.
     base_report: DigestReport,
-    pub(in crate::raft) points: VecDeque<Arc<DigestPoint>>,
+    pub(in crate::raft) digest_points: VecDeque<Arc<DigestPoint>>,
     pub(in crate::raft) is_comparing: bool,
 }
 
@@ -67,13 +67,13 @@ pub(in crate::raft) struct IntegrityTracker {
     /// Read on each pull of a follower.
     is_readable: AtomicBool,
     /// Makes a leader append an entry at which all replicas take a digest.
-    pub(in crate::raft) point_requested: Notify,
+    pub(in crate::raft) digest_point_requested: Notify,
 }
 
 impl Default for IntegrityTracker {
     fn default() -> Self {
         let inner = watch::Sender::new(IntegrityInner::default());
-        Self { inner, is_readable: AtomicBool::new(true), point_requested: Notify::new() }
+        Self { inner, is_readable: AtomicBool::new(true), digest_point_requested: Notify::new() }
     }
 }
 
@@ -101,10 +101,10 @@ impl IntegrityTracker {
         let base_report = self.inner.borrow().base_report.clone();
         let point = Arc::new(DigestPoint::capture(index, base_report, tables, store));
         self.update(|inner| {
-            if inner.points.len() == POINTS_MAX {
-                inner.points.pop_front();
+            if inner.digest_points.len() == POINTS_MAX {
+                inner.digest_points.pop_front();
             }
-            inner.points.push_back(point);
+            inner.digest_points.push_back(point);
         });
     }
 
@@ -133,7 +133,7 @@ impl IntegrityTracker {
         now_ms: i64,
     ) {
         self.update(|inner| {
-            if inner.has_point(point) && inner.base_report.mismatch_index == report.mismatch_index {
+            if inner.descends_from(point) && inner.base_report.mismatch_index == report.mismatch_index {
                 inner.base_report.is_in_doubt = false;
                 inner.base_report.has_agreed |= is_confirmed;
                 inner.status.state = IntegrityState::Consistent;
@@ -145,8 +145,8 @@ impl IntegrityTracker {
         });
     }
 
-    pub(in crate::raft) fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
-        self.inner.borrow().has_point(point)
+    pub(in crate::raft) fn descends_from(&self, point: &Arc<DigestPoint>) -> bool {
+        self.inner.borrow().descends_from(point)
     }
 
     /// Records that, without a majority, another replica's state wins the tie-break.
@@ -162,7 +162,7 @@ impl IntegrityTracker {
         self.update(|inner| {
             inner.status.divergences += u64::from(inner.status.state != IntegrityState::Diverged);
             inner.status.state = IntegrityState::Diverged;
-            inner.points.clear();
+            inner.digest_points.clear();
         });
     }
 
@@ -176,7 +176,7 @@ impl IntegrityTracker {
             inner.status.rebuilds += u64::from(inner.status.state == IntegrityState::Diverged);
             inner.status.state = IntegrityState::Unchecked;
             inner.base_report = DigestReport::default();
-            inner.points.clear();
+            inner.digest_points.clear();
         });
     }
 
@@ -191,8 +191,8 @@ impl IntegrityTracker {
 }
 
 impl IntegrityInner {
-    fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
+    fn descends_from(&self, point: &Arc<DigestPoint>) -> bool {
         self.status.state != IntegrityState::Diverged
-            && self.points.iter().any(|retained| Arc::ptr_eq(retained, point))
+            && self.digest_points.iter().any(|retained| Arc::ptr_eq(retained, point))
     }
 }

@@ -20,7 +20,7 @@ pub(in crate::raft) async fn run_auto_transfer(replica: Arc<RaftReplica>) {
     loop {
         let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
         let _ = tokio::time::timeout_at(due.into(), replica.succession.transfer_requested.notified()).await;
-        let cause = replica.review_obstacles();
+        let cause = replica.refresh_leader_obstacles();
         let status = replica.log.status().borrow().clone();
         let preferred =
             preference.target(replica.node_id, |node| lag_entries(&status, node), replica.runtime.now());

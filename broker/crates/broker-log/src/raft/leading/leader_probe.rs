@@ -39,11 +39,11 @@ pub(in crate::raft) async fn run_leader_probe(replica: Arc<RaftReplica>, network
     let mut status = replica.log.status();
     loop {
         replica.runtime.grid().sleep(PROBE_INTERVAL).await;
-        let deposed = *replica.succession.deposed.lock();
-        if let Some(node) = deposed
+        let deposed_leader = *replica.succession.deposed_leader.lock();
+        if let Some(node) = deposed_leader
             && prober.probe(node, PROBE_INTERVAL).await
         {
-            *replica.succession.deposed.lock() = None;
+            *replica.succession.deposed_leader.lock() = None;
         }
         let followed = |status: &Status| {
             let leader = status.leader.filter(|leader| *leader != replica.node_id)?;
@@ -55,8 +55,8 @@ pub(in crate::raft) async fn run_leader_probe(replica: Arc<RaftReplica>, network
             () = async { drop(status.wait_for(|status| followed(status) != Some((term, leader))).await) } => {}
             () = prober.probe_leader(term, leader) => {}
         }
-        *replica.succession.complaint_term.lock() = None;
-        replica.log.set_rejected_term(None);
+        *replica.succession.unresponsive_leader_term.lock() = None;
+        replica.log.reject_leader_of_term(None);
     }
 }
 
@@ -91,7 +91,7 @@ impl LeaderProber {
             let can_serve = rank(replica.log.obstacle(), /* is_preferred */ false) >= LeaderRank::Unhealthy;
             let complaint =
                 (reaches_another && can_serve && voters.contains(&replica.node_id)).then_some(term);
-            *replica.succession.complaint_term.lock() = complaint;
+            *replica.succession.unresponsive_leader_term.lock() = complaint;
             let responses = join_all(
                 others()
                     .map(|node| replica.query_member::<u64>(node, MemberRequest::Complaint, PROBE_INTERVAL)),
@@ -100,9 +100,9 @@ impl LeaderProber {
             let agreeing = responses.into_iter().filter(|response| *response == complaint).count();
             let rejected_term =
                 complaint.filter(|_| Quorum::for_voters(voters.len()).is_met_by(1 + agreeing));
-            replica.log.set_rejected_term(rejected_term);
+            replica.log.reject_leader_of_term(rejected_term);
             if rejected_term.is_some() && !std::mem::replace(&mut is_logged, true) {
-                *replica.succession.deposed.lock() = Some(leader);
+                *replica.succession.deposed_leader.lock() = Some(leader);
                 tracing::warn!(
                     "a majority gets no response from the client port of its leader n{leader}, and elects a new leader. Check that \
                      replica's process, its brokerIP1 and the firewall"

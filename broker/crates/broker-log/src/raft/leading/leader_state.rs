@@ -166,14 +166,14 @@ impl LeaderState {
     }
 
     /// Admits a request. A transfer waits for the guard, so the result of `is_serving` stays valid until it is dropped.
-    pub(in crate::raft) fn admit_request(&self) -> RequestGuard<'_> {
+    pub(in crate::raft) fn delay_leader_transfer(&self) -> RequestGuard<'_> {
         self.activity.signal();
         let count = &self.admitted[self.epoch.load(Ordering::SeqCst) & 1];
         count.fetch_add(1, Ordering::SeqCst);
         RequestGuard { count }
     }
 
-    /// Like `admit_request`, for work that outlives the call.
+    /// Like `delay_leader_transfer`, for work that outlives the call.
     pub(in crate::raft) fn defer_leader_transfer(self: &Arc<Self>) -> TransferGuard {
         self.activity.signal();
         let epoch = self.epoch.load(Ordering::SeqCst) & 1;
@@ -273,7 +273,7 @@ mod tests {
     #[tokio::test]
     async fn a_transfer_waits_for_running_requests_and_not_for_later_ones() {
         let state = leader();
-        let early = state.admit_request();
+        let early = state.delay_leader_transfer();
         let _pause = state.pause();
         let drained = async {
             state.drain_requests().await;
@@ -281,7 +281,7 @@ mod tests {
         };
         let released = async {
             tokio::task::yield_now().await;
-            let late = state.admit_request();
+            let late = state.delay_leader_transfer();
             assert!(!state.is_serving(), "who comes later is not served");
             drop(early);
             late

@@ -20,10 +20,10 @@ const SYNC_HANG_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RaftReplica {
     /// How often this replica lost the leadership because of an obstacle, by reason.
-    pub fn transfers_by_reason(&self) -> [(&'static str, u64); LeaderObstacle::REASON_LABELS.len()] {
+    pub fn health_transfers_by_reason(&self) -> [(&'static str, u64); LeaderObstacle::REASON_LABELS.len()] {
         let review = self.succession.review.lock();
         LeaderObstacle::REASON_LABELS
-            .map(|reason| (reason, review.transfers_by_reason.get(reason).copied().unwrap_or(0)))
+            .map(|reason| (reason, review.health_transfers_by_reason.get(reason).copied().unwrap_or(0)))
     }
 
     /// Waits until the disk stalls the log. Returns at once while it does.
@@ -53,12 +53,12 @@ impl RaftReplica {
             (status.is_standby(self.node_id), LeaderObstacle::Standby),
             (state.differs(), LeaderObstacle::Diverged),
             (is_incomplete, LeaderObstacle::IncompleteLog),
-            (self.is_rejected_by_name_server(), LeaderObstacle::Refused),
+            (self.is_rejected_by_name_server(), LeaderObstacle::BrokerNameTaken),
             (!self.has_space(), LeaderObstacle::FullDisk),
             (self.clock.ahead_ms() != 0, LeaderObstacle::WrongClock),
             (self.retention.is_low_on_space_alone(), LeaderObstacle::ShortOfSpace),
-            (self.is_suspended_by_name_server(status), LeaderObstacle::Suspended),
-            (!self.has_supported_version(), LeaderObstacle::OldVersion),
+            (self.is_suspended_by_name_server(status), LeaderObstacle::NameServerObjects),
+            (!self.has_supported_group_version(), LeaderObstacle::OldVersion),
             (!*self.clock.is_compared.borrow(), LeaderObstacle::UncheckedClock),
             (is_unchecked, LeaderObstacle::UncheckedState),
         ];
@@ -67,12 +67,12 @@ impl RaftReplica {
 
     /// Reports the worst obstacle to the log, and wakes `auto_transfer`. Returns the obstacle for which this replica
     /// should transfer leadership now. A `successor_obstacle` (by stricter thresholds) only keeps it from being chosen.
-    pub(in crate::raft) fn review_obstacles(&self) -> Option<LeaderObstacle> {
+    pub(in crate::raft) fn refresh_leader_obstacles(&self) -> Option<LeaderObstacle> {
         let status = self.log.status().borrow().clone();
         self.review(self.obstacles(&status))
     }
 
-    /// Like [`Self::review_obstacles`], with the obstacles already computed.
+    /// Like [`Self::refresh_leader_obstacles`], with the obstacles already computed.
     pub(super) fn review(&self, obstacles: impl Iterator<Item = LeaderObstacle>) -> Option<LeaderObstacle> {
         let group_obstacle = obstacles.filter(|obstacle| obstacle.lowers_rank()).min();
         let leadership = self.leader_state.current();
@@ -107,7 +107,7 @@ impl RaftReplica {
             obstacle
                 .reason()
                 .into_iter()
-                .for_each(|reason| *review.transfers_by_reason.entry(reason).or_default() += 1);
+                .for_each(|reason| *review.health_transfers_by_reason.entry(reason).or_default() += 1);
             tracing::warn!(
                 reason = obstacle.reason(),
                 "this machine is unhealthy: {obstacle}; leadership transferred"
@@ -153,6 +153,6 @@ pub(in crate::raft) async fn run_health_check(replica: Arc<RaftReplica>) {
             replica.leader_state.activity.signal();
         }
         replica.succession.review.lock().assessment = assessment;
-        replica.review_obstacles();
+        replica.refresh_leader_obstacles();
     }
 }

@@ -44,16 +44,16 @@ impl RoleWatcher {
             drop(integrity.borrow_and_update());
             let current = status.borrow_and_update().clone();
             self.on_status(&current);
-            self.replica.clear_settled_loss().await;
+            self.replica.clear_handled_data_loss().await;
             if current.exclusion != exclusion {
                 exclusion = current.exclusion;
                 // A replica that is excluded from its group, as after `--beginNewGroup` elsewhere, leaves the routes.
-                self.replica.owner.topics_changed();
+                self.replica.owner.request_name_server_registration();
             }
             if current.is_standby(self.replica.node_id) != is_standby {
                 is_standby = !is_standby;
                 tracing::info!("this replica is {} standby", if is_standby { "a" } else { "no longer a" });
-                self.replica.owner.topics_changed();
+                self.replica.owner.request_name_server_registration();
             }
             let is_lease_expired = current.ready && !self.replica.log.has_lease();
             match (std::mem::replace(&mut was_lease_expired, is_lease_expired), is_lease_expired) {
@@ -77,7 +77,7 @@ impl RoleWatcher {
                 changed = status.changed() => if changed.is_err() { return },
                 _ = integrity.changed() => {}
                 () = self.replica.addresses.announced.notified() => {}
-                () = self.replica.name_state.wait_for_view_change() => {}
+                () = self.replica.name_ownership.wait_for_view_change() => {}
                 _ = stalled.changed() => {}
                 _ = log_start.changed() => {}
                 _ = clock.changed() => {}
@@ -141,7 +141,7 @@ impl RoleWatcher {
             log_leadership(&after);
         }
         if actions.contains(&RoleAction::Register) {
-            replica.owner.topics_changed();
+            replica.owner.request_name_server_registration();
         }
         if is_deposed {
             // This replica's stalled log cannot determine the outcome of these puts.

@@ -110,7 +110,7 @@ impl RaftReplica {
             self.query_member::<LeaderFitness>(other.node, MemberRequest::Fitness, time_limit),
             timeout(time_limit, self.log.is_healthy(other.node)),
         );
-        let is_deposed = *self.succession.deposed.lock() == Some(other.node);
+        let is_deposed = *self.succession.deposed_leader.lock() == Some(other.node);
         TransferCandidate {
             fitness: fitness.filter(|_| !is_deposed),
             is_healthy: is_healthy == Ok(true),

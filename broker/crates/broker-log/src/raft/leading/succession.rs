@@ -27,9 +27,9 @@ pub(in crate::raft) struct SuccessionState {
     /// How often `step_down` has started a transfer to a preferred leader.
     pub(super) preferred_transfers: AtomicU64,
     /// The term of a leader that `leader_probe` finds unresponsive.
-    pub(super) complaint_term: Mutex<Option<u64>>,
+    pub(super) unresponsive_leader_term: Mutex<Option<u64>>,
     /// A leader that `leader_probe` has helped to depose, until it responds again.
-    pub(super) deposed: Mutex<Option<u64>>,
+    pub(super) deposed_leader: Mutex<Option<u64>>,
     /// The term and address of a leader that the local log does not know yet. `role_watcher` clears it.
     pub(super) newer_leader: Mutex<Option<(u64, String)>>,
 }
@@ -42,14 +42,14 @@ impl SuccessionState {
             transfer_requested: Notify::new(),
             space_search: SpaceSearch::default(),
             preferred_transfers: AtomicU64::new(0),
-            complaint_term: Mutex::default(),
-            deposed: Mutex::default(),
+            unresponsive_leader_term: Mutex::default(),
+            deposed_leader: Mutex::default(),
             newer_leader: Mutex::default(),
         }
     }
 
-    pub(in crate::raft) fn complaint_term(&self) -> Option<u64> {
-        *self.complaint_term.lock()
+    pub(in crate::raft) fn unresponsive_leader_term(&self) -> Option<u64> {
+        *self.unresponsive_leader_term.lock()
     }
 
     /// Called when a send hits a full disk. Returns whether the leader pauses to look for a replica with free space.
@@ -75,5 +75,5 @@ pub(super) struct ObstacleReview {
     /// With the time at which it was last seen.
     pub(super) last_obstacle_as_leader: Option<(LeaderObstacle, Instant)>,
     /// How often it has lost the leadership with an obstacle, by reason.
-    pub(super) transfers_by_reason: BTreeMap<&'static str, u64>,
+    pub(super) health_transfers_by_reason: BTreeMap<&'static str, u64>,
 }

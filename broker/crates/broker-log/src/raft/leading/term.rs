@@ -31,11 +31,12 @@ pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> I
         replica.leader_state.set_paused(Leadership::Leader { term }, replica.runtime.now());
         starting.await;
         replica.leader_state.end_term_start_pause(term);
-        replica.owner.topics_changed();
+        replica.owner.request_name_server_registration();
     }
     loop {
         let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
-        let _ = tokio::time::timeout_at(due.into(), replica.name_state.wait_for_view_change_in_term()).await;
+        let _ =
+            tokio::time::timeout_at(due.into(), replica.name_ownership.wait_for_view_change_in_term()).await;
         if let Err(error) = replica.start_loss_epoch_for_broker_name(term).await {
             tracing::warn!(%error, "failed to prepare the group for its broker name; will retry");
         }
@@ -67,7 +68,7 @@ async fn try_start_term(
     }
     announce(replica, term).await?;
     if *has_recorded_loss {
-        replica.clear_loss().await;
+        replica.clear_data_loss().await;
     }
     Ok(())
 }
@@ -78,7 +79,7 @@ async fn announce(replica: &RaftReplica, term: u64) -> Result<(), LogError> {
     let identity = replica.group_identity();
     let stamp =
         ChangeStamp { at_ms: replica.runtime.unix_ms(), term: i64::try_from(term).unwrap_or(i64::MAX) };
-    let mut changes = vec![replica.announcement(identity)];
+    let mut changes = vec![replica.address_announcement(identity)];
     changes.extend(replica.owner.bootstrap_changes(stamp));
     if replica.addresses.is_empty() {
         changes.extend(replica.owner.initial_settings(replica.node_name()));

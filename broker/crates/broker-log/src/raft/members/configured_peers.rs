@@ -67,7 +67,7 @@ impl RaftReplica {
 
     /// The configured peers that are not members, if this replica leads.
     fn missing_peers(&self, status: &Status) -> BTreeMap<u64, String> {
-        if status.role != Role::Leader || !status.ready || !self.log.is_replicable() {
+        if status.role != Role::Leader || !status.ready || !self.log.can_be_replicated_in_full() {
             return BTreeMap::new();
         }
         let mut missing = self.peer_addresses();

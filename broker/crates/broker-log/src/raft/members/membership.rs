@@ -49,7 +49,7 @@ impl RaftReplica {
         let (integrity, identity) = (self.integrity(), self.group_identity());
         let lag = status.is_standby(self.node_id).then(|| self.log.lag());
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        let cause = self.review_obstacles();
+        let cause = self.refresh_leader_obstacles();
         let obstacle = if self.leader_state.is_serving() { cause } else { self.log.obstacle() };
         RaftStatusBody {
             applied: index(applied),
@@ -113,8 +113,8 @@ impl RaftReplica {
     ///
     /// A follower knows how many entries it lags, but not their size. So it waits briefly for the leader's current
     /// entries, to show that they are small.
-    pub async fn restart_blocker(&self) -> Option<&'static str> {
-        if let Some(blocker) = self.known_restart_blocker() {
+    pub async fn rolling_restart_blocker(&self) -> Option<&'static str> {
+        if let Some(blocker) = self.known_rolling_restart_blocker() {
             return Some(blocker);
         }
         let (mut status, leader_last_index) = (self.log.status(), self.log.leader_last_index());
@@ -122,13 +122,13 @@ impl RaftReplica {
             |status: &raft_log::Status| status.role != Role::Follower || status.last >= leader_last_index;
         let has_all = async { drop(status.wait_for(has_all).await) };
         match tokio::time::timeout(IN_FLIGHT_TIMEOUT, has_all).await {
-            Ok(()) => self.known_restart_blocker(),
+            Ok(()) => self.known_rolling_restart_blocker(),
             Err(_) => Some(CATCHING_UP),
         }
     }
 
-    /// Like [`Self::restart_blocker`], without the wait: a follower may still lag by a few entries of any size.
-    pub fn known_restart_blocker(&self) -> Option<&'static str> {
+    /// Like [`Self::rolling_restart_blocker`], without the wait: a follower may still lag by a few entries of any size.
+    pub fn known_rolling_restart_blocker(&self) -> Option<&'static str> {
         let status = self.log.status().borrow().clone();
         match status.role {
             Role::Stopped => Some("does not vote"),
@@ -136,7 +136,7 @@ impl RaftReplica {
             _ if status.is_vote_suspended || status.exclusion.is_some() => Some("does not vote"),
             _ if self.is_joining() => Some(CATCHING_UP),
             _ if self.integrity().state.differs() => Some("has diverged from another replica"),
-            _ if self.missing_bytes() > 0 && !self.has_supported_version() => {
+            _ if self.missing_bytes() > 0 && !self.has_supported_group_version() => {
                 Some("cannot serve below group version 8: upgrade the other replicas too")
             }
             _ if self.missing_bytes() > 0
@@ -158,7 +158,7 @@ impl RaftReplica {
             Role::Follower if self.log.leader_was_unresponsive(status.term) => {
                 Some("does not hear from its leader")
             }
-            Role::Follower if self.log.is_near_leader() => None,
+            Role::Follower if self.log.is_nearly_caught_up() => None,
             Role::Follower => Some(CATCHING_UP),
         }
     }
@@ -247,7 +247,7 @@ impl RaftReplica {
 
     /// Commits a replica's client address to the log. A replica does so itself once it has a leader.
     pub async fn announce(&self, node: u64, address: String) -> Result<(), LogError> {
-        commit_changes(self, &[AddressChange::announcement(node, address, None).into()]).await
+        commit_changes(self, &[AddressChange::address_announcement(node, address, None).into()]).await
     }
 
     /// Announces the address of this replica, which leads.
@@ -265,9 +265,9 @@ impl RaftReplica {
         members.into_values().collect()
     }
 
-    pub(in crate::raft) fn announcement(&self, identity: GroupIdentity) -> Change {
+    pub(in crate::raft) fn address_announcement(&self, identity: GroupIdentity) -> Change {
         let identity = (identity != GroupIdentity::default()).then_some(identity);
-        AddressChange::announcement(self.node_id, self.address().to_string(), identity).into()
+        AddressChange::address_announcement(self.node_id, self.address().to_string(), identity).into()
     }
 
     /// Whether the log has this replica's current client address.

@@ -42,7 +42,11 @@ pub(in crate::raft) enum AddressChange {
 }
 
 impl AddressChange {
-    pub(in crate::raft) fn announcement(node: u64, address: String, identity: Option<GroupIdentity>) -> Self {
+    pub(in crate::raft) fn address_announcement(
+        node: u64,
+        address: String,
+        identity: Option<GroupIdentity>,
+    ) -> Self {
         Self::Announced { node, address, version: None, identity, presumed_start: None }
     }
 }
@@ -129,7 +133,7 @@ impl Table for ReplicaAddresses {
                 let announced = state.version.into_iter().chain(version.map(check_readable).transpose()?);
                 state.version = announced.min_by_key(|version| (*version == UNDECIDED, *version));
                 state.presumed_start = presumed_start.or(state.presumed_start).filter(|start| *start > 0);
-                self.log_start.presume(state.presumed_start.unwrap_or(0));
+                self.log_start.set_presumed_start(state.presumed_start.unwrap_or(0));
                 state.addresses.insert(node, address);
                 self.announced.notify_one();
             }
@@ -151,7 +155,7 @@ impl Table for ReplicaAddresses {
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
         let state: AddressesState = decode(TABLE, snapshot)?;
         state.version.map(check_readable).transpose()?;
-        self.log_start.presume(state.presumed_start.unwrap_or(0));
+        self.log_start.set_presumed_start(state.presumed_start.unwrap_or(0));
         *self.state.write() = state;
         self.announced.notify_one();
         Ok(())

@@ -56,9 +56,9 @@ async fn serve_requests(replica: Arc<RaftReplica>, mut pending: mpsc::Receiver<P
             MemberRequest::Facts => encode(&replica.view().own),
             MemberRequest::Term => encode(&replica.log.vote_term()),
             MemberRequest::Clock => encode(&replica.runtime.unix_ms()),
-            MemberRequest::Complaint => encode(&replica.succession.complaint_term()),
+            MemberRequest::Complaint => encode(&replica.succession.unresponsive_leader_term()),
             MemberRequest::Fitness => {
-                replica.review_obstacles();
+                replica.refresh_leader_obstacles();
                 let rank = rank(replica.log.obstacle(), /* is_preferred */ false);
                 encode(&LeaderFitness {
                     missing_bytes: replica.missing_bytes(),

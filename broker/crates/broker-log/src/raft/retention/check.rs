@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::backfill::Backfill;
 use super::decision::RetentionReports;
-use super::deletion::{delete, restore_start};
+use super::deletion::{delete, restore_log_start};
 use super::eviction::Eviction;
 use super::reporting::{ExpiryScope, collect_reports};
 use crate::raft::RaftReplica;
@@ -30,7 +30,7 @@ const INCOMPLETE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const INCOMPLETE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 pub(in crate::raft) async fn run_retention(replica: Arc<RaftReplica>) {
-    restore_start(&replica).await;
+    restore_log_start(&replica).await;
     let mut changed = replica.log_start.changed.subscribe();
     let (mut backfill, mut logged, mut backoff) = (Backfill::default(), String::new(), Duration::ZERO);
     let interval = || replica.config.get().store.clean_interval.duration();
@@ -79,7 +79,7 @@ async fn check(
     record_low_space(replica, reports.is_low_on_space_alone());
     advance_start(replica, &mut reports, /* is_manual */ false).await;
     delete(replica).await?;
-    if !replica.has_supported_version() {
+    if !replica.has_supported_group_version() {
         // It is not known yet where the group's log starts.
         return Ok(());
     }
@@ -89,7 +89,7 @@ async fn check(
         return Ok(());
     }
     // A rolling restart need not wait for missing segments that do not fit here, if a majority has them.
-    let is_dispensable = reports.majority_retains(replica.log_start.start_needed_to_serve());
+    let is_dispensable = reports.majority_retains(replica.log_start.log_start_needed_to_serve());
     let has_no_space_to_backfill =
         is_dispensable && reports.has_quorum() && replica.missing_bytes() > spare_bytes;
     replica.log_start.has_no_space_to_backfill.store(has_no_space_to_backfill, Ordering::Relaxed);
@@ -104,7 +104,7 @@ async fn check(
         backfill.run(replica, reports.first_retained(), spare_bytes.saturating_sub(reserved_bytes)).await?;
     } else if reports.has_quorum() {
         return Err(ReplicaError::NoMemberToBackfill {
-            from: replica.log_start.start_needed_to_serve(),
+            from: replica.log_start.log_start_needed_to_serve(),
             to: reports.own.retained.start,
         }
         .into());
@@ -148,7 +148,7 @@ pub(in crate::raft) async fn advance_log_start_now(replica: &RaftReplica) -> Res
     }
     advance_start(replica, &mut reports, /* is_manual */ true).await;
     let start = replica.log_start.get();
-    if start < reports.trim_position(true) {
+    if start < reports.new_log_start(true) {
         Err(LogError::NotLeader { leader: None }.into())
     } else {
         Ok(start)
@@ -158,29 +158,29 @@ pub(in crate::raft) async fn advance_log_start_now(replica: &RaftReplica) -> Res
 /// Adopts the leader's log start, or advances it as the leader. `is_manual` overrides `deleteWhen`.
 async fn advance_start(replica: &RaftReplica, reports: &mut RetentionReports, is_manual: bool) {
     let start = &replica.log_start;
-    start.advance(reports.decided_start());
+    start.advance(reports.decided_log_start());
     skip_lost_range(replica, reports);
     if planted(Bug::ReplicaDeletesAlone) {
         start.advance(reports.own.needed_before);
     }
-    if !reports.may_decide() {
+    if !reports.may_advance_log_start() {
         return;
     }
     protect_unread(replica, reports, is_manual).await;
-    let position = reports.trim_position(is_manual).max(start.get());
+    let position = reports.new_log_start(is_manual).max(start.get());
     let desired = replica
         .segments
-        .segment_start(reports.desired_start(is_manual).min(replica.store.not_uploaded_from()));
+        .segment_start(reports.desired_log_start(is_manual).min(replica.store.not_uploaded_from()));
     if desired > position && replica.is_leader() {
         // Undelivered delayed or half messages pin these segments: have them re-appended at the log's end.
         replica.store.move_pending(reports.pinned_segments(desired));
     }
-    if position > start.recorded() {
+    if position > start.applied_start() {
         // On full disks the entry may not fit until this deletion frees space. The next check proposes it again.
         drop(
             tokio::time::timeout(
                 LOG_START_COMMIT_TIMEOUT,
-                commit_changes(replica, &[LogStart::record(position)]),
+                commit_changes(replica, &[LogStart::change_to(position)]),
             )
             .await,
         );
@@ -193,30 +193,34 @@ async fn advance_start(replica: &RaftReplica, reports: &mut RetentionReports, is
 /// Retains expired segments that have unread messages, and reports those deleted under disk pressure.
 async fn protect_unread(replica: &RaftReplica, reports: &mut RetentionReports, is_manual: bool) {
     let start = replica.log_start.get();
-    if !reports.keeps_unread() || reports.desired_start(is_manual) <= start {
+    if !reports.keeps_unread() || reports.desired_log_start(is_manual) <= start {
         return;
     }
     let store = Arc::clone(&replica.store);
     // A leader that does not serve yet may not have applied the newest consumer offsets.
-    reports.unconsumed_from = if reports.own.is_leader {
-        replica.runtime.run_blocking(move || store.unconsumed_from()).await
+    reports.first_unread_segment = if reports.own.is_leader {
+        replica.runtime.run_blocking(move || store.first_unread_segment()).await
     } else {
         0
     };
-    let (store, position) = (Arc::clone(&replica.store), reports.trim_position(is_manual));
-    if position > start.max(reports.unconsumed_from) {
-        replica.runtime.run_blocking(move || store.report_unconsumed_before(position)).await;
+    let (store, position) = (Arc::clone(&replica.store), reports.new_log_start(is_manual));
+    if position > start.max(reports.first_unread_segment) {
+        replica.runtime.run_blocking(move || store.report_unread_deletion(position)).await;
     }
 }
 
 fn skip_lost_range(replica: &RaftReplica, reports: &RetentionReports) {
-    let start_needed_to_serve = replica.log_start.start_needed_to_serve();
+    let log_start_needed_to_serve = replica.log_start.log_start_needed_to_serve();
     let first_retained = reports.first_retained();
-    let is_lost =
-        first_retained > start_needed_to_serve && !reports.any_retains(start_needed_to_serve..first_retained);
-    if is_lost && reports.members > 0 && reports.all_members_reported() && replica.has_supported_version() {
+    let is_lost = first_retained > log_start_needed_to_serve
+        && !reports.any_retains(log_start_needed_to_serve..first_retained);
+    if is_lost
+        && reports.members > 0
+        && reports.all_members_reported()
+        && replica.has_supported_group_version()
+    {
         tracing::error!(
-            from = start_needed_to_serve,
+            from = log_start_needed_to_serve,
             to = first_retained,
             "no member has this part of the log, and retention has not deleted it: its messages are gone, and the log now starts after it"
         );

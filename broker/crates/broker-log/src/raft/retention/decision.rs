@@ -71,7 +71,7 @@ pub(in crate::raft) struct RetentionReports {
     /// This replica's `cleanFileForciblyEnable`.
     pub(super) deletes_early: bool,
     /// Expired segments stay from here on, because they have unread messages. The leader fills this in.
-    pub(super) unconsumed_from: u64,
+    pub(super) first_unread_segment: u64,
 }
 
 impl RetentionReports {
@@ -102,12 +102,12 @@ impl RetentionReports {
     }
 
     /// Whether this replica moves the start of the log: it is the leader, and no member knows a later term.
-    pub(super) fn may_decide(&self) -> bool {
+    pub(super) fn may_advance_log_start(&self) -> bool {
         self.is_elected && self.all().all(|report| report.term <= self.own.term)
     }
 
     /// The log start that the leader or a majority reports. A single follower's report deletes nothing.
-    pub(super) fn decided_start(&self) -> u64 {
+    pub(super) fn decided_log_start(&self) -> u64 {
         self.quorum_position(|report| report.start).max(self.leader_report().map_or(0, |leader| leader.start))
     }
 
@@ -132,14 +132,14 @@ impl RetentionReports {
         ExpiryBounds {
             expired_before,
             is_due: is_manual || self.all().any(|report| report.is_due),
-            unread_from: self.unconsumed_from,
+            unread_from: self.first_unread_segment,
             uploaded_before: self.own.uploaded_before,
             reclaim_before: needs.max().unwrap_or(0),
         }
     }
 
     /// Where the log would start without retention pins.
-    pub(super) fn desired_start(&self, is_manual: bool) -> u64 {
+    pub(super) fn desired_log_start(&self, is_manual: bool) -> u64 {
         let needed = if planted(Bug::UnreachableVoterIsFull) && self.voter_reports.len() < self.voters {
             self.voter_reports.iter().map(|report| self.required_start(report)).max().unwrap_or(0)
         } else {
@@ -153,9 +153,9 @@ impl RetentionReports {
         if self.deletes_early { report.needed_before } else { 0 }
     }
 
-    /// The new log start: `desired_start`, limited by the retention pins.
-    pub(super) fn trim_position(&self, is_manual: bool) -> u64 {
-        self.desired_start(is_manual)
+    /// The new log start: `desired_log_start`, limited by the retention pins.
+    pub(super) fn new_log_start(&self, is_manual: bool) -> u64 {
+        self.desired_log_start(is_manual)
             .min(self.quorum_position(|report| report.keep_from))
             .min(self.own.keep_from)
     }
@@ -200,7 +200,7 @@ impl RetentionReports {
     }
 
     fn is_incomplete(&self, report: &RetentionReport) -> bool {
-        report.retained.start > report.start.max(self.decided_start())
+        report.retained.start > report.start.max(self.decided_log_start())
     }
 
     /// The position before which the full follower `node` may delete its segments: as far as its disk needs, but only what
@@ -211,8 +211,9 @@ impl RetentionReports {
             |report: &RetentionReport| if self.is_incomplete(report) { 0 } else { report.retained.end };
         let others = voters.iter().filter(|voter| **voter != node);
         let others = others.map(|voter| report_of(*voter).map_or(u64::MAX, stored));
-        let needed =
-            report_of(node).map_or(0, |report| self.required_start(report)).max(self.desired_start(false));
+        let needed = report_of(node)
+            .map_or(0, |report| self.required_start(report))
+            .max(self.desired_log_start(false));
         needed.min(stored(&self.own)).min(reached_by_majority(others, voters.len()))
     }
 
@@ -295,7 +296,7 @@ mod tests {
             leader: Some(0),
             is_elected: true,
             deletes_early: true,
-            unconsumed_from: u64::MAX,
+            first_unread_segment: u64::MAX,
         }
     }
 
@@ -309,10 +310,10 @@ mod tests {
 
     #[test]
     fn unexpired_segments_are_deleted_only_as_far_as_a_majority_needs() {
-        assert_eq!(three_reports(&[low_on_space(900), HEALTHY, HEALTHY]).trim_position(true), 0);
-        assert_eq!(three_reports(&[low_on_space(900), HEALTHY]).trim_position(true), 0);
-        assert_eq!(three_reports(&[low_on_space(900)]).trim_position(true), 0);
-        assert_eq!(three_reports(&[HEALTHY, low_on_space(900), low_on_space(200)]).trim_position(false), 200);
+        assert_eq!(three_reports(&[low_on_space(900), HEALTHY, HEALTHY]).new_log_start(true), 0);
+        assert_eq!(three_reports(&[low_on_space(900), HEALTHY]).new_log_start(true), 0);
+        assert_eq!(three_reports(&[low_on_space(900)]).new_log_start(true), 0);
+        assert_eq!(three_reports(&[HEALTHY, low_on_space(900), low_on_space(200)]).new_log_start(false), 200);
         assert!(three_reports(&[low_on_space(900), HEALTHY, HEALTHY]).is_low_on_space_alone());
         assert!(!three_reports(&[low_on_space(900), HEALTHY, low_on_space(0)]).is_low_on_space_alone());
     }
@@ -321,17 +322,17 @@ mod tests {
     fn half_of_the_voters_are_no_majority() {
         assert_eq!(
             RetentionReports { voters: 2, ..three_reports(&[low_on_space(900), HEALTHY]) }
-                .trim_position(false),
+                .new_log_start(false),
             0
         );
         assert_eq!(
             RetentionReports { voters: 2, ..three_reports(&[low_on_space(900), low_on_space(200)]) }
-                .trim_position(false),
+                .new_log_start(false),
             200
         );
         assert_eq!(
             RetentionReports { voters: 4, ..three_reports(&[low_on_space(900), low_on_space(900), HEALTHY]) }
-                .trim_position(false),
+                .new_log_start(false),
             0
         );
     }
@@ -339,21 +340,21 @@ mod tests {
     #[test]
     fn only_the_leader_of_the_latest_term_decides_and_by_its_own_setting() {
         let full = || three_reports(&[HEALTHY, low_on_space(900), low_on_space(900)]);
-        assert!(full().may_decide());
-        assert!(!RetentionReports { leader: Some(1), is_elected: false, ..full() }.may_decide());
+        assert!(full().may_advance_log_start());
+        assert!(!RetentionReports { leader: Some(1), is_elected: false, ..full() }.may_advance_log_start());
         assert!(
             !three_reports(&[low_on_space(900), RetentionReport { term: 4, ..low_on_space(900) }])
-                .may_decide()
+                .may_advance_log_start()
         );
-        assert_eq!(RetentionReports { deletes_early: false, ..full() }.trim_position(true), 0);
+        assert_eq!(RetentionReports { deletes_early: false, ..full() }.new_log_start(true), 0);
     }
 
     #[test]
     fn a_start_counts_when_the_leader_or_a_majority_reports_it() {
         let at = |start| RetentionReport { start, ..HEALTHY };
-        assert_eq!(three_reports(&[at(100), at(100), at(900)]).decided_start(), 100);
-        assert_eq!(three_reports(&[at(900), at(100), at(100)]).decided_start(), 900);
-        assert_eq!(three_reports(&[at(100), at(500), at(900)]).decided_start(), 500);
+        assert_eq!(three_reports(&[at(100), at(100), at(900)]).decided_log_start(), 100);
+        assert_eq!(three_reports(&[at(900), at(100), at(100)]).decided_log_start(), 900);
+        assert_eq!(three_reports(&[at(100), at(500), at(900)]).decided_log_start(), 500);
     }
 
     #[test]
@@ -406,15 +407,15 @@ mod tests {
             members: 4,
             ..three_reports(&[low_on_space(900), HEALTHY, HEALTHY])
         };
-        assert_eq!(reports.trim_position(true), 0);
+        assert_eq!(reports.new_log_start(true), 0);
     }
 
     #[test]
     fn a_segment_has_expired_when_the_leader_and_a_majority_say_so() {
-        assert_eq!(three_reports(&[expired(900), expired(300), expired(100)]).trim_position(true), 300);
-        assert_eq!(three_reports(&[expired(100), expired(900), expired(900)]).trim_position(true), 100);
-        assert_eq!(three_reports(&[expired(300), expired(300), HEALTHY]).trim_position(false), 0);
-        assert_eq!(three_reports(&[expired(300), expired(300), low_on_space(900)]).trim_position(false), 300);
+        assert_eq!(three_reports(&[expired(900), expired(300), expired(100)]).new_log_start(true), 300);
+        assert_eq!(three_reports(&[expired(100), expired(900), expired(900)]).new_log_start(true), 100);
+        assert_eq!(three_reports(&[expired(300), expired(300), HEALTHY]).new_log_start(false), 0);
+        assert_eq!(three_reports(&[expired(300), expired(300), low_on_space(900)]).new_log_start(false), 300);
     }
 
     #[test]
@@ -440,7 +441,7 @@ mod tests {
         ] {
             let reports = three_reports(&[&[expired(900)][..], &others].concat());
             assert_eq!(
-                RetentionReports { unconsumed_from: 100, ..reports }.trim_position(false),
+                RetentionReports { first_unread_segment: 100, ..reports }.new_log_start(false),
                 position,
                 "{others:?}"
             );
@@ -455,7 +456,7 @@ mod tests {
                 HEALTHY,
                 under_pressure(need),
             ]);
-            assert_eq!(reports.trim_position(false), position, "{uploaded_before}, {need}");
+            assert_eq!(reports.new_log_start(false), position, "{uploaded_before}, {need}");
         }
     }
 
@@ -463,7 +464,7 @@ mod tests {
     fn pending_messages_pin_the_log_even_if_a_majority_is_low_on_space() {
         let pending = RetentionReport { keep_from: 100, ..low_on_space(900) };
         let reports = three_reports(&[low_on_space(900), pending.clone(), pending]);
-        assert_eq!((reports.desired_start(false), reports.trim_position(false)), (900, 100));
+        assert_eq!((reports.desired_log_start(false), reports.new_log_start(false)), (900, 100));
     }
 
     #[test]

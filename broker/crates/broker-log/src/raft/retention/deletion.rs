@@ -16,7 +16,7 @@ const RESERVED_SNAPSHOTS: u64 = 3;
 const START_FILE: &str = "deleted";
 
 /// Restores an uncommitted log start after a restart. Otherwise the group would wait for the deleted segments.
-pub(super) async fn restore_start(replica: &RaftReplica) {
+pub(super) async fn restore_log_start(replica: &RaftReplica) {
     let file = PositionFile::new(replica, START_FILE);
     let start = replica.runtime.run_blocking(move || file.read()).await;
     replica.log_start.advance(start.min(replica.segments.start()));
@@ -48,7 +48,7 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
     // on a full disk first delete the segments that the last save covers.
     let second_segment = replica.segments.start() + replica.segments.segment_bytes();
     let (start, file) = (replica.log_start.get(), PositionFile::new(replica, START_FILE));
-    let is_unrecorded = start > replica.log_start.recorded();
+    let is_unrecorded = start > replica.log_start.applied_start();
     let save = move || {
         let (expired_before, is_full) = (store.expired_before(position), reserve.release_if_disk_full());
         if is_unrecorded {

@@ -16,8 +16,8 @@ const TABLE: TableId = TableId::LogStart;
 #[derive(Debug)]
 pub struct LogStart {
     /// The start in the applied log.
-    recorded: AtomicU64,
-    /// Like `recorded`, but includes a leader's decision that is not applied here: the entry did not fit, or this
+    applied_start: AtomicU64,
+    /// Like `applied_start`, but includes a leader's decision that is not applied here: the entry did not fit, or this
     /// replica lags.
     known: AtomicU64,
     /// The provisional start while an old group upgrades, until every member has reported its first segment; otherwise 0.
@@ -31,9 +31,9 @@ pub struct LogStart {
 
 impl Default for LogStart {
     fn default() -> Self {
-        let [recorded, known] = [0; 2].map(AtomicU64::new);
+        let [applied_start, known] = [0; 2].map(AtomicU64::new);
         Self {
-            recorded,
+            applied_start,
             known,
             presumed: Arc::default(),
             changed: watch::Sender::new(()),
@@ -43,7 +43,7 @@ impl Default for LogStart {
 }
 
 impl LogStart {
-    pub(in crate::raft) fn record(position: u64) -> Change {
+    pub(in crate::raft) fn change_to(position: u64) -> Change {
         Change::new(TABLE, &position)
     }
 
@@ -51,15 +51,15 @@ impl LogStart {
         self.has_no_space_to_backfill.load(Ordering::Relaxed)
     }
 
-    pub(in crate::raft) fn recorded(&self) -> u64 {
-        self.recorded.load(Ordering::Acquire)
+    pub(in crate::raft) fn applied_start(&self) -> u64 {
+        self.applied_start.load(Ordering::Acquire)
     }
 
     pub(in crate::raft) fn get(&self) -> u64 {
         self.known.load(Ordering::Acquire)
     }
 
-    pub(in crate::raft) fn start_needed_to_serve(&self) -> u64 {
+    pub(in crate::raft) fn log_start_needed_to_serve(&self) -> u64 {
         self.get().max(self.presumed.load(Ordering::Acquire))
     }
 
@@ -70,7 +70,7 @@ impl LogStart {
         }
     }
 
-    pub(in crate::raft) fn presume(&self, position: u64) {
+    pub(in crate::raft) fn set_presumed_start(&self, position: u64) {
         if self.presumed.swap(position, Ordering::AcqRel) != position {
             self.notify();
         }
@@ -88,21 +88,21 @@ impl Table for LogStart {
 
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let position = decode(TABLE, change)?;
-        self.recorded.fetch_max(position, Ordering::AcqRel);
+        self.applied_start.fetch_max(position, Ordering::AcqRel);
         self.advance(position);
         Ok(Vec::new())
     }
 
     /// No bytes while empty, so that digests match those of releases without this table.
     fn snapshot(&self) -> Vec<u8> {
-        Some(self.recorded())
+        Some(self.applied_start())
             .filter(|position| *position > 0)
             .map_or_else(Vec::new, |position| encode(&position))
     }
 
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
         let position = if snapshot.is_empty() { 0 } else { decode(TABLE, snapshot)? };
-        self.recorded.store(position, Ordering::Release);
+        self.applied_start.store(position, Ordering::Release);
         self.known.fetch_max(position, Ordering::AcqRel);
         self.notify();
         Ok(())

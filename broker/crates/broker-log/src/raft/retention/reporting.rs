@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use store::{AdmissionClass, DiskLevel};
+use store::{DiskAdmissionClass, DiskLevel};
 
 use super::decision::{RetentionReport, RetentionReports};
 use crate::OperationError;
@@ -29,7 +29,7 @@ pub(in crate::raft) async fn own_report(replica: &RaftReplica) -> Result<Retenti
 }
 
 async fn report_with(replica: &RaftReplica, scope: ExpiryScope) -> Result<RetentionReport, OperationError> {
-    let is_current = (replica.elected_term().is_some() || replica.log.is_near_leader())
+    let is_current = (replica.elected_term().is_some() || replica.log.is_nearly_caught_up())
         && replica.owner.are_group_settings_in_effect();
     let store = Arc::clone(&replica.store);
     let measure = move || {
@@ -63,7 +63,7 @@ async fn report_with(replica: &RaftReplica, scope: ExpiryScope) -> Result<Retent
         pressure_before,
         keeps_unread: replica.config.get().keeps_unread(),
         expired_before,
-        needed_before: pressure.forced_before,
+        needed_before: pressure.must_delete_before,
         uploaded_before,
         keep_from: replica.segments.segment_start(keep_from),
         eviction: *replica.retention.group_space.eviction.lock(),
@@ -109,7 +109,7 @@ pub(in crate::raft) async fn collect_reports(
         is_elected: replica.elected_term() == Some(own.term),
         deletes_early: replica.owner.are_group_settings_in_effect()
             && replica.config.get().store.clean_forcibly,
-        unconsumed_from: u64::MAX,
+        first_unread_segment: u64::MAX,
         own,
         voter_reports,
         learner_reports,
@@ -136,7 +136,7 @@ pub(in crate::raft) async fn watch_follower_space(replica: Arc<RaftReplica>) {
             None
         };
         update();
-        let full = replica.follower_without_space(AdmissionClass::Send);
+        let full = replica.follower_without_space(DiskAdmissionClass::Send);
         match (std::mem::replace(&mut logged, full), full) {
             (None, Some(node)) => tracing::error!(
                 "the disk is full on replica n{node}, and the group has no majority without it: messages are refused. Run \
@@ -150,7 +150,7 @@ pub(in crate::raft) async fn watch_follower_space(replica: Arc<RaftReplica>) {
         // An eviction helps only if the leader's disk accepts the appends that the follower blocks. `Move`s, which
         // re-append undelivered messages for retention, are refused last.
         let blocking =
-            if replica.has_space() { full } else { replica.follower_without_space(AdmissionClass::Move) };
+            if replica.has_space() { full } else { replica.follower_without_space(DiskAdmissionClass::Move) };
         let voters = replica.member_ids(|member| member.is_voter);
         *space.eviction.lock() = blocking
             .zip(reports)

@@ -44,7 +44,7 @@ pub(in crate::raft) fn convert_classic_store(
             (recovery, _) => recovery,
         };
         let mut changes = owner.reconcile(&classic, recovery);
-        changes.extend(owner.inherited_changes(&classic));
+        changes.extend(owner.changes_from_classic_store(&classic));
         tables.apply(&changes).map_err(ReplicaError::from_state_error)?;
     }
     classic.close()?;

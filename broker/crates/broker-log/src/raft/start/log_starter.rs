@@ -13,7 +13,7 @@ use raft_log::{
 };
 use raft_rules::ReplicaFacts;
 use runtime::Runtime;
-use store::{MessageStore, SPACER, StoredRecord};
+use store::{MessageStore, PADDING_RECORD, StoredRecord};
 use store_dir::{StoreFacts, marker};
 
 use crate::raft::appending::size_limits::proposal_bytes_max;
@@ -38,7 +38,7 @@ pub(in crate::raft) fn open_segments(
     facts: &StoreFacts,
 ) -> Result<Arc<Segments>, OperationError> {
     let (log, bytes) = (config.commit_log_dir(), config.store.commit_log_segment.0);
-    if matches!(&facts.label, Ok(Some(label)) if label.has_voted) {
+    if matches!(&facts.raft_log_info, Ok(Some(raft_log_info)) if raft_log_info.has_voted) {
         for start in Segments::fill_gaps(&**disk, &log, bytes)? {
             tracing::error!(start, "a segment of the commit log is missing or truncated");
         }
@@ -54,7 +54,7 @@ pub(in crate::raft) fn is_intact_record(bytes: &[u8], position: u64) -> bool {
             && record.is_intact()
             && !has_lost_page(record.properties, position + bytes.len() as u64)
     };
-    bytes == SPACER || StoredRecord::parse(bytes).is_some_and(is_intact)
+    bytes == PADDING_RECORD || StoredRecord::parse(bytes).is_some_and(is_intact)
 }
 
 /// Whether a page that starts in these properties, which end at `end`, is all 0xFF, which stands in for unreadable bytes. No
@@ -159,7 +159,7 @@ impl<'a> LogStarter<'a> {
         let others: Vec<(u64, String)> = others.filter_map(address).collect();
         let (disk, segments) = (Arc::clone(&self.disk), Arc::clone(&self.segments));
         let repaired = repair_while_serving(&config, disk, segments, &others, Some(self.listen()?)).await?;
-        disk::record_branch(disk::Rare::OfflineRepair);
+        disk::record_coverage(disk::RareBranch::OfflineRepair);
         tracing::warn!(entries = repaired.entries, bytes = repaired.bytes, "the log is repaired");
         Ok(Some(repaired))
     }

@@ -8,7 +8,7 @@ use config::Config;
 use disk::Disk;
 use net::Network;
 use raft_log::{NewGroupOptions, TakeOverPollResult};
-use raft_rules::{Diagnosis, GroupIdentity, TakeOverRefused, diagnose};
+use raft_rules::{Diagnosis, GroupIdentity, TakeOverRefusalReason, diagnose};
 use runtime::Runtime;
 use store::StoredRecord;
 use store_dir::{LockedStoreDir, OpenPurpose, StoreFacts, StoreProvenance, WritableStoreDir, decide, marker};
@@ -16,7 +16,7 @@ use store_dir::{LockedStoreDir, OpenPurpose, StoreFacts, StoreProvenance, Writab
 use super::log_starter::LogStarter;
 use super::salvage::salvage;
 use crate::raft::replica_config::configured_replica;
-use crate::raft::status::diagnosis::configured_facts;
+use crate::raft::status::diagnosis::diagnostics_from_config;
 use crate::raft::version::migrations::{LegacyState, convert_legacy_log};
 use crate::{OperationError, ReplicaError};
 
@@ -41,7 +41,7 @@ pub struct NewGroupParams<'a> {
 #[derive(Debug)]
 pub struct TakeOverRefusal {
     /// Why.
-    pub reason: TakeOverRefused,
+    pub reason: TakeOverRefusalReason,
     /// Advice for recovering the existing group.
     pub diagnosis: Option<Box<Diagnosis>>,
 }
@@ -111,7 +111,7 @@ pub async fn plan_take_over(
     let open = |disk: &Arc<dyn Disk>, facts: &StoreFacts| {
         LogStarter::open(config, &broker, disk, facts, runtime, network)
     };
-    if decide(directory.facts(), purpose)?.converts_log {
+    if decide(directory.facts(), purpose)?.converts_legacy_log {
         let owned = directory.own(purpose)?;
         convert_legacy_log(&owned, &open(owned.disk(), owned.facts())?, legacy_format)?;
         directory = owned.reload();
@@ -121,12 +121,12 @@ pub async fn plan_take_over(
     // members respond.
     let facts = directory.facts();
     let starter = LogStarter {
-        facts: configured_facts(config, &config.identity()),
+        facts: diagnostics_from_config(config, &config.identity()),
         ..open(&directory.overlay(), facts)?
     };
     let (log_config, is_backup) = (starter.repair_config(), facts.origin == StoreProvenance::Backup);
     let allows_salvage = allows_salvage && mode == TakeOverMode::Normal;
-    let TakeOverPollResult { mut poll, view, may_defer_log_check } = raft_log::poll_members(
+    let TakeOverPollResult { mut poll, view, may_verify_after_take_over } = raft_log::poll_members(
         &log_config,
         &starter.disk,
         &starter.segments,
@@ -137,7 +137,7 @@ pub async fn plan_take_over(
     .await?;
     let mut missing = Vec::new();
     if mode == TakeOverMode::Normal
-        && let Err(TakeOverRefused::BetterSurvivor { node, remote_index, .. }) = poll.may_take_over()
+        && let Err(TakeOverRefusalReason::BetterSurvivor { node, remote_index, .. }) = poll.may_take_over()
         && let Some(entries) =
             raft_log::fetch_missing_entries(&log_config, &starter.disk, &starter.segments, node, remote_index)
                 .await?
@@ -148,10 +148,10 @@ pub async fn plan_take_over(
     let refused = match mode {
         TakeOverMode::Normal => poll.may_take_over().err(),
         TakeOverMode::Forced => {
-            poll.superseded_by.map(|generation| TakeOverRefused::Superseded { generation })
+            poll.superseded_by.map(|generation| TakeOverRefusalReason::Superseded { generation })
         }
         TakeOverMode::Rescue if poll.superseded_by.is_some() || facts.is_rescue => None,
-        TakeOverMode::Rescue => Some(TakeOverRefused::NotRetired),
+        TakeOverMode::Rescue => Some(TakeOverRefusalReason::NotRetired),
     };
     if let Some(reason) = refused {
         return Ok(Err(TakeOverRefusal { reason, diagnosis: diagnose(&view).map(Box::new) }));
@@ -161,7 +161,7 @@ pub async fn plan_take_over(
     let survivor = poll.survivors.first().filter(|_| may_repair).map(|survivor| survivor.node);
     let (config, runtime, network) = (config.clone(), runtime.clone(), network.clone());
     // No client waits for a rescue.
-    let is_unchecked = may_defer_log_check && mode != TakeOverMode::Rescue;
+    let is_unchecked = may_verify_after_take_over && mode != TakeOverMode::Rescue;
     let plan = Box::new(TakeOverPlan {
         config,
         runtime,
@@ -193,7 +193,7 @@ impl TakeOver<LockedStoreDir> {
         self,
         lost: Option<fn(&str)>,
         is_copy_checked: bool,
-    ) -> Result<Result<TakeOver<WritableStoreDir>, TakeOverRefused>, OperationError> {
+    ) -> Result<Result<TakeOver<WritableStoreDir>, TakeOverRefusalReason>, OperationError> {
         let Self { store, mut plan } = self;
         let broker = plan.config.identity().broker;
         let store = store.own(OpenPurpose::NewGroup(&configured_replica(&plan.config, &broker)?))?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use disk::{Disk, Segments};
 use raft_log::{CopyCheck, LogError, LostRange, Salvage};
-use raft_rules::TakeOverRefused;
+use raft_rules::TakeOverRefusalReason;
 use store::StoredRecord;
 
 use super::log_starter::{LogStarter, is_intact_record};
@@ -28,7 +28,7 @@ pub(in crate::raft) fn salvage(
     survivor: Option<u64>,
     is_copy_checked: bool,
     report: Option<&mut dyn FnMut(&str)>,
-) -> Result<Result<(), TakeOverRefused>, OperationError> {
+) -> Result<Result<(), TakeOverRefusalReason>, OperationError> {
     let config = parts.repair_config();
     if let Some((position, _)) = raft_log::find_corruption(&config, &parts.disk, &parts.segments)? {
         parts.accept_missing_first_segments(&config, position);
@@ -43,7 +43,7 @@ pub(in crate::raft) fn salvage(
         let position = first.positions.start;
         if let Some(node) = survivor {
             salvage.leave_to_repair()?;
-            return Ok(Err(TakeOverRefused::Corrupt { node, position }));
+            return Ok(Err(TakeOverRefusalReason::Corrupt { node, position }));
         }
         let Some(report) = report else {
             return Err(LogError::LastCopyCorrupt { position }.into());
@@ -64,7 +64,7 @@ pub(in crate::raft) fn salvage(
                 );
             }
         }
-        if !salvage.needs_saved_state()? {
+        if !salvage.needs_broker_state_file()? {
             StateFile::new(Arc::clone(&parts.disk), parts.config).remove()?;
         }
     }

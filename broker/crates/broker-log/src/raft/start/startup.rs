@@ -29,7 +29,7 @@ use crate::raft::members::membership_lock::MembershipLock;
 use crate::raft::members::replica_addresses::ReplicaAddresses;
 use crate::raft::retention::log_start::LogStart;
 use crate::raft::retention::retention_state::RetentionState;
-use crate::raft::status::diagnosis::configured_facts;
+use crate::raft::status::diagnosis::diagnostics_from_config;
 use crate::raft::status::group_monitor::GroupMonitor;
 use crate::raft::version::version_table::VersionTable;
 use crate::state::Tables;
@@ -75,7 +75,7 @@ impl RaftReplica {
         let starter = LogStarter {
             on_auth_failure: Some(Arc::new(move |peer, reason| owner.on_peer_auth_failure(peer, reason))),
             prefix_end,
-            facts: configured_facts(&config, &parts.identity),
+            facts: diagnostics_from_config(&config, &parts.identity),
             wait_diagnostics: parts.wait_diagnostics.clone(),
             bulk_budget: Arc::clone(&parts.bulk_budget),
             ..LogStarter::open(&config, broker, disk, facts, runtime, &parts.network)?
@@ -93,7 +93,7 @@ impl RaftReplica {
             StartedLog { node_id, peers, segments, log, store, applier, applied_position_at_startup },
         );
         if facts.is_import || facts.origin == StoreProvenance::Restored {
-            replica.adopt_replacement_identity();
+            replica.take_superseding_identity();
         }
 
         replica.warn_about_version_rollback();
@@ -159,7 +159,7 @@ impl ReplicaParts {
             append_state: AppendState::new(Arc::clone(&log), applied_position_at_startup, self.runtime.now()),
             applier,
             clock: self.clock,
-            name_state: BrokerNameState::new(config.name_servers()),
+            name_ownership: BrokerNameState::new(config.name_servers()),
             leader_state: Arc::new(LeaderState::new()),
             succession: SuccessionState::new(),
             membership_lock: MembershipLock::default(),

@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that finds a leader within this time was only starting, or in an election.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
-pub(in crate::raft) fn configured_facts(config: &Config, identity: &Identity) -> ReplicaFacts {
+pub(in crate::raft) fn diagnostics_from_config(config: &Config, identity: &Identity) -> ReplicaFacts {
     let [root, log] =
         [config.root_dir(), config.commit_log_dir()].map(|path| std::path::absolute(&path).unwrap_or(path));
     let directories = [Some(&root), Some(&log).filter(|log| !log.starts_with(&root))];
@@ -47,8 +47,8 @@ impl RaftReplica {
             identity: self.group_identity(),
             activity: self.activity(),
             unfit: unhealthy,
-            objection: self.own_objection(),
-            ..configured_facts(&self.config.get(), &self.identity)
+            objection: self.relevant_name_server_objection(),
+            ..diagnostics_from_config(&self.config.get(), &self.identity)
         });
         let earlier = self.monitor.wait_diagnostics.view().filter(|_| self.is_waiting()).unwrap_or_default();
         own.waited_ms = earlier.own.waited_ms;
@@ -75,12 +75,12 @@ impl RaftReplica {
         let has_first_commit = view.own.is_bootstrapping && self.log.status().borrow().committed.is_some();
         let knows_of_bootstrap = view.own.membership == MembershipStatus::Empty
             && view.own.objection.is_none()
-            && self.own_objection().is_some();
+            && self.relevant_name_server_objection().is_some();
         has_first_entry || has_first_commit || knows_of_bootstrap
     }
 
     /// A name server that disputes this replica's broker name or log, and why. Irrelevant while it follows a leader.
-    fn own_objection(&self) -> Option<(String, ClaimObjection)> {
+    fn relevant_name_server_objection(&self) -> Option<(String, ClaimObjection)> {
         self.objection().filter(|_| self.activity() != ReplicaActivity::Follows)
     }
 

@@ -54,14 +54,14 @@ impl RaftReplica {
                 ..info
             };
         }
-        let gap_max = self.config.get().store.gap_max();
+        let slave_lag_max = self.config.get().store.slave_lag_max();
         let follower = |peer: &PeerStatus| {
             let acknowledged = self.position_of(peer, end).unwrap_or_default();
             let behind = end.saturating_sub(acknowledged);
             HAConnectionRuntimeInfo {
                 addr: self.addresses.get(peer.node).unwrap_or_else(|| peer.address.clone()),
                 diff: signed(behind),
-                in_sync: peer.is_voter && behind < gap_max,
+                in_sync: peer.is_voter && behind < slave_lag_max,
                 slave_ack_offset: signed(acknowledged),
                 transfer_from_where: signed(acknowledged),
                 transferred_byte_in_second: rate(peer.node),

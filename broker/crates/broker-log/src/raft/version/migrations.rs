@@ -54,7 +54,7 @@ impl LogOwner for NoopOwner {
         Vec::new()
     }
     fn leadership_changed(&self) {}
-    fn topics_changed(&self) {}
+    fn request_name_server_registration(&self) {}
 }
 
 struct LegacyStateTranslator<'a>(&'a dyn LegacyState);

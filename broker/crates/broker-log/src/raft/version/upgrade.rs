@@ -34,7 +34,7 @@ impl RaftReplica {
         if current >= latest {
             return Ok(());
         }
-        if !self.has_supported_version() {
+        if !self.has_supported_group_version() {
             return Err(LogError::NotLeader { leader: None }.into());
         }
         for (node, response) in self.fetch_versions(BTreeMap::new()).await {
@@ -46,11 +46,11 @@ impl RaftReplica {
                 return Err(ReplicaError::UpgradeMemberTooOld { current, node, version }.into());
             }
         }
-        Ok(self.set_version(&[VersionTable::raise(latest)]).await?)
+        Ok(self.set_version(&[VersionTable::change_to(latest)]).await?)
     }
 
     /// Whether the group has a version at which this release serves, as far as this replica has applied the log.
-    pub(in crate::raft) fn has_supported_version(&self) -> bool {
+    pub(in crate::raft) fn has_supported_group_version(&self) -> bool {
         self.group_version() >= GroupVersion::V8
     }
 
@@ -63,7 +63,7 @@ impl RaftReplica {
                 "raftGroupVersionMax is {allowed}, but the group has version {version} already, and cannot go back. Remove that key: with \
                  it, this replica would not rejoin with an empty store"
             );
-        } else if !self.has_supported_version() && !self.addresses.is_empty() {
+        } else if !self.has_supported_group_version() && !self.addresses.is_empty() {
             tracing::warn!(
                 "the group has version {version}, and this release leads only from version 8 on. It raises the version once a majority \
                  runs, and no running member is too old or has another password. Upgrade all replicas together: no release before \
@@ -132,7 +132,7 @@ impl RaftReplica {
         };
         let changes = if is_new {
             // A converted master's store may have deleted its first segments, which no entry records.
-            vec![VersionTable::raise(version), LogStart::record(self.retained().start)]
+            vec![VersionTable::change_to(version), LogStart::change_to(self.retained().start)]
         } else {
             migrations::raise_version(self).await?
         };
@@ -151,15 +151,15 @@ pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
     let mut status = replica.log.status();
     let mut logged = String::new();
     loop {
-        if replica.has_supported_version() {
+        if replica.has_supported_group_version() {
             replica.runtime.grid().sleep(CHECK_INTERVAL).await;
             continue;
         }
-        if status.wait_for(|status| status.ready || replica.has_supported_version()).await.is_err() {
+        if status.wait_for(|status| status.ready || replica.has_supported_group_version()).await.is_err() {
             return;
         }
         // Tables that are about to be replaced may be missing the version.
-        if !replica.has_supported_version()
+        if !replica.has_supported_group_version()
             && replica.applier.integrity.is_safe_to_persist()
             && let Err(error) = replica.set_supported_version().await
             && error.to_string() != logged

@@ -25,7 +25,7 @@ impl Default for VersionTable {
 }
 
 impl VersionTable {
-    pub(in crate::raft) fn raise(to: GroupVersion) -> Change {
+    pub(in crate::raft) fn change_to(to: GroupVersion) -> Change {
         Change::new(TABLE, &to)
     }
 
@@ -75,7 +75,7 @@ mod tests {
     fn the_version_only_rises_and_that_of_a_later_release_is_refused() {
         let table = VersionTable::default();
         for version in [GroupVersion::V8, GroupVersion(7)] {
-            table.apply(&VersionTable::raise(version).bytes).unwrap();
+            table.apply(&VersionTable::change_to(version).bytes).unwrap();
             assert_eq!(table.get(), GroupVersion::V8);
         }
         let found = GroupVersion(GroupVersion::LATEST.0 + 1);

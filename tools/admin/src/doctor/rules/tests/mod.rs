@@ -64,9 +64,10 @@ fn healthy_snapshot() -> ClusterSnapshot {
         .insert("billing".to_owned(), SubscriptionGroupConfig::new("billing"));
     let broker_addrs = (0..).zip(nodes.map(|node| format!("{node}:1"))).collect();
     let listed = protocol::body::BrokerData { broker_addrs, ..Default::default() };
-    let routes = NameServerState { brokers: [("a".to_owned(), listed)].into(), ..NameServerState::default() };
+    let server_state =
+        NameServerState { brokers: [("a".to_owned(), listed)].into(), ..NameServerState::default() };
     ClusterSnapshot {
-        name_servers: vec![NameServerSnapshot { address: "ns:1".to_owned(), routes: Ok(routes) }],
+        name_servers: vec![NameServerSnapshot { address: "ns:1".to_owned(), server_state: Ok(server_state) }],
         brokers: vec![BrokerSnapshot {
             name: "a".to_owned(),
             processes: nodes.map(process).into(),
@@ -129,7 +130,7 @@ fn a_consumer_that_the_budget_slows_is_a_note_until_the_budget_is_off() {
 fn a_lite_group_that_holds_the_log_is_advised_to_let_lite_topics_expire() {
     let found = findings(|broker| {
         let mut group = SubscriptionGroupConfig::new("devices");
-        group.attributes.insert(protocol::light_queue::BIND_TOPIC.to_owned(), "mail".to_owned());
+        group.attributes.insert(protocol::light_queue::BIND_TOPIC_ATTRIBUTE.to_owned(), "mail".to_owned());
         broker.metadata.as_mut().unwrap().groups.subscription_group_table.insert("devices".to_owned(), group);
         let unread = UnreadMessages {
             group: "devices".to_owned(),
@@ -148,8 +149,8 @@ fn a_setting_is_pending_until_its_replica_has_restarted() {
         [("n1-mq1", "999", true), ("n1-mq1", "1001", false), ("n1-other", "999", false)]
     {
         let mut snapshot = healthy_snapshot();
-        let routes = snapshot.name_servers[0].routes.as_mut().unwrap();
-        routes.pending_settings.insert(replica.to_owned(), "1000 deleteWhen flushDiskType".to_owned());
+        let server_state = snapshot.name_servers[0].server_state.as_mut().unwrap();
+        server_state.pending_settings.insert(replica.to_owned(), "1000 deleteWhen flushDiskType".to_owned());
         for process in &mut snapshot.brokers[0].processes {
             process.settings.insert("dLegerPeers".to_owned(), "n0-mq0:1;n1-mq1:1;n2-mq2:1".to_owned());
             process.runtime.insert("bootTimestamp".to_owned(), started_ms.to_owned());
@@ -186,7 +187,7 @@ fn a_follower_that_cannot_reach_the_current_leader_is_an_error() {
     assert_eq!(reported_in(5), [(Error, "forwarding-fails")]);
     assert_eq!(reported_in(4), []);
     let at_full_port = fired_rules(|broker| {
-        broker.processes[0].fast_address = Some("n0:2".to_owned());
+        broker.processes[0].fast_port_address = Some("n0:2".to_owned());
         let replication = &mut broker.processes[1].diagnostics.as_mut().unwrap().replication;
         replication.unreachable_leader = Some(UnreachableLeader::default());
     });
@@ -417,7 +418,7 @@ fn a_replica_that_responds_only_now_and_then_is_behind_and_not_briefly_down() {
 /// The rules that fire when n2 has left the name server in this way, and has been down for so long.
 fn after_departure(departed: DepartedBroker, down_ms: Option<i64>) -> Vec<(Severity, &'static str)> {
     let mut snapshot = healthy_snapshot();
-    snapshot.name_servers[0].routes.as_mut().unwrap().departed.insert("n2:1".to_owned(), departed);
+    snapshot.name_servers[0].server_state.as_mut().unwrap().departed.insert("n2:1".to_owned(), departed);
     let broker = &mut snapshot.brokers[0];
     broker.processes[0].settings.insert("handOverWaitTimeSeconds".to_owned(), "35".to_owned());
     if let Some(ms) = down_ms {
@@ -561,7 +562,7 @@ fn a_replica_with_a_host_name_is_recognised_while_it_runs_and_after_a_planned_st
             unregistered_ago_ms: Some(30_000),
             ..DepartedBroker::default()
         };
-        snapshot.name_servers[0].routes.as_mut().unwrap().departed.insert("n2:1".to_owned(), stop);
+        snapshot.name_servers[0].server_state.as_mut().unwrap().departed.insert("n2:1".to_owned(), stop);
         let found = evaluate(&snapshot, &DoctorOptions::default());
         assert_eq!((found[0].severity, &*found[0].subject), (Note, "broker a, replica n2 (n2:1)"));
     }

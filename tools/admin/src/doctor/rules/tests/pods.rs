@@ -6,7 +6,9 @@ use super::*;
 fn commands(host: &str, is_in_pod: bool) -> Vec<String> {
     let mut snapshot = ClusterSnapshot { is_in_pod, ..healthy_snapshot() };
     let failure = RequestFailure { kind: RequestFailureKind::TimedOut, text: String::new() };
-    snapshot.name_servers.push(NameServerSnapshot { address: format!("{host}:9876"), routes: Err(failure) });
+    snapshot
+        .name_servers
+        .push(NameServerSnapshot { address: format!("{host}:9876"), server_state: Err(failure) });
     let broker = &mut snapshot.brokers[0];
     broker.processes.pop();
     let peer = &mut status(broker, 0).peers[2];

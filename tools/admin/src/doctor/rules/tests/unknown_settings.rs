@@ -34,7 +34,7 @@ fn keys_that_resemble_no_known_one_leave_the_cluster_healthy() {
 fn the_keys_of_name_servers_and_of_the_console_are_reported_too() {
     let mut snapshot = healthy_snapshot();
     let facts = NameServerFacts { unknown_settings: mistyped(), ..NameServerFacts::default() };
-    snapshot.name_servers[0].routes.as_mut().unwrap().facts = Some(facts);
+    snapshot.name_servers[0].server_state.as_mut().unwrap().facts = Some(facts);
     let found = evaluate(
         &snapshot,
         &DoctorOptions { console_unknown_settings: mistyped(), ..DoctorOptions::default() },

@@ -111,7 +111,7 @@ impl Applier {
         if let Err(error) = self.restore(restore) {
             let index = restore.last.index;
             tracing::error!(index, %error, "failed to install this snapshot; rebuilding the state from another replica");
-            disk::record_branch(disk::Rare::FailedRestore);
+            disk::record_coverage(disk::RareBranch::FailedRestore);
             return self.suspend();
         }
         self.resume(&mut self.suspension.lock());

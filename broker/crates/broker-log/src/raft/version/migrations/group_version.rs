@@ -25,14 +25,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The changes that raise the group to version 8. Tiered storage migrates its own state, before it changes the bucket.
 pub(in crate::raft) async fn raise_version(replica: &RaftReplica) -> Result<Vec<Change>, OperationError> {
-    let mut changes = vec![VersionTable::raise(GroupVersion::V8)];
+    let mut changes = vec![VersionTable::change_to(GroupVersion::V8)];
     if replica.group_version() < LOG_START_VERSION {
         let reports = collect_reports(replica, ExpiryScope::OneBatch).await?;
         if !reports.has_quorum() {
             let responding = reports.voter_reports.len();
             return Err(ReplicaError::NoMajorityToUpgrade { responding, voters: reports.voters }.into());
         }
-        changes.push(presume(replica, reports.first_written_position()));
+        changes.push(presumed_start_change(replica, reports.first_written_position()));
     }
     Ok(changes)
 }
@@ -53,9 +53,9 @@ pub(in crate::raft) async fn finalize_log_start(replica: Arc<RaftReplica>) {
         let Some(presumed) = presumed_start(&replica) else { continue };
         let start = reports.first_written_position().min(presumed);
         let changes = if reports.all_members_reported() {
-            vec![LogStart::record(start), presume(&replica, 0)]
+            vec![LogStart::change_to(start), presumed_start_change(&replica, 0)]
         } else if start < presumed {
-            vec![presume(&replica, start)]
+            vec![presumed_start_change(&replica, start)]
         } else {
             continue;
         };
@@ -75,7 +75,7 @@ fn presumed_start(replica: &RaftReplica) -> Option<u64> {
 }
 
 /// A start of 0 clears it. It travels in an announcement of the leader's address.
-fn presume(replica: &RaftReplica, start: u64) -> Change {
+fn presumed_start_change(replica: &RaftReplica, start: u64) -> Change {
     let address = replica.address().to_string();
     AddressChange::Announced {
         node: replica.node_id,
