@@ -9,7 +9,7 @@ use store::StoreError;
 
 use crate::error::{StoreRefusal, UnservableStore};
 use crate::facts::{RestoringLog, StoreEntry, StoreFacts, StoreUsage};
-use crate::half_store::{PartialStore, StoreRole};
+use crate::partial_store::{PartialStore, StoreRole};
 use crate::marker;
 use crate::origin::StoreProvenance;
 use crate::purpose::{OpenPurpose, ReplicaIdentity, RestoreSource, ServeMode};

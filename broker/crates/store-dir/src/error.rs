@@ -6,7 +6,7 @@ use std::sync::Arc;
 use disk::DiskError;
 use store::StoreError;
 
-use crate::half_store::PartialStore;
+use crate::partial_store::PartialStore;
 
 /// Why a store is refused for a purpose.
 #[derive(Debug, Clone, thiserror::Error)]

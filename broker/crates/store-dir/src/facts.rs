@@ -16,8 +16,8 @@ use serde::Deserialize;
 use store::StoreConfig;
 
 use crate::error::StoreRefusal;
-use crate::foreign_store::ForeignFiles;
-use crate::half_store::LogFacts;
+use crate::unservable_store::ForeignFiles;
+use crate::partial_store::LogFacts;
 use crate::marker;
 use crate::origin::{StoreProvenance, TieredOrigin};
 use crate::overlay::OverlayDisk;
