@@ -67,7 +67,7 @@ impl AccountFiles {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = this.runtime.grid().sleep(RELOAD_INTERVAL) => {}
+                    () = this.runtime.aligned_timer().sleep(RELOAD_INTERVAL) => {}
                 }
                 let files = Arc::clone(&this);
                 this.runtime.run_blocking(move || files.reload()).await;

@@ -20,7 +20,7 @@ const DROPPED_MAX: usize = 500;
 /// Drops expired passwords whenever this broker is the leader or master. Runs until it is cancelled.
 pub(crate) async fn run_password_expiry(users: Arc<UserTable>, log: Arc<dyn BrokerLog>, runtime: Runtime) {
     loop {
-        runtime.grid().sleep(CHECK_INTERVAL).await;
+        runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         if !log.is_leader() {
             continue;
         }

@@ -52,7 +52,7 @@ impl PolicyTable {
 impl AuthEntry for Acl {
     const TABLE: TableId = TABLE;
     const FILE: &'static str = "acls.json";
-    const SYNC_CODE: RequestCode = RequestCode::AuthListAcl;
+    const SLAVE_FETCH_REQUEST: RequestCode = RequestCode::AuthListAcl;
     type Change = PolicyChange;
     type Info = AclInfo;
 

@@ -28,7 +28,7 @@ pub(crate) trait AuthEntry: fmt::Debug + Send + Sync + Sized + 'static {
     const TABLE: TableId;
     const FILE: &'static str;
     /// The request with which a slave fetches the table.
-    const SYNC_CODE: RequestCode;
+    const SLAVE_FETCH_REQUEST: RequestCode;
     type Change: DeserializeOwned + Into<Change>;
     /// An entry in RocketMQ's form.
     type Info: Json;
@@ -188,7 +188,7 @@ impl<E: AuthEntry> TableFile for AuthTable<E> {
     }
 
     fn slave_sync_request_code(&self) -> Option<RequestCode> {
-        self.is_fetched_by_slaves.then_some(E::SYNC_CODE)
+        self.is_fetched_by_slaves.then_some(E::SLAVE_FETCH_REQUEST)
     }
 
     fn persistence(&self) -> Persistence {

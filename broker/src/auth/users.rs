@@ -100,7 +100,7 @@ fn replace(
 impl AuthEntry for User {
     const TABLE: TableId = TABLE;
     const FILE: &'static str = "users.json";
-    const SYNC_CODE: RequestCode = RequestCode::AuthListUser;
+    const SLAVE_FETCH_REQUEST: RequestCode = RequestCode::AuthListUser;
     type Change = UserChange;
     type Info = UserInfo;
 

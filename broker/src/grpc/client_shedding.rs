@@ -44,7 +44,7 @@ pub(super) async fn end_calls(shared: &EndpointState, clients: impl Fn() -> Vec<
 /// Tells the connections whether the process is cut off. Never returns.
 pub(super) async fn watch_partition_from_leaders(shared: Arc<EndpointState>) {
     loop {
-        shared.parts.runtime.grid().sleep(CHECK_INTERVAL).await;
+        shared.parts.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let is_partitioned_from_leaders = shared.parts.health.should_move_clients_away();
         shared.is_partitioned_from_leaders.send_if_modified(|was| {
             std::mem::replace(was, is_partitioned_from_leaders) != is_partitioned_from_leaders

@@ -7,7 +7,7 @@ use bucket::Bucket;
 use disk::{Disk, RealDisk};
 use net::Network;
 use runtime::Runtime;
-use store_dir::{LockedStoreDir, OpenPurpose, StoreId, StoreUsage, WritableStoreDir};
+use store_dir::{LockedStoreDir, OpenPurpose, StoreId, StoreLifeStage, WritableStoreDir};
 
 use crate::config::{Config, Identity};
 use crate::error::BrokerError;
@@ -76,7 +76,7 @@ pub(crate) fn lock_store(
     let mode = log::mode(config, identity)?;
     let directory = LockedStoreDir::lock(disk, store_config(config)).map_err(OperationError::from)?;
     // Trireme has neither imported nor run on this store, so it may be RocketMQ's, with data that it cannot read.
-    if directory.facts().usage <= StoreUsage::Foreign {
+    if directory.facts().usage <= StoreLifeStage::Foreign {
         import::refuse_light_queues(&**disk, config)?;
         import::refuse_tiered_data(&**disk, config)?;
     }

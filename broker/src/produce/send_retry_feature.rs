@@ -94,6 +94,6 @@ async fn load_key_filters(topics: Arc<TopicTable>, store: Arc<MessageStore>, run
             }
             has_failed = cached.is_err();
         }
-        runtime.grid().sleep(CACHE_INTERVAL).await;
+        runtime.aligned_timer().sleep(CACHE_INTERVAL).await;
     }
 }

@@ -136,7 +136,7 @@ impl Broker {
                 never = run_wait_reports(&wait_diagnostics, &startup_config, &identity, &network) => match never {},
             };
             on_opened.await;
-            let tasks = Tasks::with_aligned_timer(runtime.grid());
+            let tasks = Tasks::with_aligned_timer(runtime.aligned_timer());
             parts.stats.history.tls.get_or_init(|| tls.clone());
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);

@@ -60,7 +60,7 @@ pub(crate) struct MachineHistory {
     pub(crate) disk_waits_ms: VecDeque<i64>,
 }
 
-/// Queues and consumer offsets, sampled every ten seconds and for each request.
+/// Queues and consumer offsets, sampled every ten seconds and for each request for diagnostics.
 #[derive(Debug, Default)]
 pub(crate) struct QueueHistory {
     pub(crate) sampled_ms: Option<i64>,

@@ -29,7 +29,7 @@ pub(crate) fn start_check_relay(
     tasks.spawn_until_stopped("transaction checks of the leader", async move {
         let mut has_offered = false;
         loop {
-            transaction_checker.transactions.writer.runtime.grid().sleep(FETCH_INTERVAL).await;
+            transaction_checker.transactions.writer.runtime.aligned_timer().sleep(FETCH_INTERVAL).await;
             let mut round = 0;
             while !transaction_checker.transactions.writer.log.is_leader()
                 && relay_checks(&transaction_checker, &forwarder, round, &mut has_offered).await

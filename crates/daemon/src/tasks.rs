@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{TickGrid, inherit_simulated_process};
+use runtime::{AlignedTimer, inherit_simulated_process};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,7 +33,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     running: Arc<Mutex<RunningTasks>>,
     on_panic: OnPanic,
-    grid: TickGrid,
+    aligned_timer: AlignedTimer,
 }
 
 #[derive(Default)]
@@ -68,13 +68,13 @@ impl Tasks {
             tracker: TaskTracker::new(),
             running: Arc::default(),
             on_panic: Arc::new(on_panic),
-            grid: TickGrid::new(Instant::now().into_std()),
+            aligned_timer: AlignedTimer::new(Instant::now().into_std()),
         }
     }
 
-    /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `grid`.
-    pub fn with_aligned_timer(grid: TickGrid) -> Self {
-        Self { grid, ..Self::new() }
+    /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `aligned_timer`.
+    pub fn with_aligned_timer(aligned_timer: AlignedTimer) -> Self {
+        Self { aligned_timer, ..Self::new() }
     }
 
     /// The request to stop that the tasks wait for.
@@ -124,10 +124,10 @@ impl Tasks {
         period: Duration,
         mut work: impl FnMut() + Send + 'static,
     ) {
-        let grid = self.grid;
+        let aligned_timer = self.aligned_timer;
         self.spawn_until_stopped(name, async move {
             loop {
-                grid.sleep(period).await;
+                aligned_timer.sleep(period).await;
                 work();
             }
         });

@@ -26,7 +26,7 @@ pub use histogram::{Histogram, HistogramSnapshot};
 pub use pool::{BlockingPool, PoolFull, PoolLimits};
 pub use process::{ProcessTask, SimulatedProcess, inherit_simulated_process};
 pub use runtime::{Runtime, hash_u64};
-pub use tick_grid::TickGrid;
+pub use tick_grid::AlignedTimer;
 pub use time_zone::time_zone;
 pub use wake::Wake;
 pub use work::{NextStep, Work, Worker};

@@ -7,12 +7,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use crate::clock::{Clock, SimulatedClock, SystemClock};
-use crate::tick_grid::TickGrid;
+use crate::tick_grid::AlignedTimer;
 use crate::wake::Wake;
 use crate::work::{Work, Worker, wait_for_delay};
 
 /// The whole seconds to which all servers in this process align their periodic work.
-static ALIGNED_TIMER: LazyLock<TickGrid> = LazyLock::new(|| TickGrid::new(SystemClock.now()));
+static ALIGNED_TIMER: LazyLock<AlignedTimer> = LazyLock::new(|| AlignedTimer::new(SystemClock.now()));
 
 /// Time, threads and random numbers of one server. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct Runtime {
 #[derive(Debug)]
 struct Simulation {
     clock: Arc<SimulatedClock>,
-    grid: TickGrid,
+    aligned_timer: AlignedTimer,
     random: AtomicU64,
     /// Milliseconds that each background worker waits before a call of `Work::step`.
     step_delay_ms: Arc<AtomicU64>,
@@ -53,7 +53,7 @@ impl Runtime {
         let clock = Arc::new(SimulatedClock::new(unix_ms));
         let (random, step_delay_ms) = (AtomicU64::new(seed), Arc::default());
         let simulation =
-            Simulation { clock: clock.clone(), grid: TickGrid::new(clock.now()), random, step_delay_ms };
+            Simulation { clock: clock.clone(), aligned_timer: AlignedTimer::new(clock.now()), random, step_delay_ms };
         Self { clock, simulation: Some(Arc::new(simulation)) }
     }
 
@@ -78,8 +78,8 @@ impl Runtime {
     }
 
     /// The timer for slow periodic work, whose deadlines fall on common whole seconds.
-    pub fn grid(&self) -> TickGrid {
-        self.simulation.as_ref().map_or_else(|| *ALIGNED_TIMER, |simulation| simulation.grid)
+    pub fn aligned_timer(&self) -> AlignedTimer {
+        self.simulation.as_ref().map_or_else(|| *ALIGNED_TIMER, |simulation| simulation.aligned_timer)
     }
 
     /// Milliseconds since 1970.

@@ -6,12 +6,12 @@ use tokio::time::Sleep;
 
 /// A timer whose deadlines fall on whole seconds since `origin`.
 #[derive(Debug, Clone, Copy)]
-pub struct TickGrid {
+pub struct AlignedTimer {
     origin: Instant,
 }
 
-impl TickGrid {
-    /// A timer aligned to `origin`. A server's work shares `Runtime::grid`.
+impl AlignedTimer {
+    /// A timer aligned to `origin`. A server's work shares `Runtime::aligned_timer`.
     pub fn new(origin: Instant) -> Self {
         Self { origin }
     }
@@ -47,7 +47,7 @@ mod tests {
             (3, 200, 203),
             (3, 0, 3),
         ] {
-            assert_eq!(TickGrid::new(origin).deadline_after(origin + ms(now), ms(period)), origin + ms(end));
+            assert_eq!(AlignedTimer::new(origin).deadline_after(origin + ms(now), ms(period)), origin + ms(end));
         }
     }
 }

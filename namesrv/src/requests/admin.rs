@@ -84,7 +84,7 @@ pub(super) fn forget_broker(
             state.forgotten.lock().add(&broker_name);
         }
         drop(table);
-        state.table.write().release_ordered_keys(&broker_name);
+        state.table.write().unpin_sharding_keys(&broker_name);
         state.departures.lock().remove(&broker_name);
         // Takes effect even if the write fails: a full disk must not keep a broker out.
         let was_known = state.group_file.change(|names| names.forget(&broker_name));

@@ -94,7 +94,7 @@ impl RouteTable {
     }
 
     /// Lets the keys of a broker name that is down move to the other names.
-    pub(crate) fn release_ordered_keys(&mut self, broker_name: &str) {
+    pub(crate) fn unpin_sharding_keys(&mut self, broker_name: &str) {
         let all = self.ordered.topics.values_mut();
         for queues in all.filter_map(|topic| topic.get_mut(broker_name)) {
             *queues = 0;

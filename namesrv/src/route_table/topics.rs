@@ -82,7 +82,7 @@ impl RouteTable {
     /// Removes the write permission from all queues of a broker name, until its next changed registration; returns how
     /// many topics it has.
     pub fn wipe_write_perm(&mut self, broker_name: &str) -> usize {
-        self.release_ordered_keys(broker_name);
+        self.unpin_sharding_keys(broker_name);
         self.update_queues(broker_name, |queues| TopicQueues {
             is_write_perm_wiped: queues.is_write_perm_wiped || perm::is_writable(queues.perm),
             ..queues.without_write()

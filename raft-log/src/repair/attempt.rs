@@ -295,7 +295,7 @@ impl RepairAttempt<'_> {
         };
         let local = header_at(segments, item.position)?;
         // `salvage` reads even unreadable bytes, as `FF`.
-        Ok(segments.salvage(item.position + CRC_OFFSET, 4)? == header.crc.to_be_bytes()[..]
+        Ok(segments.read_best_effort(item.position + CRC_OFFSET, 4)? == header.crc.to_be_bytes()[..]
             || local.is_some_and(|local| (local.id, local.timestamp) == (header.id, header.timestamp)))
     }
 }

@@ -306,6 +306,6 @@ impl<'a> StoppedLog<'a> {
         let segments = &self.scanner.segments;
         let is_present = (segments.start()..segments.end()).contains(&position);
         let left = if is_present { self.scanner.segment_end(position) - position } else { 0 };
-        Ok(segments.salvage(position, len.min(left) as usize)?)
+        Ok(segments.read_best_effort(position, len.min(left) as usize)?)
     }
 }

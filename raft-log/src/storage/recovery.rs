@@ -3,7 +3,7 @@
 //!
 //! Invariant: durable data is never truncated. A bad entry below the durable watermark (the saved end of the synced bytes) is
 //! corruption, to be repaired from another member. A later one ends the log, once `repair::offline` has found no reason to keep
-//! it. An unreadable entry counts as bad: `Segments::salvage` returns its bytes as `FF`.
+//! it. An unreadable entry counts as bad: `Segments::read_best_effort` returns its bytes as `FF`.
 
 use disk::{Bug, Segments, planted};
 
@@ -138,7 +138,7 @@ pub(crate) fn next_entry(
     if !scanned.cursor().is_continued_by(&header, position) {
         return Ok(None);
     }
-    let bytes = segments.salvage(position, header.total_bytes as usize)?;
+    let bytes = segments.read_best_effort(position, header.total_bytes as usize)?;
     Ok(EntryHeader::check(&bytes).is_ok().then_some((header, position)))
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn skip_filler(segments: &Segments, end: u64) -> Result<u64, LogError
     if left == segments.segment_bytes() || !contains(segments, end) {
         return Ok(end);
     }
-    if left < FILLER_BYTES as u64 || segments.salvage(end, FILLER_BYTES)? == filler(left)[..] {
+    if left < FILLER_BYTES as u64 || segments.read_best_effort(end, FILLER_BYTES)? == filler(left)[..] {
         return Ok(end + left);
     }
     Ok(end)
@@ -159,7 +159,7 @@ pub(crate) fn header_at(segments: &Segments, position: u64) -> Result<Option<Ent
     if !contains(segments, position) || !fits(segments, position, ENTRY_HEADER_BYTES as u32) {
         return Ok(None);
     }
-    let header = EntryHeader::decode(&segments.salvage(position, ENTRY_HEADER_BYTES)?);
+    let header = EntryHeader::decode(&segments.read_best_effort(position, ENTRY_HEADER_BYTES)?);
     Ok(header.filter(|header| fits(segments, position, header.total_bytes)))
 }
 

@@ -1,6 +1,6 @@
 //! Scans and verifies any part of the segments without an index. Segments consist of items: entries, fillers (the padding at a
 //! segment's end), and before the first entry *classic* records, which were stored without Raft. Every segment starts with an
-//! item. Reads use `Segments::salvage`, which returns unreadable bytes as `FF`, so they count as corrupt.
+//! item. Reads use `Segments::read_best_effort`, which returns unreadable bytes as `FF`, so they count as corrupt.
 
 use std::sync::Arc;
 
@@ -95,9 +95,9 @@ impl SegmentScanner {
         if self.segment_end(position) - position < FILLER_BYTES as u64 {
             return Ok(Some(self.filler(cursor)));
         }
-        let head = self.segments.salvage(position, FILLER_BYTES)?;
+        let head = self.segments.read_best_effort(position, FILLER_BYTES)?;
         let Some(len) = self.claimed_len(&head, position) else { return Ok(None) };
-        Ok(self.check(self.segments.salvage(position, len)?, cursor))
+        Ok(self.check(self.segments.read_best_effort(position, len)?, cursor))
     }
 
     /// Scans intact items up to `to`. Stops earlier only at corruption.
@@ -157,7 +157,7 @@ impl SegmentScanner {
         while at < to {
             let end = (at + SEARCH_BYTES).min(to).min(self.segment_end(at));
             let read_to = (end + MAGIC_OFFSET + 3).min(self.segment_end(at));
-            let bytes = self.segments.salvage(at, (read_to - at) as usize)?;
+            let bytes = self.segments.read_best_effort(at, (read_to - at) as usize)?;
             for found in memmem::find_iter(bytes.get(MAGIC_OFFSET as usize..).unwrap_or_default(), &magic) {
                 let position = at + found as u64;
                 if header_at(&self.segments, position)?.is_some_and(|header| header.position == position)

@@ -8,7 +8,7 @@ use raft_log::LogInfo;
 use store::StoreError;
 
 use crate::error::{StoreRefusal, UnservableStore};
-use crate::facts::{RestoringLog, StoreEntry, StoreFacts, StoreUsage};
+use crate::facts::{RestoringLog, StoreEntry, StoreFacts, StoreLifeStage};
 use crate::partial_store::{PartialStore, StoreRole};
 use crate::marker;
 use crate::origin::StoreProvenance;
@@ -81,7 +81,7 @@ fn decide_import(facts: &StoreFacts, source: &Path) -> Result<StorePlan, StoreRe
     if !facts.import_source.as_ref().map_or(to_remove.is_empty(), |known| known == source) {
         return Err(StoreRefusal::NoImport { path });
     }
-    if facts.usage == StoreUsage::Served {
+    if facts.usage == StoreLifeStage::Served {
         return Err(StoreRefusal::ImportServed { path });
     }
     Ok(StorePlan { to_remove, ..StorePlan::default() })
@@ -110,7 +110,7 @@ fn decide_bucket_restore(facts: &StoreFacts) -> Result<StorePlan, StoreRefusal> 
 /// Deletes an existing store only with `replace`, and never a directory that is not a store.
 fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan, StoreRefusal> {
     let (mut to_remove, path) = (facts.root_entries.clone()?, facts.root.clone());
-    let is_store = facts.usage > StoreUsage::Prepared || facts.was_opened || facts.restoring.is_some();
+    let is_store = facts.usage > StoreLifeStage::Prepared || facts.was_opened || facts.restoring.is_some();
     if !is_store && !to_remove.is_empty() {
         return Err(StoreRefusal::NoStore { path });
     }
@@ -126,7 +126,7 @@ fn decide_backup_restore(facts: &StoreFacts, replace: bool) -> Result<StorePlan,
 fn check_foreign_files(facts: &StoreFacts, role: StoreRole) -> Result<Vec<&'static str>, UnservableStore> {
     let (rocketmq_files, mut warnings) = (&facts.rocketmq_files, Vec::new());
     // Only until Trireme has imported or served the store.
-    if facts.usage <= StoreUsage::Foreign {
+    if facts.usage <= StoreLifeStage::Foreign {
         if let Some(path) = rocketmq_files.dledger.clone() {
             return Err(UnservableStore::DLedger { path });
         }
@@ -209,7 +209,7 @@ fn check_log(
     let (log_facts, root, log) = (facts.log_facts.clone()?, facts.root.clone(), facts.log.clone());
     // A new slave may be seeded with its master's segments. If they are inside the root directory, it must be mounted.
     let is_seeded = role == StoreRole::Slave && log.starts_with(&root);
-    if facts.usage == StoreUsage::Unused && log_facts.extent.is_some() && !is_seeded {
+    if facts.usage == StoreLifeStage::Unused && log_facts.extent.is_some() && !is_seeded {
         return Err(UnservableStore::PartialStore(PartialStore::Root { log, root, role }).into());
     }
     if let Some(mismatch) = log_facts.mismatch(raft_log_info) {

@@ -38,7 +38,7 @@ pub struct StoreFacts {
     /// The directory of the commit log.
     pub log: PathBuf,
     /// How far the store has been used.
-    pub usage: StoreUsage,
+    pub usage: StoreLifeStage,
     /// Whether the store is the original or a copy.
     pub origin: StoreProvenance,
     /// Whether it is a copy of the store that last used the object store of tiered storage.
@@ -72,7 +72,7 @@ pub struct StoreFacts {
 
 /// How far a root directory has been used, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StoreUsage {
+pub enum StoreLifeStage {
     /// Nothing in the directory describes a log.
     Unused,
     /// Has metadata or consume queues, as an operator prepares them, but no checkpoint.
@@ -125,16 +125,16 @@ impl StoreFacts {
         let usage = if !is_store
             && ![marker::ABORT, "checkpoint.bak", "config", "consumequeue"].into_iter().any(has)
         {
-            StoreUsage::Unused
+            StoreLifeStage::Unused
         } else if is_import || disk.exists(&bak_path(&root.join(marker::IMPORT))) {
             // At startup a replica creates the Raft directory, and a master or slave the `origin` marker.
-            if has_raft_directory || has(marker::ORIGIN) { StoreUsage::Served } else { StoreUsage::Imported }
+            if has_raft_directory || has(marker::ORIGIN) { StoreLifeStage::Served } else { StoreLifeStage::Imported }
         } else if !matches!(raft_log_info, Ok(None)) || has_trireme_checkpoint {
-            StoreUsage::Served
+            StoreLifeStage::Served
         } else if is_store {
-            StoreUsage::Foreign
+            StoreLifeStage::Foreign
         } else {
-            StoreUsage::Prepared
+            StoreLifeStage::Prepared
         };
         let log_entries = list_entries(disk, &log, &log);
         Self {

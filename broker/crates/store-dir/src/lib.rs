@@ -19,7 +19,7 @@ mod purpose;
 
 pub use decision::{StorePlan, decide};
 pub use error::{StoreRefusal, UnservableStore};
-pub use facts::{StoreEntry, StoreFacts, StoreUsage};
+pub use facts::{StoreEntry, StoreFacts, StoreLifeStage};
 pub use partial_store::PartialStore;
 pub use origin::{StoreProvenance, TieredOrigin};
 pub use overlay::OverlayDisk;

@@ -88,7 +88,7 @@ impl FilterRecorder {
                 biased;
                 () = self.clients.wait_for_filter_change() => {}
                 Ok(()) = leadership.changed() => {}
-                () = self.runtime.grid().sleep(EXPIRY_INTERVAL), if is_unwritten || self.clients.has_filter_changes() => {}
+                () = self.runtime.aligned_timer().sleep(EXPIRY_INTERVAL), if is_unwritten || self.clients.has_filter_changes() => {}
             }
         }
     }

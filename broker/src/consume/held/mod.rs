@@ -34,7 +34,7 @@ pub(crate) fn spawn_expiry_tasks<T: Send + Sync + 'static>(
     tasks.spawn_until_stopped(format!("held {name}"), async move {
         loop {
             let now = runtime.now();
-            let idle = runtime.grid().deadline_after(now, IDLE_INTERVAL) - now;
+            let idle = runtime.aligned_timer().deadline_after(now, IDLE_INTERVAL) - now;
             let pause = expire(&task_held, now).map_or(idle, |due_in| due_in.max(EXPIRY_INTERVAL).min(idle));
             activity.pause(EXPIRY_INTERVAL, now + pause).await;
         }

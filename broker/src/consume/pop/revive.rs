@@ -80,7 +80,7 @@ pub(crate) fn start_reviver(
             } else {
                 BUSY_INTERVAL
             };
-            reviver.writer.runtime.grid().sleep(pause).await;
+            reviver.writer.runtime.aligned_timer().sleep(pause).await;
         }
     });
 }

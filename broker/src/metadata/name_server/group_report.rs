@@ -66,7 +66,7 @@ pub(super) async fn run_group_reports(parts: &RegistrarParts, client: &RemotingC
             biased;
             // Report the first message at once: from then on no other group may take the broker name.
             () = replica.wait_for_first_message(), if was_empty => {}
-            () = parts.runtime.grid().sleep(REPORT_INTERVAL) => {}
+            () = parts.runtime.aligned_timer().sleep(REPORT_INTERVAL) => {}
         }
     }
 }

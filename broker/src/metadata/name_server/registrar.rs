@@ -171,7 +171,7 @@ impl Registrar {
                 biased;
                 () = shutdown.requested() => {}
                 _ = registration_requests.changed() => {}
-                () = async { self.parts.runtime.grid().sleep(DNS_CHECK_INTERVAL).await }, if is_by_dns => {}
+                () = async { self.parts.runtime.aligned_timer().sleep(DNS_CHECK_INTERVAL).await }, if is_by_dns => {}
             }
         }
     }

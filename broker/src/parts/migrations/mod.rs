@@ -5,7 +5,7 @@ mod tables;
 use std::collections::BTreeMap;
 
 use protocol::json::Value;
-use store_dir::{StoreUsage, WritableStoreDir};
+use store_dir::{StoreLifeStage, WritableStoreDir};
 pub(crate) use tables::LegacyFormat;
 
 use crate::config::queue_mapping::QueueMapping;
@@ -18,7 +18,7 @@ pub(crate) fn drop_outdated_mappings(
     topics: &Value,
 ) {
     // Only a store that Trireme has already run on can have that mismatch.
-    if store.facts().usage != StoreUsage::Served || store.facts().is_import {
+    if store.facts().usage != StoreLifeStage::Served || store.facts().is_import {
         return;
     }
     mappings.retain(|topic, mapping| {

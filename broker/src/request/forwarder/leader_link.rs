@@ -46,7 +46,7 @@ impl Forwarder {
                     Leadership::Leaderless { .. } => health.set_leader_connected(false),
                     _ => health.set_leader_connected(true),
                 }
-                self.runtime.grid().sleep(CHECK_INTERVAL).await;
+                self.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
             };
             tokio::select! {
                 biased;

@@ -43,6 +43,6 @@ async fn run(parts: &BrokerParts, forwarder: &Forwarder) {
                 );
             }
         }
-        parts.runtime.grid().sleep(CHECK_INTERVAL).await;
+        parts.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
     }
 }

@@ -35,11 +35,11 @@ async fn run(parts: Arc<BrokerParts>) {
             registered = zone;
             parts.metadata.registration.request();
         }
-        let grid = parts.runtime.grid();
+        let aligned_timer = parts.runtime.aligned_timer();
         tokio::select! {
             biased;
             Ok(()) = leadership.changed() => {}
-            () = grid.sleep(CHECK_INTERVAL) => {}
+            () = aligned_timer.sleep(CHECK_INTERVAL) => {}
         }
     }
 }

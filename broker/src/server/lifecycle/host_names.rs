@@ -46,7 +46,7 @@ async fn run(parts: &BrokerParts) {
             let age_max = if parts.runtime.now() < warm_up_end { Duration::ZERO } else { LOOKUP_INTERVAL };
             refresh_own_address(parts, replica, age_max).await;
         }
-        parts.runtime.grid().sleep(CHECK_INTERVAL).await;
+        parts.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
 
 async fn run_offset_proposals(parts: Arc<BrokerParts>) {
     loop {
-        let idle_until = parts.runtime.grid().deadline_after(parts.runtime.now(), SECOND);
+        let idle_until = parts.runtime.aligned_timer().deadline_after(parts.runtime.now(), SECOND);
         parts.metadata.offsets.activity.pause(OFFSET_PROPOSAL_INTERVAL, idle_until).await;
         parts.log.flush_buffered();
     }
@@ -67,7 +67,7 @@ async fn run_offset_proposals(parts: Arc<BrokerParts>) {
 /// Deletes empty light queues (RocketMQ's LMQ) while more than half of the allowed number exist.
 async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
     loop {
-        parts.runtime.grid().sleep(parts.config.get().broker.lite_ttl_check.duration()).await;
+        parts.runtime.aligned_timer().sleep(parts.config.get().broker.lite_ttl_check.duration()).await;
         let queues = parts.store.light();
         let is_near_limit = queues.len() > light_queues_max(&parts.config.get()) / 2 || queues.is_full();
         if is_near_limit
@@ -82,7 +82,7 @@ async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
 /// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
 async fn run_sampling(parts: Arc<BrokerParts>, span: StatSpan) {
     loop {
-        parts.runtime.grid().sleep(span.period()).await;
+        parts.runtime.aligned_timer().sleep(span.period()).await;
         let task_parts = Arc::clone(&parts);
         let sample = move || {
             task_parts.stats.sample(span, task_parts.runtime.unix_ms());

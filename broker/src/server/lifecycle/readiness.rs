@@ -57,11 +57,11 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
         }
         if is_ready {
             let period = if parts.health.has_balancer() { WATCHED_INTERVAL } else { IDLE_INTERVAL };
-            let grid = parts.runtime.grid();
+            let aligned_timer = parts.runtime.aligned_timer();
             tokio::select! {
                 biased;
                 Ok(()) = leadership.changed() => {}
-                () = grid.sleep(period) => {}
+                () = aligned_timer.sleep(period) => {}
             }
         } else {
             tokio::time::sleep(FAILING_INTERVAL).await;

@@ -133,7 +133,7 @@ impl TlsFiles {
                 tokio::select! {
                     biased;
                     () = shutdown.requested() => return,
-                    () = runtime.grid().sleep(RELOAD_INTERVAL) => {}
+                    () = runtime.aligned_timer().sleep(RELOAD_INTERVAL) => {}
                 }
                 let keys = Arc::clone(&self.keys);
                 let read = runtime.run_blocking(move || TlsLoader::new(&keys).load()).await;

@@ -68,7 +68,7 @@ impl Segments {
     }
 
     /// Reads within one segment, and fills unreadable bytes with `FF`, which readers detect as ordinary corruption.
-    pub fn salvage(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
+    pub fn read_best_effort(&self, position: u64, len: usize) -> Result<Bytes, DiskError> {
         let error = match self.read(position, len) {
             Err(error) if error.is_unreadable() && !planted(Bug::UnreadableLogAbortsStartup) => error,
             other => return other,

@@ -303,7 +303,7 @@ fn unreadable_ranges_are_reported_and_the_rest_is_salvaged() {
     assert_eq!(segments.unreadable_ranges(2 * SEGMENT - 1).unwrap(), lost);
     assert!(segments.read(SEGMENT + 8000, 500).unwrap_err().is_unreadable());
     assert_eq!(segments.unreadable_position(), Some(SEGMENT + 8000), "until it is repaired");
-    let salvaged = segments.salvage(SEGMENT + 8000, 5000).unwrap();
+    let salvaged = segments.read_best_effort(SEGMENT + 8000, 5000).unwrap();
     assert!(salvaged[..192].iter().chain(&salvaged[192 + 4096..]).all(|byte| *byte == 7));
     assert!(salvaged[192..192 + 4096].iter().all(|byte| *byte == 0xff));
 }

@@ -13,7 +13,7 @@ use super::facts::{
     GroupView, MembershipStatus, PeerContact, PeerFacts, ReplicaActivity, ReplicaFacts, UnfitReason,
 };
 use super::replica::{
-    unservable_store, forget_broker_step, lost_bootstrap, name_refused, not_participating, retired,
+    foreign_store, forget_broker_step, lost_bootstrap, name_refused, not_participating, retired,
     too_few_voters,
 };
 use crate::Quorum;
@@ -41,7 +41,7 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
             && with_activity(ReplicaActivity::Elected).is_none())
     {
         return name_refused(own)
-            .or_else(|| unservable_store(own, leader?))
+            .or_else(|| foreign_store(own, leader?))
             .or_else(|| own.is_corrupt().then(|| group.corrupt_with_majority(own)))
             .or_else(|| not_participating(own, leader))
             .or_else(|| too_few_voters(own));

@@ -34,7 +34,7 @@ pub(super) fn retired(own: &ReplicaFacts, leader: Option<&ReplicaFacts>) -> Diag
 }
 
 /// Diagnoses a store of another group than the serving one, which may have been bootstrapped on empty disks.
-pub(super) fn unservable_store(own: &ReplicaFacts, leader: &ReplicaFacts) -> Option<Diagnosis> {
+pub(super) fn foreign_store(own: &ReplicaFacts, leader: &ReplicaFacts) -> Option<Diagnosis> {
     if !own.identity.differs_from(leader.identity)
         || own.last.is_none()
         || own.activity == ReplicaActivity::Follows

@@ -46,7 +46,7 @@ pub(super) fn find_resync_point(
         let segment_end = start + segments.segment_bytes();
         let end = segment_end.min(limit);
         let chunk =
-            SegmentChunk { bytes: &segments.salvage(at, (end - at) as usize)?, at, start, segment_end };
+            SegmentChunk { bytes: &segments.read_best_effort(at, (end - at) as usize)?, at, start, segment_end };
         let durable = usize::try_from(torn_from.saturating_sub(at)).unwrap_or(usize::MAX);
         let missing = chunk.missing_write(durable);
         // Skip the corrupt position itself.
@@ -76,7 +76,7 @@ pub(crate) fn has_missing_write(segments: &Segments, from: u64, to: u64) -> Resu
         let segment_end = start + segments.segment_bytes();
         let end = segment_end.min(to);
         let chunk =
-            SegmentChunk { bytes: &segments.salvage(at, (end - at) as usize)?, at, start, segment_end };
+            SegmentChunk { bytes: &segments.read_best_effort(at, (end - at) as usize)?, at, start, segment_end };
         if chunk.missing_write(0).is_some() {
             return Ok(true);
         }

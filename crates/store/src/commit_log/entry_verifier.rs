@@ -218,7 +218,7 @@ pub(super) fn is_intact_entry(segments: &Segments, position: u64, len: u32) -> R
     if !(ENTRY_HEADER_BYTES as u64..=left).contains(&u64::from(len)) {
         return Ok(false);
     }
-    let bytes = segments.salvage(position, len as usize)?;
+    let bytes = segments.read_best_effort(position, len as usize)?;
     Ok(read_u32(&bytes, CRC_AT) == Some(crc_fast::checksum(CRC, &bytes[CHECKED_FROM..]) as u32))
 }
 
@@ -246,16 +246,16 @@ fn find_headers(segments: &Segments, from: u64, to: u64) -> Result<Vec<(u64, u64
     Ok(MAGIC.find_iter(&bytes).filter_map(header).collect())
 }
 
-/// Like [`Segments::salvage`] (unreadable bytes become `FF`), but without read-ahead.
+/// Like [`Segments::read_best_effort`] (unreadable bytes become `FF`), but without read-ahead.
 fn read(segments: &Segments, position: u64, len: usize) -> Result<Bytes, StoreError> {
     let read = segments.read_cached_or_exact(position, len);
-    Ok(read.or_else(|_| segments.salvage(position, len))?)
+    Ok(read.or_else(|_| segments.read_best_effort(position, len))?)
 }
 
 fn is_filler(segments: &Segments, position: u64) -> Result<bool, StoreError> {
     let left = segments.segment_bytes() - position % segments.segment_bytes();
     Ok(left < FILLER_BYTES_MIN as u64
-        || matches!(record_head(&segments.salvage(position, FILLER_BYTES_MIN)?), RecordHead::Filler { .. }))
+        || matches!(record_head(&segments.read_best_effort(position, FILLER_BYTES_MIN)?), RecordHead::Filler { .. }))
 }
 
 /// Whether this segment starts with a classic record or a `PADDING_RECORD` (padding in an imported log). A single bit flip leaves
@@ -264,7 +264,7 @@ fn starts_with_record(segments: &Segments, start: u64) -> Result<bool, StoreErro
     if start >= segments.end() {
         return Ok(false);
     }
-    let head = segments.salvage(start, PADDING_RECORD.len())?;
+    let head = segments.read_best_effort(start, PADDING_RECORD.len())?;
     Ok(match record_head(&head) {
         RecordHead::Message { .. } => true,
         RecordHead::Unknown { magic, .. } if magic != MAGIC_ENTRY => {

@@ -270,7 +270,7 @@ impl<'a> LogReader<'a> {
         let left = self.left();
         if self.rest().len() < len.min(left) {
             // Unreadable sectors count as corruption.
-            self.bytes = self.segments.salvage(self.position, left.min(len.max(READ_BYTES)))?;
+            self.bytes = self.segments.read_best_effort(self.position, left.min(len.max(READ_BYTES)))?;
             self.at = 0;
         }
         Ok(())

@@ -273,7 +273,7 @@ fn is_written(segments: &Segments, from: u64, to: u64) -> Result<bool, StoreErro
     let mut at = from;
     while at < to {
         let end = to.min(segments.segment_start(at) + segments.segment_bytes());
-        if segments.salvage(at, (end - at) as usize)?.iter().any(|byte| *byte != 0) {
+        if segments.read_best_effort(at, (end - at) as usize)?.iter().any(|byte| *byte != 0) {
             return Ok(true);
         }
         at = end;

@@ -46,7 +46,7 @@ impl MessageStore {
         if !is_intact || position + copy.len() as u64 > corruption.end {
             return Ok(false);
         }
-        let own = self.state.segments.salvage(position, copy.len())?;
+        let own = self.state.segments.read_best_effort(position, copy.len())?;
         let head = &own[..RECORD_HEAD_BYTES];
         // A log that has diverged from this one has another message there, with another time and another body.
         let is_other_message = physical_offset(head) == Some(position)
@@ -62,7 +62,7 @@ impl MessageStore {
         let Some((first, _)) = copies.first() else { return Ok(()) };
         let mut unreadable = Vec::new();
         for part in segments.unreadable_ranges(*first)? {
-            unreadable.push((part.start, segments.salvage(part.start, (part.end - part.start) as usize)?));
+            unreadable.push((part.start, segments.read_best_effort(part.start, (part.end - part.start) as usize)?));
         }
         let parts: Vec<_> = unreadable.iter().chain(copies).map(|(at, bytes)| (*at, &bytes[..])).collect();
         Ok(segments.repair_ranges(&parts)?)

@@ -241,7 +241,7 @@ impl MessageStore {
         let segment_left = segment_bytes - position % segment_bytes;
         let left = self.state.confirmed().saturating_sub(position).min(segment_left);
         let len = len_max.min(usize::try_from(left).unwrap_or(usize::MAX));
-        Ok(self.state.segments.salvage(position, len)?)
+        Ok(self.state.segments.read_best_effort(position, len)?)
     }
 
     /// Whether puts wait for a slave from now on. `Awaited` resets the slave's acknowledged position to 0.

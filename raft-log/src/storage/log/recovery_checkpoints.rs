@@ -202,7 +202,7 @@ impl RecoveryCheckpoint {
         is_contiguous && is_newer && self.end > scanned.end
     }
 
-    /// Whether the log still holds the checkpoint's last entry. Startup checks every segment, so the disk must not read ahead.
+    /// Whether the log still holds the checkpoint's last entry. Startup checks every segment, so it uses `read_exact`, which does not read ahead.
     fn matches_log(&self, segments: &Segments) -> bool {
         let header = segments.read_exact(self.last_position, ENTRY_HEADER_BYTES);
         segments.end() >= self.end
@@ -399,7 +399,7 @@ impl CheckpointDraft {
             || (limit == segment + segments.segment_bytes()
                 && header_at(segments, limit)?.is_some_and(|next| next.id.index == last.id.index + 1));
         if !is_last
-            && EntryHeader::check(&segments.salvage(last.position, last.total_bytes as usize)?).is_err()
+            && EntryHeader::check(&segments.read_best_effort(last.position, last.total_bytes as usize)?).is_err()
         {
             return Ok(None);
         }

@@ -330,7 +330,7 @@ impl BrokerLog for LocalLog {
         HaService::start(tasks, &self, self.ha_listener.lock().take());
         tasks.spawn_until_stopped("disk reserve", async move {
             loop {
-                self.runtime.grid().sleep(self.config.get().store.clean_interval.duration()).await;
+                self.runtime.aligned_timer().sleep(self.config.get().store.clean_interval.duration()).await;
                 if let Err(error) = self.clean_with_reserve(/* is_manual */ false).await {
                     tracing::warn!(%error, "retention failed on a full disk; will retry");
                 }

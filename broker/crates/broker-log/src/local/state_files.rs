@@ -201,10 +201,10 @@ impl StateFiles {
         let now = runtime.now();
         let due = |(_, file): (TableId, &dyn TableFile)| {
             let interval = file.flush_interval(config);
-            SaveSchedule { name: file.name(), interval, at: runtime.grid().deadline_after(now, interval) }
+            SaveSchedule { name: file.name(), interval, at: runtime.aligned_timer().deadline_after(now, interval) }
         };
         let due = self.inner.tables.files().map(due).collect();
-        let writer = StateFileWriter { inner: self.inner.clone(), effects, due, grid: runtime.grid() };
+        let writer = StateFileWriter { inner: self.inner.clone(), effects, due, aligned_timer: runtime.aligned_timer() };
         runtime.spawn("state-files", &self.wake, writer)
     }
 

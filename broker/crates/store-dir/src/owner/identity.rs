@@ -7,7 +7,7 @@ use std::path::Path;
 
 use disk::{Disk, DiskError, read_file};
 
-use crate::facts::StoreUsage;
+use crate::facts::StoreLifeStage;
 use crate::marker;
 use crate::origin::StoreProvenance;
 use crate::owner::WritableStoreDir;
@@ -61,7 +61,7 @@ impl WritableStoreDir {
     pub fn load_or_create_id(&self, generate: impl FnOnce() -> u64) -> StoreId {
         // An operator may have emptied the store by deleting only the files known from RocketMQ.
         let text =
-            self.read_text_marker(marker::STORE_ID).filter(|_| self.facts().usage != StoreUsage::Unused);
+            self.read_text_marker(marker::STORE_ID).filter(|_| self.facts().usage != StoreLifeStage::Unused);
         if let Some(number) = text.as_deref().and_then(|text| text.parse().ok()).filter(|number| *number > 0)
         {
             let origin = match self.facts().origin {

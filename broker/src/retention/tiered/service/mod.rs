@@ -61,6 +61,7 @@ pub(super) struct SettingsVersion {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct RetentionSettings {
     hours: u64,
+    /// How long an object stays in the bucket after it has left the catalog.
     grace_hours: u64,
 }
 
@@ -160,7 +161,7 @@ impl TieredService {
             Some(_) if has_changed => TICK,
             Some(_) => IDLE_TICK,
         };
-        feature.runtime.grid().sleep(tick).await;
+        feature.runtime.aligned_timer().sleep(tick).await;
     }
 
     /// On every broker: saves each new catalog, tracks the upload lag, and frees unused memory.

@@ -134,7 +134,7 @@ impl StoreState {
     /// A message's store time. For a lost message, falls back to the unverified bytes at `position`, because `None`
     /// would sort before all others.
     fn time_of(&self, message: Option<Bytes>, position: u64) -> Result<Option<i64>, StoreError> {
-        let head = match message.map_or_else(|| self.segments.salvage(position, RECORD_HEAD_BYTES), Ok) {
+        let head = match message.map_or_else(|| self.segments.read_best_effort(position, RECORD_HEAD_BYTES), Ok) {
             Err(_) if position < self.segments.start() => return Ok(None),
             head => head?,
         };

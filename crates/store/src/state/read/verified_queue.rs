@@ -234,7 +234,7 @@ impl<'a> VerifiedQueue<'a> {
     fn next_intact_after(&self, position: u64) -> Result<u64, StoreError> {
         let segments = &self.state.segments;
         let start = segments.segment_start(position);
-        let head = segments.salvage(start, FILLER_BYTES_MIN)?;
+        let head = segments.read_best_effort(start, FILLER_BYTES_MIN)?;
         // Startup replaces a missing segment with one filler record of the segment's size.
         let is_segment_missing = matches!(record_head(&head), RecordHead::Filler { len } if u64::from(len) == segments.segment_bytes());
         let from = if is_segment_missing { start + segments.segment_bytes() } else { position };

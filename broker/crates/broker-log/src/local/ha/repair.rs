@@ -72,7 +72,7 @@ impl SlaveRepairTask {
         let mut count = log.slaves_at_start;
         let mut expected = ExpectedSlaves::new(count, log.runtime.now());
         loop {
-            log.runtime.grid().sleep(INTERVAL).await;
+            log.runtime.aligned_timer().sleep(INTERVAL).await;
             let before = count;
             count = expected.update(self.connected.count(), log.runtime.now());
             if count != before {
@@ -88,7 +88,7 @@ impl SlaveRepairTask {
                 && let Err(error) = self.repair_all(requested, count).await
             {
                 tracing::error!(%error, "failed to repair the commit log from a slave; will retry. Check this disk");
-                log.runtime.grid().sleep(ERROR_BACKOFF).await;
+                log.runtime.aligned_timer().sleep(ERROR_BACKOFF).await;
             }
         }
     }

@@ -56,7 +56,7 @@ impl SlaveHosts {
         let save = move || replace_file(&**directory.disk(), &path, hosts.text().as_bytes());
         let expiring = async {
             loop {
-                runtime.grid().sleep(EXPIRY_INTERVAL).await;
+                runtime.aligned_timer().sleep(EXPIRY_INTERVAL).await;
                 self.expire(runtime.now());
             }
         };

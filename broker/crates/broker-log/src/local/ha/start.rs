@@ -9,7 +9,7 @@ use config::{BrokerRole, Config};
 use daemon::Tasks;
 use net::{Listener, Network};
 use remoting::{DiscardingHandler, RemotingClient};
-use runtime::TickGrid;
+use runtime::AlignedTimer;
 use store::MessageStore;
 
 use super::admission::SlaveAdmission;
@@ -82,7 +82,7 @@ fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: List
             let watch = refresh_watermark_periodically(
                 Arc::clone(&watermark),
                 Arc::clone(&local.store),
-                local.runtime.grid(),
+                local.runtime.aligned_timer(),
             );
             tasks.spawn_until_stopped("slaves in sync", watch);
             Arc::new(move || watermark.refresh())
@@ -114,12 +114,12 @@ fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: List
 async fn refresh_watermark_periodically(
     watermark: Arc<SyncMasterWatermark>,
     store: Arc<MessageStore>,
-    grid: TickGrid,
+    aligned_timer: AlignedTimer,
 ) {
     let mut end = None;
     loop {
         let has_grown = end.replace(store.commit_log_max()) != end;
-        grid.sleep(if has_grown { GAP_CHECK_INTERVAL } else { SECOND }).await;
+        aligned_timer.sleep(if has_grown { GAP_CHECK_INTERVAL } else { SECOND }).await;
         watermark.refresh();
     }
 }

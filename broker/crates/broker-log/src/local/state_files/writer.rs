@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runtime::{NextStep, TickGrid, Work};
+use runtime::{NextStep, AlignedTimer, Work};
 
 use super::{EffectTargets, StateFilesInner};
 
@@ -13,7 +13,7 @@ pub(super) struct StateFileWriter {
     pub(super) inner: Arc<StateFilesInner>,
     pub(super) effects: EffectTargets,
     pub(super) due: Vec<SaveSchedule>,
-    pub(super) grid: TickGrid,
+    pub(super) aligned_timer: AlignedTimer,
 }
 
 pub(super) struct SaveSchedule {
@@ -26,7 +26,7 @@ impl Work for StateFileWriter {
     fn step(&mut self, now: Instant) -> NextStep {
         self.inner.apply_pending(&self.effects);
         for due in self.due.iter_mut().filter(|due| due.at <= now) {
-            due.at = self.grid.deadline_after(now, due.interval);
+            due.at = self.aligned_timer.deadline_after(now, due.interval);
             if let Err(error) = self.inner.save(due.name) {
                 tracing::error!(file = due.name, %error, "failed to write a metadata file; will retry");
                 due.at = now + due.interval.min(RETRY_DELAY);

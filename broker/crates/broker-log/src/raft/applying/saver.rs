@@ -19,7 +19,7 @@ const TABLE_BYTES_PER_DELAY_SECOND: f64 = 2e6;
 pub(in crate::raft) async fn run_saver(replica: Arc<RaftReplica>) {
     let (mut due, mut saved_at) = (replica.runtime.now(), None);
     loop {
-        replica.runtime.grid().sleep(SAVE_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(SAVE_INTERVAL).await;
         let (applier, started_at) = (Arc::clone(&replica.applier), replica.runtime.now());
         let is_due = due <= started_at && applier.integrity.is_safe_to_persist();
         let position = replica.store.applied();

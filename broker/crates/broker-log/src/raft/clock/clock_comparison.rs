@@ -64,7 +64,7 @@ pub(in crate::raft) async fn run_clock_comparison(replica: Arc<RaftReplica>) {
         }
         let has_leader = status.borrow_and_update().leader.is_some();
         if *clock.is_compared.borrow() {
-            replica.runtime.grid().sleep(UNCONFIRMED_INTERVAL).await;
+            replica.runtime.aligned_timer().sleep(UNCONFIRMED_INTERVAL).await;
         } else if has_leader {
             tokio::time::sleep(RETRY_DELAY).await;
         } else {

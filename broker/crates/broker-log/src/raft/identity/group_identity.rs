@@ -178,7 +178,7 @@ impl RaftReplica {
 /// Persists the announced identity, and makes a leader without a group id announce one.
 pub(in crate::raft) async fn run_identity_sync(replica: Arc<RaftReplica>) {
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let identity = replica.group_identity();
         if identity != replica.log.persisted_identity() {
             let task_replica = Arc::clone(&replica);

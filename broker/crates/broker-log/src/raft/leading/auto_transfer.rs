@@ -18,7 +18,7 @@ pub(in crate::raft) async fn run_auto_transfer(replica: Arc<RaftReplica>) {
     let mut preference = LeaderPreference::new(replica.preferred_leaders());
     let mut logged = None;
     loop {
-        let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
+        let due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
         let _ = tokio::time::timeout_at(due.into(), replica.succession.transfer_requested.notified()).await;
         let cause = replica.refresh_leader_obstacles();
         let status = replica.log.status().borrow().clone();

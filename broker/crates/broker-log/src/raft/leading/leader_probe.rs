@@ -38,7 +38,7 @@ pub(in crate::raft) async fn run_leader_probe(replica: Arc<RaftReplica>, network
     let LeaderProber { replica, .. } = &prober;
     let mut status = replica.log.status();
     loop {
-        replica.runtime.grid().sleep(PROBE_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(PROBE_INTERVAL).await;
         let deposed_leader = *replica.succession.deposed_leader.lock();
         if let Some(node) = deposed_leader
             && prober.probe(node, PROBE_INTERVAL).await

@@ -81,7 +81,7 @@ impl RoleWatcher {
                 _ = stalled.changed() => {}
                 _ = log_start.changed() => {}
                 _ = clock.changed() => {}
-                () = self.replica.runtime.grid().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
+                () = self.replica.runtime.aligned_timer().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
             }
         }
     }

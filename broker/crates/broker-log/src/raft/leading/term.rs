@@ -34,7 +34,7 @@ pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> I
         replica.owner.request_name_server_registration();
     }
     loop {
-        let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
+        let due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
         let _ =
             tokio::time::timeout_at(due.into(), replica.name_ownership.wait_for_view_change_in_term()).await;
         if let Err(error) = replica.start_loss_epoch_for_broker_name(term).await {

@@ -107,7 +107,7 @@ fn is_settled(status: &Status) -> bool {
 pub(in crate::raft) async fn run_peer_admission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeSet::new();
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let missing = replica.missing_peers(&replica.log.status().borrow());
         if missing.is_empty() {
             continue;

@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::raft) async fn run_readmission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeMap::new();
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         if !replica.leader_state.is_serving() || !replica.log.has_lease() {
             continue;
         }

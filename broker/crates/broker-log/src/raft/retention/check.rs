@@ -34,7 +34,7 @@ pub(in crate::raft) async fn run_retention(replica: Arc<RaftReplica>) {
     let mut changed = replica.log_start.changed.subscribe();
     let (mut backfill, mut logged, mut backoff) = (Backfill::default(), String::new(), Duration::ZERO);
     let interval = || replica.config.get().store.clean_interval.duration();
-    let mut due = replica.runtime.grid().deadline_after(replica.runtime.now(), interval());
+    let mut due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), interval());
     replica.log.set_expired_before(replica.log_start.get());
     let mut eviction = Eviction::default();
     let disk_pressure = Arc::new(Notify::new());
@@ -53,7 +53,7 @@ pub(in crate::raft) async fn run_retention(replica: Arc<RaftReplica>) {
                     delete(&replica).await.map(drop)
                 }
                 () = tokio::time::sleep_until(due.into()) => {
-                    due = replica.runtime.grid().deadline_after(replica.runtime.now(), interval());
+                    due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), interval());
                     check(&replica, &mut backfill, &mut eviction).await
                 }
                 // A burst can fill this disk before the leader's next check.

@@ -127,7 +127,7 @@ pub(in crate::raft) async fn watch_follower_space(replica: Arc<RaftReplica>) {
     };
     let mut logged = None;
     loop {
-        replica.runtime.grid().sleep(SPACE_CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(SPACE_CHECK_INTERVAL).await;
         update();
         // Near the limit, the reports of the last check are too old.
         let reports = if space.limit().is_some() {

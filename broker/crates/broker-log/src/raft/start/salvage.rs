@@ -81,7 +81,7 @@ fn list_messages(
     while at < positions.end.min(segments.end()) {
         let end = positions.end.min(segments.segment_start(at) + segments.segment_bytes());
         // Reads past I/O errors: unreadable bytes become 0xFF.
-        let bytes = segments.salvage(at, (end - at) as usize)?;
+        let bytes = segments.read_best_effort(at, (end - at) as usize)?;
         for (from, position) in (0..bytes.len()).zip(at..) {
             if let Some(record) =
                 StoredRecord::parse(&bytes[from..]).filter(|record| record.physical_offset == position)

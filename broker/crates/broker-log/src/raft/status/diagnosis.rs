@@ -115,7 +115,7 @@ impl RaftReplica {
 pub(in crate::raft) async fn run_diagnosis(replica: Arc<RaftReplica>) {
     let mut since = None;
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let now = replica.runtime.now();
         since = replica.is_waiting().then(|| since.unwrap_or(now));
         let Some(waited) = since.map(|since| now - since).filter(|waited| *waited >= REPORT_DELAY) else {

@@ -152,7 +152,7 @@ pub(in crate::raft) async fn run_version_upgrade(replica: Arc<RaftReplica>) {
     let mut logged = String::new();
     loop {
         if replica.has_supported_group_version() {
-            replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+            replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
             continue;
         }
         if status.wait_for(|status| status.ready || replica.has_supported_group_version()).await.is_err() {

@@ -43,7 +43,7 @@ pub(in crate::raft) async fn finalize_log_start(replica: Arc<RaftReplica>) {
     loop {
         let before = presumed_start(&replica);
         let applied = replica.retained().end;
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         if before.is_none() || !replica.log.status().borrow().ready {
             continue;
         }
