@@ -69,8 +69,7 @@ pub struct RaftLogConfig {
     pub queued_proposals_max: usize,
     /// The most bytes that wait to be appended. Default 64 MiB.
     pub queued_bytes_max: usize,
-    /// How long a proposal may be queued if its ticket [has a deadline](crate::Ticket::has_deadline). Default one
-    /// minute.
+    /// How long a proposal may be queued if its proposer [has a deadline](crate::Ticket::has_deadline). Default one minute.
     pub wait_max: Duration,
     /// Lets queued system commands share an entry. Each starts with the same header of this size, which the entry
     /// stores once. Default: one entry per command.
@@ -85,8 +84,8 @@ pub struct RaftLogConfig {
     pub is_import: bool,
     /// How the records before `prefix_end` are checked, on every member. Without it they are neither checked nor repaired.
     pub record_validator: Option<RecordValidator>,
-    /// The presumed start of the group's log. A node whose log starts later, and after the expired range, sends no snapshot: the
-    /// receiver would drop its segments, which may be the last copy. Default `u64::MAX`.
+    /// The oldest position that the group should still have. A node that is missing unexpired segments from there on sends no
+    /// snapshot: the receiver would drop its segments, which may be the last copy. Default `u64::MAX`.
     pub presumed_log_start: Arc<AtomicU64>,
     /// The end of the entries in the broker's persisted state, which were committed and durable. Default 0.
     pub applied_end: u64,
@@ -98,7 +97,7 @@ pub struct RaftLogConfig {
     /// The name servers' report until [`RaftLog::set_name_server_report`](crate::RaftLog::set_name_server_report) is called. Default:
     /// unknown.
     pub name_server_report: NameServerReport,
-    /// What the broker knows of this replica, for the diagnosis of a log that does not run.
+    /// The replica's names, address and directories, for the diagnosis of a log that does not run.
     pub facts: ReplicaFacts,
     /// Where a log that waits for a repair publishes its diagnostics.
     pub wait_diagnostics: WaitDiagnostics,
@@ -187,7 +186,7 @@ impl RaftLogConfig {
         }
     }
 
-    /// The expected manifest of this log.
+    /// What the log's metadata file must say.
     pub(crate) fn manifest_spec(&self, segment_bytes: u64) -> ManifestSpec {
         ManifestSpec {
             group: self.group.clone(),
@@ -210,7 +209,7 @@ impl RaftLogConfig {
         check(self.election_max <= self.election_min, "election_max must be longer than election_min");
         check(self.heartbeat.is_zero(), "heartbeat must not be zero");
         check(self.batch_records_max == 0, "batch_records_max must not be zero");
-        check(self.queued_proposals_max == 0, "waiting_max must not be zero");
+        check(self.queued_proposals_max == 0, "queued_proposals_max must not be zero");
         let largest = self.proposal_bytes_max.max(self.batch_bytes_max) + ENTRY_HEADER_BYTES + FILLER_BYTES;
         check(largest as u64 > segment_bytes, "the largest entry does not fit into a segment");
         check(largest as u64 > ENTRY_BYTES_MAX, "the largest entry must not exceed 16 MiB");

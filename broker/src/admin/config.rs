@@ -76,7 +76,7 @@ pub(super) async fn update(parts: Arc<BrokerParts>, request: Request) -> Handler
     let requested: Properties = changes.iter().filter(|(key, _)| !key.starts_with(UNSET)).collect();
     remote_host_check::check_change(&parts.config.get(), &requested, &parts.env.network).await?;
     let task_parts = Arc::clone(&parts);
-    // Runs on a worker, because it writes the file.
+    // Runs on a worker, because it writes the file. The 0 below is the job's size in bytes.
     let work = move || {
         check_allowed(&task_parts.config.get(), &requested)?;
         apply(&task_parts, &requested)
@@ -105,7 +105,7 @@ pub(super) fn apply(parts: &BrokerParts, changes: &Properties) -> Result<ConfigU
         effect = new_effect;
         parts.store.reconfigure(store_config::read_limits(&next), store_config::retention(&next));
         if changes.get("raftBulkReadBytesPerSecond").is_some() {
-            parts.consume.backlog_reads.set_limit(&next);
+            parts.consume.backlog_read_throttle.set_limit(&next);
         }
         // With DNS names, the registrar sets the servers after resolving them.
         if !next.broker.name_servers_by_dns {
@@ -126,11 +126,10 @@ fn parse_properties(request: &Request) -> Result<Properties, DaemonError> {
     Ok(Properties::parse(&String::from_utf8_lossy(request.body()))?)
 }
 
-/// The effect of changed keys on the running broker.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConfigUpdate {
     applied: Vec<String>,
-    /// Applied keys that survive a restart although the file was not written: replicated or reverted ones.
+    /// Applied keys that survive a restart although the file was not written: they are in the Raft log, or were reverted.
     durable: Vec<String>,
     /// Keys in the file that take effect after the next start.
     pub(super) needs_restart: Vec<String>,
@@ -138,7 +137,6 @@ pub(super) struct ConfigUpdate {
     no_effect: Vec<String>,
     /// Why the change could not be written to a file.
     unsaved_reason: Option<String>,
-    /// Whether the name servers must learn of the change.
     pub(super) needs_registration: bool,
 }
 
@@ -183,16 +181,16 @@ fn apply_and_persist(
     current: &Config,
     changes: &Properties,
 ) -> Result<(Config, ConfigUpdate), BrokerError> {
-    let (desired, bound) = current.with(changes)?;
-    if let Some(key) = bound.unknown.first() {
+    let (desired, key_report) = current.with(changes)?;
+    if let Some(key) = key_report.unknown.first() {
         return Err(BrokerError::SettingUnknown { key: key.clone(), similar: current.similar_key(key) });
     }
     let (applied, needs_restart): (Vec<_>, Vec<_>) =
-        bound.set.into_iter().partition(|key| current.is_live(key));
+        key_report.set.into_iter().partition(|key| current.applies_without_restart(key));
     if let Some(key) = needs_restart.first().filter(|_| parts.config_file.is_none()) {
         return Err(BrokerError::ConfigKeyNeedsFile { key: key.clone() });
     }
-    let live: Properties = changes.iter().filter(|(key, _)| current.is_live(key)).collect();
+    let live: Properties = changes.iter().filter(|(key, _)| current.applies_without_restart(key)).collect();
     let (next, _) = current.with(&live)?;
     let unsaved_reason = match write_file(parts, changes) {
         Ok(true) => None,
@@ -215,7 +213,7 @@ fn apply_and_persist(
             applied,
             durable: Vec::new(),
             needs_restart,
-            no_effect: bound.inert,
+            no_effect: key_report.inert,
             unsaved_reason,
             needs_registration,
         },
@@ -224,6 +222,7 @@ fn apply_and_persist(
 
 fn check_allowed(config: &Config, changes: &Properties) -> Result<(), BrokerError> {
     for (key, value) in changes.iter() {
+        // A local key is one that only the configuration file may set.
         if config.is_local(key)
             || config.broker.config_black_list.split(';').any(|listed| listed.trim() == key)
         {

@@ -26,12 +26,11 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
         HandlerSpec::new(RequestCode::GetAllDelayOffset, Read, Runner::inline(parts, get_all_delay_offsets)),
         HandlerSpec::new(RequestCode::CloneGroupOffset, Change, Runner::task(parts, clone_group)),
         HandlerSpec::new(RequestCode::InitConsumerOffsets, Change, Runner::task(parts, init_offsets))
-            .fenced(),
+            .with_read_barrier(),
         HandlerSpec::new(RequestCode::QueryCorrectionOffset, Read, Runner::worker(parts, query_correction)),
     ]
 }
 
-/// GET_ALL_CONSUMER_OFFSET.
 fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(parts.metadata.offsets.body().encode()))
 }
@@ -86,7 +85,7 @@ async fn remove_offsets(parts: &BrokerParts, group: &str, name: &str) -> Handler
         );
     }
     let mut had_offsets = false;
-    // `fence` flushes buffered offsets into the log. The second pass removes offsets committed during the first.
+    // `fence`, a read barrier, also flushes buffered offsets into the log. The second pass removes offsets committed meanwhile.
     for _ in 0..2 {
         let mut changes = parts.consume.pop.table.removal_changes(group, name);
         fence(&*parts.log).await?;
@@ -119,7 +118,7 @@ async fn clone_positions(
     let copied: Vec<u32> = offsets.keys().copied().filter(|queue| is_copied(*queue)).collect();
     offsets.retain(|queue, _| {
         copied.contains(queue)
-            || table.is_popped(target, topic)
+            || table.has_group_popped(target, topic)
             || table.progress(target, topic, *queue).is_some()
             || parts.metadata.offsets.pending_reset(target, topic, *queue).is_some()
     });
@@ -131,7 +130,7 @@ async fn clone_positions(
     }
     let name_of = |queue| GroupQueue { group: target.into(), topic: topic.into(), queue };
     let names: Vec<GroupQueue> = copied.into_iter().map(name_of).collect();
-    // Reload, so that no pop continues from the target's old state after the reset.
+    // Drop the in-memory POP state, so that no pop continues from the target's old position after the reset.
     table.reload(&names);
     let now_ms = parts.runtime.unix_ms();
     let changes: Vec<_> = names.iter().flat_map(|name| table.copy_position(source, name, now_ms)).collect();
@@ -147,7 +146,6 @@ async fn init_offsets(parts: Arc<BrokerParts>, request: Request) -> HandlerResul
     Ok(success())
 }
 
-/// Parses a request body that lists the consumer groups of each topic.
 pub(super) fn groups_by_topic(request: &Request) -> Result<GroupsByTopic, BrokerError> {
     serde_json::from_slice(request.body()).map_err(|error| BrokerError::Parameter {
         name: "body",

@@ -46,6 +46,7 @@ fn states(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
 
 fn transaction_state(parts: &BrokerParts, offset: u64) -> Value {
     let table = &parts.transaction.table;
+    // An undecided transaction is open or parked.
     json!({ "is_open": table.is_open(offset), "is_undecided": table.is_undecided(offset) })
 }
 
@@ -73,6 +74,7 @@ fn consumption_state(
     let committed = parts.metadata.offsets.get(group, topic, id).map(unsigned);
     let is_reset = parts.metadata.offsets.pending_reset(group, topic, id).is_some();
     let popped = match origin {
+        // For a dead letter, any queue shows whether and how the group pops the original topic.
         Some(origin) => (0..parts.metadata.topics.get(origin).map_or(0, |entry| entry.read_queues()))
             .find_map(|id| {
                 parts.consume.pop.pop_message_state(group, origin, id, 0, None, &parts.clients.connected)
@@ -105,7 +107,7 @@ fn consumption_state(
         "subscription": subscription,
         "is_broadcasting": last.is_some_and(|(settings, _)| settings.message_model == MessageModel::Broadcasting),
         "reads_retry_topic": last_retry_subscription.map(|(_, subscription)| subscription.is_some()),
-        "is_orderly": parts.consume.locks.has_live_locks(group, parts.env.lock_runtime.unix_ms()),
+        "is_orderly": parts.consume.locks.has_live_locks(group, parts.env.queue_lock_runtime.unix_ms()),
         "redelivered_ms": redelivered.map(|last| last.at_ms),
         "redelivered_log_end": redelivered.map(|last| last.log_end),
         "pop": pop,

@@ -21,7 +21,6 @@ use crate::parts::BrokerParts;
 
 /// The number of scans whose results are retained. A request for an evicted one scans again.
 const RETAINED_MAX: usize = 4;
-/// Open transactions read from their table per batch.
 const TRANSACTION_BATCH: usize = 10_000;
 
 /// The results of the latest scans, by scan id.
@@ -36,7 +35,6 @@ pub(super) struct ScanRequest {
     pub(super) id: Option<u64>,
     /// The connection id, for fair scheduling in the pool.
     pub(super) owner: u64,
-    /// When the scan ends with a partial result.
     pub(super) deadline: Instant,
 }
 
@@ -82,7 +80,7 @@ impl PendingScans {
 }
 
 async fn scan(parts: &Arc<BrokerParts>, request: ScanRequest) -> Result<PendingCounts, BrokerError> {
-    let loaded_until = parts.scheduled.timer_progress.scanned_end_offset();
+    let loaded_until = parts.scheduled.timer_progress.loaded_end_offset();
     let timers = parts.scheduled.timer_progress.snapshot().await?.map(|(_, timers)| timers);
     let task_parts = Arc::clone(parts);
     let count = move || {
@@ -163,7 +161,7 @@ impl PendingScan<'_> {
         let Ok(message) = MessageView::parse(record) else { return };
         let Some(topic) = message.property(names::REAL_TOPIC) else { return };
         if message.property(names::TIMER_DEL_UNIQKEY).is_some()
-            || self.parts.produce.writer.purges.is_purged(record)
+            || self.parts.produce.writer.purges.is_of_deleted_topic(record)
         {
             return;
         }

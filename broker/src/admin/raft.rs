@@ -21,7 +21,7 @@ use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, succes
 
 /// Field of READY that queries whether the store was restored from a backup. In the response it is a Raft group's generation,
 /// which rises with each restore, or the log position up to which a master was restored; otherwise 0.
-pub(crate) const RESTORED: &str = "restored";
+pub(crate) const LAST_RESTORE: &str = "restored";
 
 /// These requests are our own, and unknown to RocketMQ.
 pub(super) fn handlers(parts: &Arc<BrokerParts>) -> Vec<HandlerSpec> {
@@ -52,14 +52,14 @@ fn replica(parts: &BrokerParts) -> Result<&RaftReplica, BrokerError> {
     parts.log.replica().ok_or(BrokerError::ModeUnsupported { mode })
 }
 
-/// RESERVE_BULK_READ: responds when a backup may copy its next part.
+/// RESERVE_BULK_READ: responds when the rate limit for reads of old data lets a backup copy its next chunk.
 async fn reserve_bulk_read(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     replica(&parts)?;
-    parts.consume.backlog_reads.wait_for_backup().await;
+    parts.consume.backlog_read_throttle.wait_for_backup().await;
     Ok(success())
 }
 
-/// RAFT_STATUS.
+/// RAFT_STATUS. With `GROUP_VIEW`, it adds this replica's view of the group, from which tools diagnose an outage.
 fn status(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let replica = replica(parts)?;
     let response = success().with_body(replica.status().encode());
@@ -77,7 +77,7 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         return Err(BrokerError::NotReady { what: "is shutting down" });
     }
     if let Some(replica) = parts.log.replica()
-        && let Some(missing) = replica.restart_blocker().await
+        && let Some(missing) = replica.rolling_restart_blocker().await
     {
         return Err(BrokerError::NotReady { what: missing });
     }
@@ -88,7 +88,7 @@ pub(crate) async fn check_ready(parts: &BrokerParts) -> Result<(), BrokerError> 
         let missing = "cannot connect to its leader's client port: check the leader's connectionsMax, its brokerIP1 and the firewall";
         return Err(BrokerError::NotReady { what: missing });
     }
-    parts.clients.connected.wait_for_peer_members().await
+    parts.clients.connected.wait_for_consumers_of_peers().await
 }
 
 /// Whether this follower has not heard from a leader for longer than an election timeout. Its role does not show that:
@@ -102,29 +102,27 @@ pub(crate) fn has_lost_leader(parts: &BrokerParts) -> bool {
         && log.lag().leader_idle_time > parts.config.get().raft.election_max.duration()
 }
 
-/// READY.
 async fn ready(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     check_ready(&parts).await?;
     let role = if parts.log.is_leader() { trireme_fields::LEADER } else { trireme_fields::FOLLOWER };
     let response = success().with_ext(trireme_fields::ROLE, role);
-    if !request.command.ext_fields.contains(RESTORED) {
+    if !request.command.ext_fields.contains(LAST_RESTORE) {
         return Ok(response);
     }
     let restored = match parts.log.replica() {
         Some(replica) => replica.group_identity().generation,
         None => parts.metadata.offsets.surviving_log_end(&parts.store).unwrap_or(0),
     };
-    Ok(response.with_ext(RESTORED, &restored.to_string()))
+    Ok(response.with_ext(LAST_RESTORE, &restored.to_string()))
 }
 
-/// RAFT_ADD_REPLICA.
 async fn add_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftAddReplicaRequestHeader = request.header()?;
     replica(&parts)?.add_replica(parse_node(&header.node)?, &header.address).await?;
     Ok(success())
 }
 
-/// RAFT_UPDATE_REPLICA.
+/// RAFT_UPDATE_REPLICA. A standby is a replica that neither votes nor serves clients.
 async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftUpdateReplicaRequestHeader = request.header()?;
     let (replica, node) = (replica(&parts)?, parse_node(&header.node)?);
@@ -136,14 +134,14 @@ async fn update_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerRes
     Ok(success())
 }
 
-/// RAFT_REMOVE_REPLICA.
 async fn remove_replica(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftRemoveReplicaRequestHeader = request.header()?;
     replica(&parts)?.remove_replica(parse_node(&header.node)?).await?;
     Ok(success())
 }
 
-/// RAFT_TRANSFER_LEADER. A Raft group without a preferred leader then registers in the zone (`rocketmq.zone`) of the target.
+/// RAFT_TRANSFER_LEADER. A Raft group registers in the zone (`rocketmq.zone`) of its *home* replica. Without a preferred
+/// leader, the target becomes the home.
 async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> HandlerResult {
     let header: RaftTransferLeaderRequestHeader = request.header()?;
     let to = header.node.as_ref().map(|node| parse_node(node)).transpose()?;
@@ -164,7 +162,7 @@ async fn transfer_leader(parts: Arc<BrokerParts>, request: Request) -> HandlerRe
     Ok(RemotingCommand { remark: replica(&parts)?.transfer_reversal_warning().await, ..success() })
 }
 
-/// RAFT_FINALIZE_UPGRADE. A broker outside a Raft group has no version to raise, and a cluster may have both kinds.
+/// RAFT_FINALIZE_UPGRADE. It raises the group's format version after a rolling upgrade. Other brokers have none, and succeed.
 async fn finalize_upgrade(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     if let Some(replica) = parts.log.replica() {
         replica.finalize_upgrade().await?;
@@ -172,7 +170,7 @@ async fn finalize_upgrade(parts: Arc<BrokerParts>, _request: Request) -> Handler
     Ok(success())
 }
 
-/// RAFT_TRUST_REPLICA.
+/// RAFT_TRUST_REPLICA: lets this replica vote again, although it may be missing acknowledged entries.
 async fn trust_replica(parts: Arc<BrokerParts>, _request: Request) -> HandlerResult {
     replica(&parts)?.force_vote_eligibility().await?;
     Ok(success())

@@ -78,7 +78,7 @@ fn put_store(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) -> Re
     put(out, "putMessageAverageSize", average);
     put(out, "putMessageEntireTimeMax", stats.put_time_max.as_millis());
     put(out, "putMessageDistributeTime", put_times(stats));
-    let percentile = |fraction| parts.stats.put_latency.percentile(fraction, &stats.put_times_fine);
+    let percentile = |fraction| parts.stats.put_latency.percentile(fraction, &stats.put_time_histogram);
     put(out, "putLatency99", format!("{:?}", percentile(0.99)));
     put(out, "putLatency999", format!("{:?}", percentile(0.999)));
     put(out, "getMessageEntireTimeMax", stats.get_time_max.as_millis());
@@ -97,6 +97,7 @@ fn put_store(parts: &BrokerParts, stats: &StoreStats, out: &mut InfoTable) -> Re
     put(out, "consumeQueueDiskRatio", stats.consume_queue_disk_ratio);
     put(out, "commitLogMinOffset", stats.commit_log_min);
     put(out, "commitLogMaxOffset", stats.commit_log_max);
+    // Set if the log has lost its tail at this position, as in a restore from a backup.
     if let Some(position) = parts.metadata.offsets.loss_epoch_position(&parts.store) {
         put(out, "commitLogRestoredOffset", position);
     }

@@ -10,7 +10,7 @@ use protocol::topic::DEAD_LETTERS_GROUP;
 
 use crate::clients::Subscription;
 use crate::consume::pop::PopPosition;
-use crate::metadata::initial_offset::is_fresh_queue;
+use crate::metadata::initial_offset::is_first_message_recent;
 use crate::parts::BrokerParts;
 use crate::request::signed;
 
@@ -19,7 +19,6 @@ pub(crate) struct Subscriber<'a> {
     parts: &'a BrokerParts,
     group: &'a str,
     topic: &'a str,
-    /// The subscription of the connected members.
     pub(crate) subscription: Option<Arc<Subscription>>,
     /// Whether its members keep their offsets themselves, so that the stored ones mean nothing.
     pub(crate) is_broadcasting: bool,
@@ -49,7 +48,6 @@ impl<'a> Subscriber<'a> {
         (!self.is_broadcasting && pulled < Some(position.next)).then_some(position)
     }
 
-    /// The group's position and lag in a queue.
     pub(crate) fn position_and_lag(&self, queue: u32) -> (GroupQueueOffsets, ConsumerLag) {
         let Self { parts, group, topic, .. } = *self;
         let committed = parts
@@ -67,8 +65,9 @@ impl<'a> Subscriber<'a> {
             fetched: pulled.max(popped.map(|popped| popped.delivered_end)),
             acknowledged: popped.map_or(0, |popped| popped.acknowledged),
         };
-        let starts_at_min =
-            || !self.is_broadcasting && is_fresh_queue(&parts.store, &parts.config.get(), topic, queue);
+        let starts_at_min = || {
+            !self.is_broadcasting && is_first_message_recent(&parts.store, &parts.config.get(), topic, queue)
+        };
         (position, position.lag(starts_at_min))
     }
 }

@@ -21,12 +21,13 @@ use crate::metadata::topic::attributes::Attributes;
 use crate::parts::BrokerParts;
 use crate::request::{Access, HandlerResult, HandlerSpec, Request, Runner, header_and_body, success};
 
+/// The seeder gives a new topic offsets for the consumer groups that already consume it on other broker names.
 type CreationContext = (Arc<BrokerParts>, Arc<StartOffsetSeeder>);
 
-pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
+pub(super) fn handlers(parts: &Arc<BrokerParts>, offset_seeder: &Arc<StartOffsetSeeder>) -> Vec<HandlerSpec> {
     use Access::{Change, Read};
     use RequestCode as Code;
-    let creation = (Arc::clone(parts), Arc::clone(start_offsets));
+    let creation = (Arc::clone(parts), Arc::clone(offset_seeder));
     vec![
         HandlerSpec::new(Code::UpdateAndCreateTopic, Change, Runner::task(&creation, update)),
         HandlerSpec::new(Code::UpdateAndCreateTopicList, Change, Runner::task(&creation, update_list))
@@ -42,18 +43,17 @@ pub(super) fn handlers(parts: &Arc<BrokerParts>, start_offsets: &Arc<StartOffset
 }
 
 /// UPDATE_AND_CREATE_TOPIC. Responds after registering at the name servers.
-async fn update((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let changes = attributes::parse(header.attributes.as_deref().unwrap_or_default())?;
     let existing = parts.metadata.topics.get(&header.topic);
     let attributes = merged_attributes(&parts, existing.as_deref(), &changes)?;
     let mut config = TopicConfig { attributes, ..config_of(&header)? };
     preserve_static_queues(existing.as_deref(), &mut config);
-    put(&parts, &start_offsets, vec![config]).await?;
+    put(&parts, &offset_seeder, vec![config]).await?;
     Ok(success())
 }
 
-/// The attributes of a topic after the changes of a request.
 fn merged_attributes(
     parts: &BrokerParts,
     existing: Option<&Topic>,
@@ -88,8 +88,7 @@ fn preserve_static_queues(existing: Option<&Topic>, config: &mut TopicConfig) {
     }
 }
 
-/// UPDATE_AND_CREATE_STATIC_TOPIC.
-async fn update_static((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update_static((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let header: CreateTopicRequestHeader = request.header()?;
     let detail = json::parse(request.body())?;
     let mapping = match detail.field("bname").and_then(json::Value::as_str) {
@@ -99,9 +98,9 @@ async fn update_static((parts, start_offsets): CreationContext, request: Request
     };
     let mapping = mapping.map_err(|source| BrokerError::static_topic(&header.topic, source))?;
     let config = config_of(&header)?;
-    let growing = start_offsets.growing_topics(std::slice::from_ref(&config));
+    let growing = offset_seeder.new_or_enlarged_topics(std::slice::from_ref(&config));
     parts.metadata.topic_writer.put_static(config, mapping, header.force == Some(true)).await?;
-    start_offsets.seed(growing).await;
+    offset_seeder.seed(growing).await;
     Ok(success())
 }
 
@@ -120,37 +119,38 @@ fn config_of(header: &CreateTopicRequestHeader) -> Result<TopicConfig, BrokerErr
     })
 }
 
-/// UPDATE_AND_CREATE_TOPIC_LIST.
-async fn update_list((parts, start_offsets): CreationContext, request: Request) -> HandlerResult {
+async fn update_list((parts, offset_seeder): CreationContext, request: Request) -> HandlerResult {
     let mut configs = CreateTopicListRequestBody::decode(request.body())?.topic_config_list;
     for config in &mut configs {
         let existing = parts.metadata.topics.get(&config.topic_name);
         preserve_static_queues(existing.as_deref(), config);
         config.attributes = merged_attributes(&parts, existing.as_deref(), &config.attributes)?;
     }
-    put(&parts, &start_offsets, configs).await?;
+    put(&parts, &offset_seeder, configs).await?;
     Ok(success())
 }
 
-/// Creates or updates topics. First removes any lite topics left by a leader that crashed while deleting the topic.
+/// Creates or updates topics. First removes any lite topics (light queues below the topic) left by a leader that crashed while
+/// deleting the topic.
 async fn put(
     parts: &BrokerParts,
-    start_offsets: &StartOffsetSeeder,
+    offset_seeder: &StartOffsetSeeder,
     configs: Vec<TopicConfig>,
 ) -> Result<(), BrokerError> {
     for TopicConfig { topic_name: name, .. } in &configs {
         if parts.store.light().lite_topic_count(name) > 0 && parts.metadata.topics.get(name).is_none() {
+            // A read barrier: the topic's creation may be in the log, but not applied yet.
             fence(&*parts.log).await?;
             if parts.metadata.topics.get(name).is_none()
-                && (parts.log.has_peers() || !parts.store.has_topic(name))
+                && (parts.log.is_raft_replica() || !parts.store.has_topic(name))
             {
                 delete_lite_topics(&parts.produce.writer, name).await?;
             }
         }
     }
-    let growing = start_offsets.growing_topics(&configs);
+    let growing = offset_seeder.new_or_enlarged_topics(&configs);
     parts.metadata.topic_writer.put(configs).await?;
-    start_offsets.seed(growing).await;
+    offset_seeder.seed(growing).await;
     Ok(())
 }
 
@@ -180,7 +180,6 @@ fn get_all(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     Ok(success().with_body(body.encode()))
 }
 
-/// GET_TOPIC_CONFIG.
 fn get(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = request.header()?;
     let topic = parts.metadata.topics.get(&header.topic);
@@ -201,7 +200,6 @@ fn get(parts: &Arc<BrokerParts>, request: &Request) -> HandlerResult {
     Ok(success().with_body(body.encode()))
 }
 
-/// GET_SYSTEM_TOPIC_LIST_FROM_BROKER.
 fn system_list(parts: &Arc<BrokerParts>, _request: &Request) -> HandlerResult {
     let identity = &parts.identity;
     let mut names: BTreeSet<String> = topic::SYSTEM_TOPICS.iter().map(|name| (*name).to_owned()).collect();

@@ -1,4 +1,5 @@
-//! Authenticates and authorizes each request before it is served.
+//! Authenticates and authorizes each request before it is served, against RocketMQ 5's *users* and policies, which are
+//! replicated, or RocketMQ 4's *accounts*, which are in files. A *proof* is a request's signature; a `KeyId` names a password.
 //!
 //! Invariants (docs/adr/0082):
 //! - One table, `auth::permission`, has the permission for each request code.
@@ -48,7 +49,6 @@ pub(crate) struct GuardParts {
     pub(crate) runtime: Runtime,
 }
 
-/// Checks every request of one broker.
 pub(crate) struct AuthGuard {
     parts: GuardParts,
     own_tables: AuthTables,
@@ -67,6 +67,7 @@ pub(crate) struct AuthGuard {
     /// The request codes in `authorizationWhitelist`.
     unrestricted_codes: Vec<i32>,
     attempts: LoginThrottle,
+    /// The connections on which another broker of the group has authenticated.
     links: TrustedLinks,
     signers: SignatureHistory,
 }
@@ -104,7 +105,7 @@ impl AuthGuard {
     }
 
     /// TRUSTED_LINK: another broker of the group proves its identity.
-    pub(super) fn handle_link(&self, request: &Request) -> HandlerResult {
+    pub(super) fn authenticate_peer(&self, request: &Request) -> HandlerResult {
         let connection = request.caller.connection_id();
         let header: TrustedLinkHeader = request.header()?;
         if self.peer_passwords.0.is_empty() {
@@ -144,13 +145,13 @@ impl AuthGuard {
     }
 
     /// The name of the brokers' user, if this process still signs with that user's former password.
-    pub(super) fn stale_inner_user(&self) -> Option<&str> {
+    pub(super) fn inner_user_with_former_password(&self) -> Option<&str> {
         let inner_user = self.inner_user.as_ref()?;
         let kind = self.password_kind(inner_user.name(), inner_user.current_key());
         (kind == Some(PasswordKind::Former)).then(|| inner_user.name())
     }
 
-    /// The status of one of a user's passwords; `None` if the user is deleted.
+    /// Whether a password is the user's current one, its former one, or no longer valid (`Ended`); `None` if the user is deleted.
     pub(super) fn password_kind(&self, name: &str, key: KeyId) -> Option<PasswordKind> {
         let user = self.user(&self.own_tables, name).ok()?;
         let is_known = user.has_key(key)
@@ -164,7 +165,8 @@ impl AuthGuard {
         })
     }
 
-    /// How up to date this broker's own users and policies are.
+    /// How up to date this broker's own users and policies are. Without a leader they are `Disconnected` if they were current
+    /// at the last contact, and otherwise `Unknown`.
     fn freshness(&self) -> Freshness {
         let replica = self.parts.log.replica().filter(|_| self.keys.authentication_enabled);
         replica.map_or(Freshness::Current, RaftReplica::freshness)
@@ -211,6 +213,7 @@ impl AuthGuard {
         {
             return Ok(key);
         }
+        // The user as it was before its last change. Its password is invalid, but gets a clearer error.
         let former = self.parts.users.former(user.name());
         if former.is_some_and(|former| former.check_proof(proof).is_ok()) {
             Err(AuthError::OldPassword)
@@ -281,7 +284,7 @@ impl AuthGuard {
             return match policies_with_denials(tables, request.user()) {
                 // These need an explicit permission, or the user could delete its denials, or sign as a user that it creates.
                 Some(acl) if changes_users(code) => acl.check(request.user(), &resources()?, host),
-                Some(acl) => acl.check_denials(request.user(), &resources()?, host),
+                Some(acl) => acl.check_not_denied(request.user(), &resources()?, host),
                 None => Ok(()),
             };
         }
@@ -311,7 +314,8 @@ impl AuthGuard {
                 let tables = leader_tables.as_deref().unwrap_or(&self.own_tables);
                 if !self.keys.authorization_enabled {
                     let denials = policies_with_denials(tables, user);
-                    return denials.map_or(Ok(()), |acl| acl.check_denials(user, from_ref(resource), host));
+                    return denials
+                        .map_or(Ok(()), |acl| acl.check_not_denied(user, from_ref(resource), host));
                 }
                 let user = self.user(tables, user)?;
                 if user.is_super() { Ok(()) } else { check_policies(tables, &user, from_ref(resource), host) }
@@ -341,7 +345,6 @@ impl AuthGuard {
         request.caller.channel().is_local() || is_from_replica || is_inner()
     }
 
-    /// Checks whether the sender may make this request.
     fn check_sender(
         &self,
         tables: &AuthTables,
@@ -456,6 +459,7 @@ impl AuthGuard {
             }
             _ => false,
         };
+        // Trireme's slaves set `PROVES_PASSWORD`: they authenticate on the replication port itself.
         if !is_from_slave || request.command.ext_fields.contains(trireme_fields::PROVES_PASSWORD) {
             return;
         }
@@ -549,7 +553,6 @@ impl RequestGuard for AuthGuard {
     }
 }
 
-/// Checks whether the user's policies allow these resources.
 fn check_policies(
     tables: &AuthTables,
     user: &User,
@@ -567,7 +570,6 @@ fn policies_with_denials(tables: &AuthTables, user: &str) -> Option<Arc<Acl>> {
     tables.users.get(user).is_none_or(|user| !user.is_super()).then_some(acl)
 }
 
-/// Whether a request changes users or policies.
 fn changes_users(code: RequestCode) -> bool {
     use RequestCode::{
         AddPassword, AuthCreateAcl, AuthCreateUser, AuthDeleteAcl, AuthDeleteUser, AuthUpdateAcl,

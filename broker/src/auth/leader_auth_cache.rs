@@ -22,10 +22,8 @@ use crate::state::{Table, TableFile};
 const CACHE_TTL: Duration = Duration::from_secs(1);
 /// An unused copy is evicted after this time. Clients send a heartbeat every 30 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause after a fetch that has reached no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Users, and their policies.
 #[derive(Clone)]
 pub(super) struct AuthTables {
     pub(super) users: Arc<UserTable>,
@@ -34,7 +32,7 @@ pub(super) struct AuthTables {
 
 impl AuthTables {
     /// Grows with each change of a user or a policy.
-    fn changes(&self) -> u64 {
+    fn combined_revision(&self) -> u64 {
         self.users.revision() + self.policies.revision()
     }
 
@@ -59,10 +57,9 @@ struct CachedTables {
     tables: Arc<AuthTables>,
     at: Instant,
     /// The revision of the replica's own tables before the fetch. If it has grown, they may be newer than the copy.
-    own_changes: u64,
+    own_revision: u64,
 }
 
-/// A replica's copy of its leader's tables.
 #[derive(Default)]
 pub(super) struct LeaderAuthCache {
     cached: Mutex<Option<CachedTables>>,
@@ -98,7 +95,7 @@ impl LeaderAuthCache {
         if self.younger_than(CACHE_TTL / 2, own, runtime.now()).is_some() {
             return;
         }
-        let own_changes = own.changes();
+        let own_revision = own.combined_revision();
         let fetch = |code| async move {
             let response = forwarder.call_leader(RemotingCommand::request(code)).await;
             response.filter(|response| ResponseCode::ServiceNotAvailable != response.code)
@@ -117,7 +114,7 @@ impl LeaderAuthCache {
         match runtime.run_blocking(read).await {
             Ok(tables) => {
                 *self.cached.lock() =
-                    Some(CachedTables { tables: Arc::new(tables), at: runtime.now(), own_changes })
+                    Some(CachedTables { tables: Arc::new(tables), at: runtime.now(), own_revision })
             }
             Err(reason) => {
                 tracing::warn!(
@@ -131,7 +128,8 @@ impl LeaderAuthCache {
     }
 
     fn younger_than(&self, age: Duration, own: &AuthTables, now: Instant) -> Option<Arc<AuthTables>> {
-        let is_fresh = |cached: &&CachedTables| now < cached.at + age && cached.own_changes == own.changes();
+        let is_fresh =
+            |cached: &&CachedTables| now < cached.at + age && cached.own_revision == own.combined_revision();
         self.cached.lock().as_ref().filter(is_fresh).map(|cached| Arc::clone(&cached.tables))
     }
 }

@@ -1,5 +1,6 @@
 //! Admin requests for RocketMQ 5's users and policies. Responses and texts match RocketMQ 5.3.3
-//! (`AdminBrokerProcessor`), except that only an authenticated super user gets passwords.
+//! (`AdminBrokerProcessor`), except that only an authenticated super user gets passwords. During a rotation a user has a second,
+//! *former* password, which stays valid until it expires or is dropped.
 
 use std::sync::Arc;
 
@@ -38,14 +39,14 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
             .audited(header_fields),
         HandlerSpec::new(Code::AuthGetUser, Read, Runner::worker(requests, get_user))
             .served_by_followers_if(is_source_key_query)
-            .fenced(),
+            .with_read_barrier(),
         HandlerSpec::new(Code::AuthListUser, Read, Runner::worker(requests, list_users)),
         HandlerSpec::new(Code::AddPassword, Change, Runner::task(requests, add_password))
             .audited(header_fields),
         HandlerSpec::new(Code::DropFormerPassword, Change, Runner::task(requests, drop_former_password))
             .audited(header_fields),
         HandlerSpec::new(Code::GetLastSignatures, Read, Runner::task(requests, last_signatures::get))
-            .collected_by_leader(),
+            .gathered_from_replicas_by_leader(),
         HandlerSpec::new(Code::DeleteTopicInNamesrv, Change, Runner::task(requests, route_deletion::relay))
             .audited(header_fields),
         HandlerSpec::new(Code::DeleteKvConfig, Change, Runner::task(requests, route_deletion::relay))
@@ -58,14 +59,14 @@ pub(super) fn handlers(requests: &SharedRequests) -> Vec<HandlerSpec> {
             .audited(header_fields),
         HandlerSpec::new(Code::AuthGetAcl, Read, Runner::inline(requests, get_acl)),
         HandlerSpec::new(Code::AuthListAcl, Read, Runner::worker(requests, list_acls)),
-        HandlerSpec::new(Code::TrustedLink, Read, Runner::inline(requests, handle_link))
+        HandlerSpec::new(Code::TrustedLink, Read, Runner::inline(requests, authenticate_peer))
             .served_by_followers(),
     ]
 }
 
-fn handle_link(requests: &SharedRequests, request: &Request) -> HandlerResult {
+fn authenticate_peer(requests: &SharedRequests, request: &Request) -> HandlerResult {
     match &requests.guard {
-        Some(guard) => guard.handle_link(request),
+        Some(guard) => guard.authenticate_peer(request),
         None => Err(BrokerError::CodeUnsupported(request.command.code)),
     }
 }
@@ -90,7 +91,7 @@ impl AuthRequests {
     /// The response to a request that is already applied. RocketMQ's tools send a request to each replica and abort at
     /// the first error, so only a broker without peers refuses it as RocketMQ does.
     pub(super) fn already_applied(&self, refusal: BrokerError) -> HandlerResult {
-        if self.log.has_peers() { Ok(success()) } else { Err(refusal) }
+        if self.log.is_raft_replica() { Ok(success()) } else { Err(refusal) }
     }
 
     async fn change(&self, changes: &[Change]) -> HandlerResult {
@@ -98,7 +99,7 @@ impl AuthRequests {
         Ok(success())
     }
 
-    /// Commits changes to an existing user, and warns if files still grant what they revoke.
+    /// Commits changes to an existing user, and warns if configuration files still grant what they revoke.
     async fn update(
         &self,
         request: &Request,
@@ -226,6 +227,7 @@ async fn add_password(requests: SharedRequests, request: Request) -> HandlerResu
         let reason = "the user already has two passwords: first run mqadmin updateUser --dropFormerPassword";
         return Err(BrokerError::AuthRequest { reason });
     }
+    // Set for an operator's command, as opposed to a declarative resource file that a tool applies.
     let is_manual = request.command.ext_fields.contains(REPLACED_BY_HAND);
     let add = UserChange::AddPassword { username, password, expiry_ms, is_by_hand: is_manual };
     requests.update(&request, &existing, &updated, &[add.into()]).await
@@ -257,6 +259,7 @@ async fn delete_user(requests: SharedRequests, request: Request) -> HandlerResul
 /// The response for a missing user is empty.
 fn get_user(requests: &SharedRequests, request: &Request) -> HandlerResult {
     let name = parse_username(request)?;
+    // Before a deletion, the leader asks each replica which configuration key would recreate the user.
     if is_source_key_query(request) {
         return Ok(source_key_response(requests, &name));
     }
@@ -309,7 +312,6 @@ async fn delete_acl(requests: SharedRequests, request: Request) -> HandlerResult
     requests.change(&[acl_deletion(user, &header).into()]).await
 }
 
-/// The change that AUTH_DELETE_ACL requests.
 pub(super) fn acl_deletion(user: String, header: &AclRequestHeader) -> PolicyChange {
     match header.resource.as_deref().and_then(Resource::parse) {
         None => PolicyChange::Delete { user },

@@ -26,20 +26,16 @@ pub(super) type Entries<E> = BTreeMap<String, Arc<E>>;
 pub(crate) trait AuthEntry: fmt::Debug + Send + Sync + Sized + 'static {
     /// The table's number in the log.
     const TABLE: TableId;
-    /// The file's name.
     const FILE: &'static str;
     /// The request with which a slave fetches the table.
-    const SYNC_CODE: RequestCode;
-    /// A change of the table.
+    const SLAVE_FETCH_REQUEST: RequestCode;
     type Change: DeserializeOwned + Into<Change>;
     /// An entry in RocketMQ's form.
     type Info: Json;
 
-    /// The user that a change is about.
     fn user(change: &Self::Change) -> &str;
     /// Returns false when the change has no effect. Invalid changes were refused before they were proposed.
     fn apply(entries: &mut Entries<Self>, change: &Self::Change) -> bool;
-    /// Converts the entry to RocketMQ's form.
     fn to_info(&self, user: &str) -> Self::Info;
     /// The part of the entry that replicas compare.
     fn to_compared_info(&self, user: &str) -> Self::Info {
@@ -49,7 +45,6 @@ pub(crate) trait AuthEntry: fmt::Debug + Send + Sync + Sized + 'static {
     fn from_info(info: Self::Info) -> Result<(String, Self), String>;
 }
 
-/// The table of users or of policies.
 #[derive(Debug)]
 pub(crate) struct AuthTable<E> {
     pub(super) entries: RwLock<Entries<E>>,
@@ -57,12 +52,17 @@ pub(crate) struct AuthTable<E> {
     former: Mutex<VecDeque<(String, Arc<E>)>>,
     changes: AtomicU64,
     /// Whether a slave fetches the table from its master. The master must then have it.
-    is_synced: bool,
+    is_fetched_by_slaves: bool,
 }
 
 impl<E: AuthEntry> AuthTable<E> {
-    pub(crate) fn new(is_synced: bool) -> Self {
-        Self { entries: RwLock::default(), former: Mutex::default(), changes: AtomicU64::new(0), is_synced }
+    pub(crate) fn new(is_fetched_by_slaves: bool) -> Self {
+        Self {
+            entries: RwLock::default(),
+            former: Mutex::default(),
+            changes: AtomicU64::new(0),
+            is_fetched_by_slaves,
+        }
     }
 
     pub(crate) fn get(&self, user: &str) -> Option<Arc<E>> {
@@ -106,7 +106,7 @@ impl<E: AuthEntry> AuthTable<E> {
     }
 
     /// The entry of a user before its last change, if that change was recent and `change` would have had the same result.
-    pub(super) fn entry_before(&self, change: &E::Change) -> Option<Arc<E>> {
+    pub(super) fn entry_before_same_change(&self, change: &E::Change) -> Option<Arc<E>> {
         let user = E::user(change);
         let former = self.former(user)?;
         let mut repeated = Entries::from([(user.to_owned(), Arc::clone(&former))]);
@@ -148,11 +148,11 @@ impl<E: AuthEntry> Table for AuthTable<E> {
     fn apply(&self, change: &[u8]) -> Result<Vec<Effect>, StateError> {
         let change = decode(E::TABLE, change)?;
         let mut entries = self.entries.write();
-        let entry_before =
+        let previous =
             entries.get_key_value(E::user(&change)).map(|(user, entry)| (user.clone(), Arc::clone(entry)));
         if E::apply(&mut entries, &change) {
             self.changes.fetch_add(1, Ordering::Relaxed);
-            if let Some((user, entry)) = entry_before {
+            if let Some((user, entry)) = previous {
                 self.remember_former(user, entry, &entries);
             }
         }
@@ -173,8 +173,8 @@ impl<E: AuthEntry> Table for AuthTable<E> {
         Digest::from_bytes(&compared.to_json())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
-        Some(Arc::new(Self::new(self.is_synced)))
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
+        Some(Arc::new(Self::new(self.is_fetched_by_slaves)))
     }
 
     fn file(&self) -> Option<&dyn TableFile> {
@@ -188,7 +188,7 @@ impl<E: AuthEntry> TableFile for AuthTable<E> {
     }
 
     fn slave_sync_request_code(&self) -> Option<RequestCode> {
-        self.is_synced.then_some(E::SYNC_CODE)
+        self.is_fetched_by_slaves.then_some(E::SLAVE_FETCH_REQUEST)
     }
 
     fn persistence(&self) -> Persistence {

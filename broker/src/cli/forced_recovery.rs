@@ -12,7 +12,7 @@ use daemon::tls::TlsFiles;
 use futures_util::future::{BoxFuture, join_all};
 use protocol::body::{Body, ClusterInfo, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode, ResponseCode};
-use raft_rules::{DiagnosisCause, KnownGroup, TakeOverRefused};
+use raft_rules::{DiagnosisCause, KnownGroup, TakeOverRefusalReason};
 use remoting::{DiscardingHandler, RemotingClient};
 use store_dir::{LockedStoreDir, WritableStoreDir};
 
@@ -27,9 +27,7 @@ use crate::parts::migrations::LegacyFormat;
 use crate::server::broker::StartParams;
 use crate::store_config::store_config;
 
-/// How long a name server or a broker may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The `brokerId` of a leader.
 const MASTER_ID: i64 = 0;
 /// Printed by every restore and take-over (docs/design/consumers.md#when-the-log-loses-its-end).
 pub(crate) const OWN_OFFSETS_WARNING: &str = "Consumers that keep their own offsets (broadcasting and pull consumers) can skip new messages: \
@@ -38,7 +36,7 @@ pub(crate) const OWN_OFFSETS_WARNING: &str = "Consumers that keep their own offs
 const DRILL_WARNING: &str = "The old group stops when it learns of this take-over. A safe drill uses a copy of the store, with dLegerPeers and a name \
      server of its own: see docs/second-site.md. If this was a drill on the real store, undo it before the sites can reach each \
      other: stop every broker of this site, move their stores away, and run mqadmin forgetBroker -b with each broker name.";
-/// Printed if the log is still unchecked, because its repair may need the other replicas' stores.
+/// Printed if most of the log is still unchecked for corruption, because its repair may need the other replicas' stores.
 const PENDING_CHECK_NOTICE: &str = "It checks its log while it serves, and repairs it from the other replicas. Run those that still have \
      their stores until mqadmin raftStatus shows that they have retired. ";
 
@@ -58,14 +56,14 @@ pub struct RecoveryOptions {
 #[expect(missing_docs, reason = "the error texts document the variants")]
 pub enum RecoveryError {
     #[error("{name} is unchanged: {reason}")]
-    Refused { name: String, reason: TakeOverRefused },
+    Refused { name: String, reason: TakeOverRefusalReason },
     #[error(
         "{name} is unchanged: its leader {address} serves, so the group needs no recovery. For a drill, give this store name servers \
          of its own. --force takes the broker name from that leader"
     )]
     LeaderAlive { name: String, address: String },
     #[error("{name} is unchanged: {reason}. Start this replica again{}", next_step.as_ref().map(|next_step| format!(". Then {next_step}")).unwrap_or_default())]
-    NotNeeded { name: String, reason: TakeOverRefused, next_step: Option<String> },
+    NotNeeded { name: String, reason: TakeOverRefusalReason, next_step: Option<String> },
     #[error("no configuration file has brokerName={0}")]
     UnknownName(String),
     #[error("--force with several configuration files needs --brokerName")]
@@ -107,7 +105,10 @@ pub(crate) fn run(
             Ok(recovery) => planned.push(recovery),
             Err(
                 healthy @ (RecoveryError::LeaderAlive { .. }
-                | RecoveryError::NotNeeded { reason: TakeOverRefused::LiveMajority { .. }, .. }),
+                | RecoveryError::NotNeeded {
+                    reason: TakeOverRefusalReason::LiveMajority { .. },
+                    ..
+                }),
             ) => {
                 if starts.len() > 1 {
                     print_line(&healthy.to_string());
@@ -155,14 +156,15 @@ pub(crate) fn check_blocking(start: &StartParams) -> Result<(), RecoveryError> {
     build_runtime()?.block_on(Box::pin(plan(start, None, RecoveryOptions::default()))).map(drop)
 }
 
-/// Recovers the store that a restore has just copied, outside of any runtime.
+/// Recovers the store that a restore has just copied, and still has locked. With `is_copy_checked`, its log is known to be
+/// intact, and is not read again. Call outside any runtime.
 pub(crate) fn recover_blocking(
     start: &StartParams,
-    owned: &WritableStoreDir,
+    writable_dir: &WritableStoreDir,
     options: RecoveryOptions,
     is_copy_checked: bool,
 ) -> Result<RecoveryReport, RecoveryError> {
-    build_runtime()?.block_on(Box::pin(recover(start, Some(owned), options, is_copy_checked)))
+    build_runtime()?.block_on(Box::pin(recover(start, Some(writable_dir), options, is_copy_checked)))
 }
 
 /// What `mqbroker --beginNewGroup` does for one store, without its output. Returns the new generation.
@@ -175,14 +177,13 @@ pub fn force_recovery(
 
 async fn recover(
     start: &StartParams,
-    owned: Option<&WritableStoreDir>,
+    writable_dir: Option<&WritableStoreDir>,
     options: RecoveryOptions,
     is_copy_checked: bool,
 ) -> Result<RecoveryReport, RecoveryError> {
-    plan(start, owned, options).await?.check_log(options, is_copy_checked)?.bootstrap()
+    plan(start, writable_dir, options).await?.check_log(options, is_copy_checked)?.bootstrap()
 }
 
-/// The state of one store's recovery between its steps.
 struct RecoveryPlan<'a, Store> {
     start: &'a StartParams,
     take_over: TakeOver<Store>,
@@ -220,7 +221,7 @@ impl RecoveryPlan<'_, WritableStoreDir> {
 /// Queries the name servers, locks the store, and polls the members.
 async fn plan<'a>(
     start: &'a StartParams,
-    owned: Option<&WritableStoreDir>,
+    writable_dir: Option<&WritableStoreDir>,
     options: RecoveryOptions,
 ) -> Result<RecoveryPlan<'a, LockedStoreDir>, RecoveryError> {
     let StartParams { config, disk, runtime, network, .. } = start;
@@ -247,8 +248,8 @@ async fn plan<'a>(
         known_groups.extend(group.map(|group| (server, group)));
     }
     // Lock only now, so that a healthy group is skipped even though its running replica holds the lock.
-    let directory = match owned {
-        Some(owned) => owned.reload(),
+    let directory = match writable_dir {
+        Some(writable_dir) => writable_dir.reload(),
         None => LockedStoreDir::lock(disk, store_config(config))
             .map_err(OperationError::from)
             .map_err(BrokerError::from)?,
@@ -257,6 +258,7 @@ async fn plan<'a>(
         config,
         runtime,
         network: &network.among_members(),
+        // Reads logs of the first release.
         legacy_format: &LegacyFormat::new(config),
         known_generation: known_groups.iter().map(|(_, group)| group.identity.generation).max().unwrap_or(0),
         allows_salvage: options.salvage,
@@ -267,7 +269,10 @@ async fn plan<'a>(
 
 /// Converts a refusal to an error, with the diagnosis if the group can recover without a take-over.
 fn refusal(name: String, TakeOverRefusal { reason, diagnosis }: TakeOverRefusal) -> RecoveryError {
-    if !matches!(reason, TakeOverRefused::LiveMajority { .. } | TakeOverRefused::BetterSurvivor { .. }) {
+    if !matches!(
+        reason,
+        TakeOverRefusalReason::LiveMajority { .. } | TakeOverRefusalReason::BetterSurvivor { .. }
+    ) {
         return RecoveryError::Refused { name, reason };
     }
     let next_step = diagnosis
@@ -296,6 +301,7 @@ async fn query_name_server(
         let status = fetch::<RaftStatusBody>(client, &address, RequestCode::RaftStatus).await;
         leader = status.is_some_and(|status| status.ready).then_some(address);
     }
+    // A forgotten group is one for which an operator has run `mqadmin forgetBroker`.
     (parse_known_group(&response).flatten().filter(|group| !group.is_forgotten), leader)
 }
 
@@ -331,6 +337,7 @@ pub(crate) fn describe(
         return lines;
     }
     for (server, KnownGroup { identity: other_identity, committed, .. }) in known_groups {
+        // `restored_in` is the last generation that started from a copy of a store.
         if other_identity.differs_from(identity) && identity.restored_in <= other_identity.generation {
             lines.push(format!(
                 "Name server {server} assigns the broker name to {other_identity}: stop that group. If it keeps the name, run mqadmin forgetBroker -b {name}"

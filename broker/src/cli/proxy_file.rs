@@ -48,7 +48,6 @@ const INERT_KEY_PARTS: [&str; 6] =
 const REMOTING_KEYS: [&str; 2] = ["remotingListenPort", "remotingAccessAddr"];
 const REMOTING_ADVICE: &str = "no effect: remoting clients connect to the brokers. For those outside the brokers' network, set \
     externalAddress on each broker and externalListenPort on the name servers";
-/// The variables that name the installation directory.
 const HOME_VARIABLES: [&str; 2] = ["RMQ_PROXY_HOME", "ROCKETMQ_HOME"];
 
 /// The contents of the file, with the keys renamed to the broker's.
@@ -57,6 +56,7 @@ pub(crate) struct ProxyFile {
     path: PathBuf,
     settings: Properties,
     unknown: Vec<String>,
+    /// RocketMQ's keys that have no effect here.
     inert: Vec<String>,
     remoting_keys: Vec<String>,
 }
@@ -116,12 +116,10 @@ impl ProxyFile {
         Ok(file)
     }
 
-    /// The settings of `mqproxy`.
     pub(crate) fn settings(&self) -> &Properties {
         &self.settings
     }
 
-    /// Adds the settings for a broker to those of its own file.
     pub(crate) fn add_to_broker(&self, own: &mut Properties) {
         for (key, value) in self.settings.iter() {
             if ENDPOINT_KEYS.contains(&key) || !PROXY_KEYS.contains(&key) && own.get(key).is_none() {
@@ -153,11 +151,12 @@ impl ProxyFile {
             self.settings.iter().map(|(key, _)| key).filter(|key| is_broker && PROXY_KEYS.contains(key));
         report.inert.extend(self.inert.iter().cloned().chain(proxy_keys.map(str::to_owned)));
         report.unknown.extend(self.unknown.iter().cloned());
-        report.replaced.extend(self.remoting_keys.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
+        report
+            .ignored_with_advice
+            .extend(self.remoting_keys.iter().map(|key| (key.clone(), REMOTING_ADVICE)));
     }
 }
 
-/// Whether `mqproxy` uses this broker setting.
 pub(crate) fn is_proxy_setting(key: &str) -> bool {
     key.starts_with(TLS_PREFIX)
         || ENDPOINT_KEYS.iter().chain(&SHARED_KEYS).chain(&PROXY_KEYS).any(|known| *known == key)
@@ -197,7 +196,7 @@ mod tests {
         );
         file.report(&mut report, true);
         assert_eq!(report.unknown, ["grpcServerPrt"]);
-        assert_eq!(report.replaced, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
+        assert_eq!(report.ignored_with_advice, [("remotingListenPort".to_owned(), REMOTING_ADVICE)]);
         assert_eq!(report.inert, ["rocketMQClusterName", "maxMessageSize"]);
 
         let mut own = Properties::from_iter([("grpcServerPort", "0"), ("namesrvAddr", "own:9876")]);

@@ -43,15 +43,14 @@ pub(super) fn handlers(service: &Arc<ForwardedRequests>) -> Vec<HandlerSpec> {
     use RequestCode as Code;
     vec![
         HandlerSpec::new(Code::GetConsumerRunningInfo, Read, Runner::task(service, running_info))
-            .collected_by_leader(),
+            .gathered_from_replicas_by_leader(),
         HandlerSpec::new(Code::ConsumeMessageDirectly, Change, Runner::task(service, consume_directly))
             .audited(header_fields),
         HandlerSpec::new(Code::InvokeBrokerToGetConsumerStatus, Read, Runner::task(service, consumer_status))
-            .unfenced(),
+            .without_read_barrier(),
     ]
 }
 
-/// GET_CONSUMER_RUNNING_INFO.
 async fn running_info(service: Arc<ForwardedRequests>, request: Request) -> HandlerResult {
     let header: GetConsumerRunningInfoRequestHeader = request.header()?;
     if let Some(address) = request.command.ext_fields.get(MEMBER_ADDRESS) {

@@ -1,4 +1,5 @@
-//! Handles consumers' queries and commits of their offsets.
+//! Handles consumers' queries and commits of their offsets. A commit is *buffered*, and reaches the log in a batch. A new group
+//! gets a *start mark*, agreed among the topic's brokers: it skips no message stored after that.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use protocol::header::{
     QueryConsumerOffsetRequestHeader, QueryConsumerOffsetResponseHeader, UpdateConsumerOffsetRequestHeader,
 };
 use protocol::{RequestCode, light_queue};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use store::MessageStore;
 use tokio::runtime::Handle;
 
@@ -67,7 +68,7 @@ fn query(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
         return reply.respond(query_response(service, &request, &header));
     }
     let task_service = Arc::clone(service);
-    service.tasks.spawn(in_current_process(async move {
+    service.tasks.spawn(inherit_simulated_process(async move {
         task_service.initial_offsets.decide_start(&header.consumer_group, &header.topic).await;
         reply.respond(query_response(&task_service, &request, &header));
     }));
@@ -86,7 +87,7 @@ fn query_response(
     let queue = queue_id(service.topics.resolve_queue(&request.command, &header.topic, header.queue_id)?)?;
     let consumer =
         QueueConsumer { group: &header.consumer_group, topic: &header.topic, queue, caller: &request.caller };
-    service.offsets.record_trusted_start(&service.store, consumer);
+    service.offsets.trust_commits_after_data_loss(&service.store, consumer);
     let is_light = light_queue::is_light(&header.topic)
         && service.topic(&header.topic).is_some_and(|topic| topic.is_light());
     let offset = match service.offsets.get(&header.consumer_group, &header.topic, queue) {
@@ -132,7 +133,7 @@ fn update(service: &Arc<OffsetRequests>, request: Request, reply: Reply) {
     if reply.is_oneway() || is_slave {
         return reply.respond(Ok(success()));
     }
-    // The fence (a read barrier) also proposes the buffered offsets, in arrival order.
+    // This read barrier also proposes the buffered offsets, in arrival order.
     let log = Arc::clone(&service.log);
     service.log.fence(Box::new(move |result| {
         // An offset that the log refuses stays buffered, and is proposed again.
@@ -187,7 +188,7 @@ impl OffsetRequests {
     fn has_group(&self, group: &str) -> bool {
         self.groups.find(group).is_some()
             || (self.log.slave().is_some()
-                && self.groups.check_new(group).is_ok()
+                && self.groups.check_auto_creation(group).is_ok()
                 && self.clients.read().consumer_group(group).is_some())
     }
 
@@ -242,8 +243,12 @@ impl OffsetRequests {
         self.offsets.check_capacity(group, topic.name(), queue)?;
         let consumer = QueueConsumer { group, topic: topic.name(), queue, caller };
         let message_model = || self.clients.message_model(group, caller);
-        let accepted =
-            self.offsets.offset_to_accept(&self.store, &request.command, consumer, header.commit_offset);
+        let accepted = self.offsets.correct_commit_from_slave(
+            &self.store,
+            &request.command,
+            consumer,
+            header.commit_offset,
+        );
         let Some(offset) = accepted else { return Ok(()) };
         if self.offsets.accepts_commit(&self.store, consumer, message_model, offset)? {
             if self.log.is_leader() {
@@ -255,7 +260,6 @@ impl OffsetRequests {
     }
 }
 
-/// Checks that the topic has this queue.
 pub(crate) fn check_queue(topic: &Topic, requested: i32) -> Result<u32, BrokerError> {
     let (queue, queues) = (queue_id(requested)?, topic.queues());
     if queue >= queues {

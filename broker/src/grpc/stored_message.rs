@@ -16,8 +16,8 @@ use protocol::properties as names;
 use protocol::{LanguageCode, light_queue, sys_flag, topic};
 use runtime::Runtime;
 
-/// The system properties that consumers also get as user properties, as from RocketMQ. A send drops them, so that an application can
-/// forward a message with all of its properties.
+/// The system properties that consumers also get as user properties, as from RocketMQ. A send drops them, so that an application
+/// can forward a message with all of its properties.
 pub(super) const EXPOSED_PROPERTIES: [&str; 2] = [names::SHARDING_KEY, names::TRANSACTION_ID];
 
 /// Whether applications may neither set nor see a property.
@@ -58,7 +58,6 @@ pub(super) struct StoredMessage<'a> {
 }
 
 impl<'a> StoredMessage<'a> {
-    /// Reads the record at the front of these bytes.
     pub(super) fn parse(record: &'a Bytes) -> Result<Self, MessageError> {
         Ok(Self { record, view: MessageView::parse(record)? })
     }
@@ -195,7 +194,7 @@ impl MessageTypeFlags {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use protocol::message::{MessageFields, compress, encode_record, patch_record};
+    use protocol::message::{MessageFields, compress, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -205,7 +204,7 @@ mod tests {
         let fields =
             MessageFields { sys_flag, properties, ..MessageFields::new("orders", 3, body, host, host) };
         encode_record(&fields, &mut out).unwrap();
-        patch_record(&mut out, 5, 700, 9);
+        set_offsets_and_store_time(&mut out, 5, 700, 9);
         out.freeze()
     }
 

@@ -11,7 +11,6 @@ use crate::consume::pop::PopFeature;
 use crate::consume::pull::{BacklogReadThrottle, LongPolling};
 use crate::log::BrokerLog;
 
-/// The receive path.
 #[derive(Debug)]
 pub(crate) struct ConsumeParts {
     /// Locks of orderly consumers.
@@ -19,21 +18,22 @@ pub(crate) struct ConsumeParts {
     /// Holds pulls until a message arrives.
     pub(crate) long_polling: Arc<LongPolling>,
     pub(crate) pop: Arc<PopFeature>,
+    /// The consumers of lite topics: light queues (RocketMQ's LMQ) below a parent topic.
     pub(crate) lite: Arc<LiteFeature>,
     /// Delays consumers that replay a backlog.
-    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    pub(crate) backlog_read_throttle: Arc<BacklogReadThrottle>,
 }
 
 impl ConsumeParts {
     pub(super) fn new(base: &BaseParts, log: &Arc<dyn BrokerLog>, bulk_budget: Arc<BulkBudget>) -> Self {
-        let backlog_reads =
+        let backlog_read_throttle =
             BacklogReadThrottle::new(bulk_budget, Arc::clone(log), &base.config.get(), base.runtime.clone());
         Self {
             locks: Arc::clone(&base.tables.locks),
             long_polling: Arc::clone(&base.tables.long_polling),
             pop: Arc::clone(&base.tables.pop),
             lite: Arc::clone(&base.tables.lite),
-            backlog_reads: Arc::new(backlog_reads),
+            backlog_read_throttle: Arc::new(backlog_read_throttle),
         }
     }
 }

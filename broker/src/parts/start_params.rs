@@ -7,7 +7,7 @@ use bucket::Bucket;
 use disk::{Disk, RealDisk};
 use net::Network;
 use runtime::Runtime;
-use store_dir::{LockedStoreDir, OpenPurpose, StoreId, StoreUsage, WritableStoreDir};
+use store_dir::{LockedStoreDir, OpenPurpose, StoreId, StoreLifeStage, WritableStoreDir};
 
 use crate::config::{Config, Identity};
 use crate::error::BrokerError;
@@ -75,7 +75,8 @@ pub(crate) fn lock_store(
 ) -> Result<Arc<WritableStoreDir>, BrokerError> {
     let mode = log::mode(config, identity)?;
     let directory = LockedStoreDir::lock(disk, store_config(config)).map_err(OperationError::from)?;
-    if directory.facts().usage <= StoreUsage::Foreign {
+    // Trireme has neither imported nor run on this store, so it may be RocketMQ's, with data that it cannot read.
+    if directory.facts().usage <= StoreLifeStage::Foreign {
         import::refuse_light_queues(&**disk, config)?;
         import::refuse_tiered_data(&**disk, config)?;
     }
@@ -84,7 +85,7 @@ pub(crate) fn lock_store(
 
 /// Saves the broker name in the store, and returns the store's id if it is a master's. The log must be open: a startup that
 /// fails to open it must not rename the store.
-pub(crate) fn mark_served(
+pub(crate) fn save_store_identity(
     directory: &WritableStoreDir,
     config: &Config,
     identity: &Identity,

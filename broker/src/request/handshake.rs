@@ -18,41 +18,39 @@ use super::reply::success;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Attached to a connection whose handshake is complete.
 #[derive(Debug)]
 struct HandshakeDone {
     leader_checks_signatures: bool,
 }
 
-/// Whether each forwarded request on this connection must carry its client's signature.
 pub(super) fn leader_checks_signatures(connection: &Connection) -> bool {
     connection.attached::<HandshakeDone>().is_some_and(|done| done.leader_checks_signatures)
 }
 
 /// Offers to forward clients' signatures. Also serves as a ping: it needs no user, and a network thread responds to it.
-pub(super) fn offer() -> RemotingCommand {
+pub(super) fn signature_offer() -> RemotingCommand {
     RemotingCommand::request(RequestCode::Ready).with_ext(FORWARDS_SIGNATURES, "true")
 }
 
-/// Whether a follower offers to pass its clients' signatures on.
-pub(super) fn is_offer(command: &RemotingCommand) -> bool {
+pub(super) fn is_signature_offer(command: &RemotingCommand) -> bool {
     command.code == RequestCode::Ready.number()
         && command.ext_fields.contains(FORWARDS_SIGNATURES)
         && !command.is_oneway()
 }
 
-pub(super) fn response_to_offer(checks_users: bool) -> RemotingCommand {
+pub(super) fn response_to_signature_offer(checks_users: bool) -> RemotingCommand {
     if checks_users { success().with_ext(FORWARDS_SIGNATURES, "true") } else { success() }
 }
 
-/// Whether this connection's handshake is complete.
 pub(super) fn is_ready(connection: &Connection) -> bool {
     connection.attached::<HandshakeDone>().is_some()
 }
 
 /// Whether the response to this request decides how its connection is used from then on.
 pub(super) fn is_handshake(command: &RemotingCommand) -> bool {
-    command.code == RequestCode::TrustedLink.number() || is_offer(command) || endpoint_link::is_hello(command)
+    command.code == RequestCode::TrustedLink.number()
+        || is_signature_offer(command)
+        || endpoint_link::is_hello(command)
 }
 
 /// Prepares a connection for forwarding. `forwards_signatures` says that this broker checks no users itself.
@@ -66,12 +64,16 @@ pub(super) async fn perform(
     }
     let Some(credentials) = credentials else {
         // Ping first: an idle connection may be dead, and a request that is not yet sent can still be refused with certainty.
-        connection.call(offer(), RESPONSE_TIMEOUT).await?;
+        connection.call(signature_offer(), RESPONSE_TIMEOUT).await?;
         connection.attach(Arc::new(HandshakeDone { leader_checks_signatures: false }));
         return Ok(());
     };
     let leader_checks_signatures = forwards_signatures
-        && connection.call(offer(), RESPONSE_TIMEOUT).await?.ext_fields.contains(FORWARDS_SIGNATURES);
+        && connection
+            .call(signature_offer(), RESPONSE_TIMEOUT)
+            .await?
+            .ext_fields
+            .contains(FORWARDS_SIGNATURES);
     if leader_checks_signatures || !forwards_signatures {
         authenticate(connection, credentials).await?;
     }
@@ -92,7 +94,7 @@ pub(super) async fn authenticate(
     }
     let challenge = challenge_response.header::<TrustedLinkHeader>().ok().and_then(|header| header.challenge);
     let challenge = challenge.unwrap_or_default();
-    let proof = Some(BASE64.encode(&ProofPayload::Link(&challenge).sign(credentials)).into());
+    let proof = Some(BASE64.encode(&ProofPayload::Forwarding(&challenge).sign(credentials)).into());
     let request = RemotingCommand::request_with(
         RequestCode::TrustedLink,
         &TrustedLinkHeader { challenge: None, proof },

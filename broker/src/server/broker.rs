@@ -49,7 +49,9 @@ pub struct Broker {
     dispatcher: Dispatcher,
     /// The features' background services.
     services: Vec<Box<dyn BackgroundService>>,
+    /// At a stop, lets the process's brokers wait until all have sent their clients to other replicas.
     redirects: planned_stop::RedirectBarrier,
+    /// The tasks that talk to the name servers. They stop before the others.
     registration: Tasks,
     tasks: Tasks,
 }
@@ -72,6 +74,7 @@ impl Broker {
         starts: Vec<(StartParams, Option<Arc<dyn Bucket>>)>,
     ) -> BoxFuture<'static, Result<Vec<Self>, BrokerError>> {
         Box::pin(async move {
+            // One rate limit for all brokers' reads of old data, such as backlogs and backups.
             let bulk_budget = Arc::default();
             let count = starts.len() as u64;
             let open = |(mut start, bucket): (StartParams, _)| {
@@ -123,23 +126,24 @@ impl Broker {
                     Identity::with_resolver(resolver_network.resolver(), &config, port, ha_port)
                 })
                 .await;
-            let (wait_diagnostics, first_config) =
+            let (wait_diagnostics, startup_config) =
                 (ports.wait_diagnostics.clone(), LiveConfig::new(start.config.clone()));
             router.expose_wait_diagnostics(&wait_diagnostics, &start.config);
+            // A replica may have to wait for its Raft group here. Meanwhile it tells the name servers why.
             let parts = tokio::select! {
                 biased;
                 parts = BrokerParts::open(start, identity.clone(), ports, bulk_budget, test_overrides) => parts?,
-                never = run_wait_reports(&wait_diagnostics, &first_config, &identity, &network) => match never {},
+                never = run_wait_reports(&wait_diagnostics, &startup_config, &identity, &network) => match never {},
             };
             on_opened.await;
-            let tasks = Tasks::with_grid(runtime.grid());
+            let tasks = Tasks::with_aligned_timer(runtime.aligned_timer());
             parts.stats.history.tls.get_or_init(|| tls.clone());
             tls.watch(&tasks, &runtime);
             housekeeping::start(&tasks, &parts);
             Arc::clone(&parts.log).start(&tasks)?;
             let forwarder = Arc::new(Forwarder::new(
                 Arc::clone(&parts.log),
-                Arc::clone(parts.consume.backlog_reads.budget()),
+                Arc::clone(parts.consume.backlog_read_throttle.budget()),
                 &parts.config.get().auth,
                 runtime.clone(),
                 network.among_members(),
@@ -168,7 +172,7 @@ impl Broker {
             announcement::start(&tasks, &parts, &forwarder);
             tasks.spawn_until_stopped(
                 "leader link",
-                Arc::clone(&forwarder).maintain_link(Arc::clone(&parts.health)),
+                Arc::clone(&forwarder).keep_leader_connected(Arc::clone(&parts.health)),
             );
             tasks.spawn_until_stopped(
                 "readiness",
@@ -203,6 +207,7 @@ impl Broker {
                     runtime,
                 },
             );
+            // Only a master has a store id.
             if parts.store_id.is_some() {
                 parts.metadata.registration.register_with_timeout(NAME_CLAIM_TIMEOUT).await;
             }
@@ -256,13 +261,11 @@ impl Broker {
         (!needs.is_empty()).then_some(needs)
     }
 
-    /// Serves requests of any protocol.
     #[cfg(test)]
     pub(crate) fn dispatcher(&self) -> &Dispatcher {
         &self.dispatcher
     }
 
-    /// This broker as the gRPC endpoint knows it.
     #[cfg(test)]
     pub(crate) fn local(&self) -> &LocalBroker {
         &self.local
@@ -273,7 +276,6 @@ impl Broker {
         self.grpc.take().and_then(Arc::into_inner)
     }
 
-    /// The background services of the features.
     pub(crate) fn services(&self) -> &[Box<dyn BackgroundService>] {
         &self.services
     }
@@ -295,7 +297,7 @@ impl Broker {
             self.grpc.iter().for_each(|endpoint| endpoint.drain());
             parts.features.iter().for_each(|feature| feature.before_stop());
             parts.log.flush_buffered();
-            if parts.log.has_peers() {
+            if parts.log.is_raft_replica() {
                 let forwarder = self.dispatcher.forwarder();
                 tokio::select! {
                     biased;
@@ -327,7 +329,7 @@ impl Broker {
 }
 
 /// Starts the gRPC endpoint of these brokers. A port conflict is only logged: another process on this machine may have the port.
-pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Duration>) {
+pub(crate) fn serve_grpc(brokers: &mut [Broker], push_long_poll_max: Option<Duration>) {
     let Some(first) = brokers.first().map(|broker| &broker.parts) else { return };
     let (config, runtime, network) =
         (Arc::clone(&first.config), first.env.machine_runtime.clone(), first.env.network.clone());
@@ -335,7 +337,7 @@ pub(crate) fn serve_grpc(brokers: &mut [Broker], push_polling_max: Option<Durati
     let health =
         Arc::new(ProcessHealth(brokers.iter().map(|broker| Arc::clone(&broker.parts.health)).collect()));
     let mut endpoint =
-        GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_polling_max }, local);
+        GrpcEndpoint::start(GrpcParts { config, runtime, network, health, push_long_poll_max }, local);
     for broker in brokers.iter_mut() {
         broker.router.serve_grpc(endpoint.connections());
         broker.grpc_addr = endpoint.listen(&broker.parts.config.get(), &broker.parts.env.network).unwrap_or_else(|error| {

@@ -16,7 +16,6 @@ use crate::error::BrokerError;
 use crate::grpc::{GrpcEndpoint, GrpcParts};
 use crate::request::health::{BrokerHealth, ProcessHealth, Readiness};
 
-/// How long a stop waits for the task that reloads certificates.
 const TASKS_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running proxy.
@@ -40,7 +39,7 @@ impl Proxy {
         health.set(Readiness::Ready);
         let parts = GrpcParts {
             health: Arc::new(ProcessHealth(vec![Arc::clone(&health)])),
-            push_polling_max: None,
+            push_long_poll_max: None,
             config: Arc::new(LiveConfig::new(config.clone())),
             runtime,
             network: network.clone(),

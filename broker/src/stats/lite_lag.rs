@@ -8,27 +8,23 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// The most lite topics of a ranking.
 pub(crate) const RANKED_MAX: usize = 100;
 
-/// The lag of each lite group, by its name.
 pub(crate) type LiteLags = BTreeMap<String, LiteLag>;
 
-/// The result of the last scan.
 #[derive(Debug, Default)]
 pub(crate) struct LiteLagCache {
     /// The result, and the time until which it is reused.
     pub(crate) result: Mutex<Option<(Instant, Arc<LiteLags>)>>,
-    /// Held during a scan.
     pub(crate) scan_lock: Mutex<()>,
 }
 
-/// The lag of one lite group.
 #[derive(Debug, Default)]
 pub(crate) struct LiteLag {
     pub(crate) parent: String,
     /// The sum of the max offsets of its lite topics.
     pub(crate) stored: u64,
+    /// The unconsumed messages.
     pub(crate) messages: u64,
     /// The messages in the parent's lite topics that no group reads yet. They are not included in `messages`.
     pub(crate) unclaimed: u64,
@@ -45,7 +41,6 @@ pub(crate) struct LiteLag {
     pub(crate) oldest_ms: Option<i64>,
 }
 
-/// A lite topic with lag.
 #[derive(Debug, Clone)]
 pub(crate) struct LaggingLiteTopic {
     pub(crate) lite_topic: String,
@@ -57,13 +52,13 @@ pub(crate) struct LaggingLiteTopic {
 }
 
 impl LiteLag {
-    /// Counts a lite topic with these unconsumed offsets, of which `open` are delivered but unacked.
-    pub(crate) fn add(&mut self, lite_topic: &str, unconsumed: Range<u64>, open: u64, last_ms: i64) {
+    /// Counts a lite topic with these unconsumed offsets, of which `unacked` are delivered but unacked.
+    pub(crate) fn add(&mut self, lite_topic: &str, unconsumed: Range<u64>, unacked: u64, last_ms: i64) {
         let Range { start: offset, end } = unconsumed;
         self.stored += end;
         let Some(messages) = end.checked_sub(offset).filter(|messages| *messages > 0) else { return };
         self.messages += messages;
-        self.in_flight += open.min(messages);
+        self.in_flight += unacked.min(messages);
         self.lite_topics += 1;
         let entry = || LaggingLiteTopic { lite_topic: lite_topic.to_owned(), offset, messages, last_ms };
         rank(&mut self.longest, Reverse(messages), |other| Reverse(other.messages), entry);

@@ -22,14 +22,14 @@ pub(crate) fn start_check_relay(
     transaction_checker: &Arc<TransactionChecker>,
     forwarder: &Arc<Forwarder>,
 ) {
-    if !transaction_checker.transactions.writer.log.has_peers() {
+    if !transaction_checker.transactions.writer.log.is_raft_replica() {
         return;
     }
     let (transaction_checker, forwarder) = (Arc::clone(transaction_checker), Arc::clone(forwarder));
     tasks.spawn_until_stopped("transaction checks of the leader", async move {
         let mut has_offered = false;
         loop {
-            transaction_checker.transactions.writer.runtime.grid().sleep(FETCH_INTERVAL).await;
+            transaction_checker.transactions.writer.runtime.aligned_timer().sleep(FETCH_INTERVAL).await;
             let mut round = 0;
             while !transaction_checker.transactions.writer.log.is_leader()
                 && relay_checks(&transaction_checker, &forwarder, round, &mut has_offered).await

@@ -14,7 +14,7 @@ const PROPERTIES: &str = "TAGS\u{1}d\u{2}";
 const SEPARATOR: char = ',';
 
 /// The `flag` of a rollback that was the response to a check. RocketMQ ignores it, and treats the rollback as final.
-pub(super) const CHECKER_ROLLBACK_FLAG: i32 = 1;
+pub(super) const ROLLBACK_AFTER_CHECK_FLAG: i32 = 1;
 
 /// The logical offsets of the half messages that a record ends.
 ///
@@ -32,7 +32,6 @@ pub(super) fn ended_offsets(store: &MessageStore, record: &MessageView<'_>) -> V
     })
 }
 
-/// The offsets that a record lists.
 pub(crate) fn listed_offsets(body: &[u8]) -> impl Iterator<Item = u64> {
     let text = std::str::from_utf8(body).unwrap_or_default();
     text.split(SEPARATOR).filter_map(|offset| offset.trim().parse().ok())
@@ -46,7 +45,6 @@ pub(super) fn append_offset(body: &mut String, offset: u64) {
     write!(body, "{offset}").expect("writing to a String cannot fail");
 }
 
-/// Builds an op message with this body.
 pub(super) fn fields<'a>(writer: &MessageWriter, body: &'a str) -> MessageFields<'a> {
     let born_timestamp = writer.runtime.unix_ms();
     let fields = writer.fields(topic::TRANSACTION_OP_HALF, 0, body.as_bytes(), writer.store_host());

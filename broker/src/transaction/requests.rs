@@ -7,7 +7,7 @@ use protocol::message::MessageView;
 use protocol::message_id::OffsetMessageId;
 use protocol::properties::{self as names, Properties};
 use protocol::{RemotingCommand, RequestCode, sys_flag, topic, trireme_fields};
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::runtime::Handle;
 
 use super::check_history::CheckHistory;
@@ -49,7 +49,6 @@ pub(crate) fn handlers(transaction_checker: &Arc<TransactionChecker>) -> Vec<Han
     ]
 }
 
-/// END_TRANSACTION.
 fn end_transaction(transaction_checker: &Arc<TransactionChecker>, request: Request, reply: Reply) {
     end_with_retries(transaction_checker, request, reply, DOWNLOADS_MAX);
 }
@@ -106,7 +105,7 @@ fn end_with_retries(
     let tasks = Handle::try_current().ok().filter(|_| retries_left > 0);
     let finish =
         move |outcome: HandlerResult| match outcome.as_ref().err().and_then(pending_download).zip(tasks) {
-            Some((repair, tasks)) => drop(tasks.spawn(in_current_process(async move {
+            Some((repair, tasks)) => drop(tasks.spawn(inherit_simulated_process(async move {
                 repair.wait().await;
                 end_with_retries(&task_checker, request, reply, retries_left - 1);
             }))),
@@ -153,7 +152,7 @@ async fn resume(transaction_checker: Arc<TransactionChecker>, request: Request) 
     request.check_stored_message_access(&record)?;
     let message = MessageView::parse(&record)?;
     let transactions = &transaction_checker.transactions;
-    if transactions.writer.purges.is_purged(&record) {
+    if transactions.writer.purges.is_of_deleted_topic(&record) {
         return Err(BrokerError::TransactionInvalid { what: "the topic of this transaction was deleted" });
     }
     let half = match message.topic {
@@ -186,7 +185,7 @@ async fn resume(transaction_checker: Arc<TransactionChecker>, request: Request) 
     Ok(success())
 }
 
-/// Writes a new half message from a copy: the original is gone, or a Java broker abandoned it.
+/// Writes a new half message from a copy: the original is gone, or a RocketMQ broker abandoned it.
 async fn rewrite_half(transactions: &TransactionService, copy: &MessageView<'_>) -> Result<(), BrokerError> {
     let mut properties = Properties::parse(&copy.all_properties());
     properties.set(names::TRANSACTION_CHECK_TIMES, "0");

@@ -96,6 +96,7 @@ pub(crate) struct GroupRegistry {
     consumers: Mutex<BTreeMap<String, Arc<Consumer>>>,
     /// The transaction checkers, by producer group.
     checkers: Mutex<BTreeMap<String, Arc<TransactionChecker>>>,
+    /// The request-reply calls that wait for a reply message.
     pub(crate) replies: PendingReplies,
 }
 
@@ -211,7 +212,7 @@ impl ClientInner {
         timeout: Duration,
     ) -> Result<RemotingCommand, ClientError> {
         let response = self.remoting.call(address, command, timeout).await?;
-        self.routes.check_forwarded(&response);
+        self.routes.mark_stale_if_forwarded(&response);
         match response.response_code() {
             Some(ResponseCode::Success) => Ok(response),
             _ => Err(refusal_error(address, response)),
@@ -302,7 +303,6 @@ impl ClientInner {
     }
 }
 
-/// Converts a non-success response into an error.
 pub(crate) fn refusal_error(peer: &str, response: RemotingCommand) -> ClientError {
     ClientError::Refused { peer: peer.to_owned(), code: response.code, remark: response.remark }
 }

@@ -30,7 +30,7 @@ pub(crate) struct BackgroundFailures {
 }
 
 impl BackgroundFailures {
-    /// Records a failure. `is_urgent` is for permanent failures: each is reported once, even while messages arrive.
+    /// `is_urgent` is for permanent failures: each is reported once, even while messages arrive.
     pub(crate) fn record(&self, task: BackgroundTask, error: ClientError, is_urgent: bool) {
         self.by_task.lock().insert(task, TaskFailure { error, is_urgent });
         if is_urgent {
@@ -43,12 +43,12 @@ impl BackgroundFailures {
     }
 
     /// The first current failure, in the order of [`BackgroundTask`].
-    pub(crate) fn any(&self) -> Option<ClientError> {
+    pub(crate) fn first_failure(&self) -> Option<ClientError> {
         self.by_task.lock().values().next().map(|failure| failure.error.clone())
     }
 
     /// Waits for an urgent failure that was not reported yet.
-    pub(crate) async fn next_urgent(&self) -> ClientError {
+    pub(crate) async fn next_permanent_failure(&self) -> ClientError {
         loop {
             if let Some(failure) = self.by_task.lock().values_mut().find(|failure| failure.is_urgent) {
                 failure.is_urgent = false;

@@ -1,13 +1,13 @@
-//! The keys of tiered storage. Source of names and defaults: RocketMQ 5.5.0 `tieredstore.MessageStoreConfig`.
+//! The keys of tiered storage. Source: RocketMQ 5.5.0 `tieredstore.MessageStoreConfig`.
 //!
-//! Only the configuration file can set the destination and the credentials.
+//! Only the file can set the `local` keys: destination and credentials. A `live` key needs no restart.
 
 use std::path::PathBuf;
 
 use bucket::{Backend, BucketSettings, Credentials, S3Settings};
 use daemon::{Hours, InvalidValue, Millis, Secret};
 
-pub(crate) const PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageStore";
+pub(crate) const TIERED_PLUG_IN: &str = "org.apache.rocketmq.tieredstore.TieredMessageStore";
 const MEMORY_PROVIDER: &str = "org.apache.rocketmq.tieredstore.provider.MemoryFileSegment";
 /// Matched without its Java package, which differs between RocketMQ releases.
 const DIRECTORY_PROVIDER: &str = "PosixFileSegment";
@@ -102,7 +102,7 @@ impl TieredKeys {
 
     /// Whether the broker has tiered storage, even while uploads [are disabled](Self::is_disabled).
     pub fn is_configured(&self) -> bool {
-        self.plug_in == PLUG_IN
+        self.plug_in == TIERED_PLUG_IN
     }
 
     /// Whether uploads are stopped.
@@ -118,12 +118,11 @@ impl TieredKeys {
         (is_intended && !self.is_configured()).then(|| {
             format!(
                 "tiered storage is off, and messages expire after fileReservedTime: its keys have no effect without \
-                 messageStorePlugIn={PLUG_IN}"
+                 messageStorePlugIn={TIERED_PLUG_IN}"
             )
         })
     }
 
-    /// Where the objects of this broker are.
     pub(crate) fn settings(&self, cluster: &str, broker: &str) -> BucketSettings {
         let parts = self.prefix.split('/').filter(|part| !part.is_empty()).chain([cluster, broker]);
         BucketSettings { backend: self.backend(), prefix: parts.collect::<Vec<_>>().join("/") }
@@ -172,7 +171,7 @@ impl TieredKeys {
                 invalid.push(InvalidValue { key: key.to_owned(), value, allowed: allowed.to_owned() });
             }
         };
-        let only = format!("empty, or {PLUG_IN}; other plug-ins are not supported");
+        let only = format!("empty, or {TIERED_PLUG_IN}; other plug-ins are not supported");
         check(self.plug_in.is_empty() || self.is_configured(), "messageStorePlugIn", &only);
         if !self.is_configured() {
             return invalid;
@@ -224,7 +223,7 @@ mod tests {
     use crate::Config;
 
     fn parse(text: &str) -> Result<Config, String> {
-        let text = format!("brokerName=a\nmessageStorePlugIn={PLUG_IN}\n{text}");
+        let text = format!("brokerName=a\nmessageStorePlugIn={TIERED_PLUG_IN}\n{text}");
         let (config, bound) =
             Config::parse(&Properties::parse(&text).unwrap()).map_err(|error| error.to_string())?;
         assert!(bound.unknown.is_empty(), "{bound:?}");

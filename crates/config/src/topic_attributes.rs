@@ -1,4 +1,4 @@
-//! The attributes that a topic can have, and their values. Source: RocketMQ `TopicAttributes`. Pure.
+//! The attributes that a topic can have, and their values. Source: RocketMQ `TopicAttributes`. No I/O.
 
 use protocol::light_queue;
 use protocol::topic::{DEDUP_WINDOW, MESSAGE_TYPE};
@@ -19,7 +19,7 @@ enum AllowedValues {
 
 /// The longest time for which a lite topic is kept without a message: 30 days. Source: RocketMQ 5.5.0 `TopicAttributes`.
 const EXPIRATION_MINUTES_MAX: i64 = 43_200;
-/// The longest dedup window: a week.
+/// For deduplication: a week.
 const WINDOW_SECONDS_MAX: i64 = 604_800;
 
 /// One attribute.
@@ -35,7 +35,11 @@ static ATTRIBUTES: [Attribute; 6] = [
     Attribute { name: MESSAGE_TYPE, allowed: AllowedValues::Words(MESSAGE_TYPES), may_change: true },
     Attribute { name: "reserve.time", allowed: AllowedValues::Hours, may_change: true },
     Attribute { name: DEDUP_WINDOW, allowed: AllowedValues::Window, may_change: true },
-    Attribute { name: light_queue::EXPIRATION, allowed: AllowedValues::Expiration, may_change: true },
+    Attribute {
+        name: light_queue::EXPIRATION_ATTRIBUTE,
+        allowed: AllowedValues::Expiration,
+        may_change: true,
+    },
     // RocketMQ also has BatchCQ and COMPACTION, whose files this broker does not read. A new topic that requests BatchCQ gets
     // SimpleCQ.
     Attribute { name: "queue.type", allowed: AllowedValues::Words(&["SimpleCQ"]), may_change: false },

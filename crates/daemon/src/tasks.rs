@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::{TickGrid, in_current_process};
+use runtime::{AlignedTimer, inherit_simulated_process};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,7 +33,7 @@ pub struct Tasks {
     tracker: TaskTracker,
     running: Arc<Mutex<RunningTasks>>,
     on_panic: OnPanic,
-    grid: TickGrid,
+    aligned_timer: AlignedTimer,
 }
 
 #[derive(Default)]
@@ -68,13 +68,13 @@ impl Tasks {
             tracker: TaskTracker::new(),
             running: Arc::default(),
             on_panic: Arc::new(on_panic),
-            grid: TickGrid::new(Instant::now().into_std()),
+            aligned_timer: AlignedTimer::new(Instant::now().into_std()),
         }
     }
 
-    /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `grid`.
-    pub fn with_grid(grid: TickGrid) -> Self {
-        Self { grid, ..Self::new() }
+    /// Like [`Self::new`], but periodic tasks share their wake-ups with other work on `aligned_timer`.
+    pub fn with_aligned_timer(aligned_timer: AlignedTimer) -> Self {
+        Self { aligned_timer, ..Self::new() }
     }
 
     /// The request to stop that the tasks wait for.
@@ -95,7 +95,7 @@ impl Tasks {
         let entry = TaskRegistration::new(&self.running, name);
         let task = AssertUnwindSafe(task).catch_unwind();
         let (cancelled, on_panic) = (self.cancelled.clone(), Arc::clone(&self.on_panic));
-        self.tracker.spawn(in_current_process(async move {
+        self.tracker.spawn(inherit_simulated_process(async move {
             if let Some(Err(panic)) = cancelled.run_until_cancelled(task).await {
                 on_panic(&entry.name(), panic_message(panic.as_ref()));
             }
@@ -117,17 +117,17 @@ impl Tasks {
         });
     }
 
-    /// Runs `work` every `period`, first after one period, until stopped. A period of whole seconds falls on the [`TickGrid`].
+    /// Runs `work` every `period`, first after one period, until stopped. Periods of whole seconds share wake-ups.
     pub fn spawn_periodic(
         &self,
         name: impl Into<String>,
         period: Duration,
         mut work: impl FnMut() + Send + 'static,
     ) {
-        let grid = self.grid;
+        let aligned_timer = self.aligned_timer;
         self.spawn_until_stopped(name, async move {
             loop {
-                grid.sleep(period).await;
+                aligned_timer.sleep(period).await;
                 work();
             }
         });
@@ -156,7 +156,7 @@ impl Tasks {
     }
 }
 
-/// A running task's name, removed when the task ends, however it ends.
+/// Removes a task's name however the task ends.
 struct TaskRegistration {
     running: Arc<Mutex<RunningTasks>>,
     number: u64,

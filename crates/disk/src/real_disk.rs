@@ -23,7 +23,6 @@ use crate::planted::{Bug, planted};
 use crate::platform;
 use crate::populated_pages::PopulatedPages;
 
-/// The permission bits for the group.
 const GROUP_MASK: u32 = 0o070;
 
 /// The most slices that one `pwritev` takes on Linux (`UIO_MAXIOV`).
@@ -168,7 +167,7 @@ impl Disk for RealDisk {
         })
     }
 
-    fn mount_epoch(&self, path: &Path) -> Option<u128> {
+    fn boot_and_mount_id(&self, path: &Path) -> Option<u128> {
         let boot = u128::from_str_radix(&boot_id(self).replace('-', ""), 16).ok()?;
         Some(boot.rotate_left(1) ^ u128::from(platform::mount_id(path)?))
     }
@@ -379,7 +378,6 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Writes zeros on a file system that cannot zero a range by itself.
 fn write_zeros(file: &File, mut position: u64, mut len: u64) -> io::Result<()> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     while len > 0 {

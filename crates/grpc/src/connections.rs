@@ -67,7 +67,7 @@ impl ConnectionHandler {
             service: Arc::clone(&service),
             health: self.health.clone(),
             message_bytes_max: self.message_bytes_max,
-            account: self.budget.new_sibling(),
+            account: self.budget.for_new_connection(),
         };
         // Unboxed, the future would store the connection twice: as an argument, and where it is polled.
         let end = serve(Box::new(Connection::new(stream, env)), service, stop).await;
@@ -79,7 +79,6 @@ impl ConnectionHandler {
         self.budget.total_used()
     }
 
-    /// Returns once [`Self::stop`] is called.
     pub(crate) async fn wait_for_stop(&self) {
         // Cannot fail: `self` holds a sender.
         let _ = self.stopping.subscribe().wait_for(|stop| *stop).await;

@@ -42,7 +42,6 @@ struct Inner {
     waker: Option<Waker>,
 }
 
-/// Both ends of a new stream.
 pub(crate) fn request_channel(messages: MessageDecoder) -> (RequestSender, RequestReceiver) {
     let inner = Inner { messages, has_taken: false, has_ended: false, failure: None, waker: None };
     let inner = Arc::new(Mutex::new(inner));
@@ -63,9 +62,8 @@ impl RequestSender {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Copies unconsumed bytes out of the read buffer.
-    pub(crate) fn detach_buffer(&self) {
-        self.0.lock().messages.detach_buffer();
+    pub(crate) fn copy_out_of_read_buffer(&self) {
+        self.0.lock().messages.copy_out_of_read_buffer();
     }
 
     /// Whether the client may send more.
@@ -74,7 +72,6 @@ impl RequestSender {
         is_partial || bytes <= BUFFERED_BYTES_MAX
     }
 
-    /// The size of a partly received message, if there is one.
     pub(crate) fn partial_bytes(&self) -> Option<usize> {
         let (bytes, is_partial) = self.0.lock().messages.buffered();
         (is_partial && bytes > 0).then_some(bytes)
@@ -121,13 +118,13 @@ impl StreamFailure {
 impl Inner {
     fn next_message<Q: Message + Default>(&mut self, method: &str) -> Result<Option<Q>, GrpcError> {
         if std::mem::take(&mut self.has_taken) {
-            self.messages.release_taken();
+            self.messages.release_returned_messages();
         }
         let Some(message) = self.messages.next()? else {
             return if self.has_ended { self.messages.check_end().map(|()| None) } else { Ok(None) };
         };
         self.has_taken = true;
-        self.messages.charge_decoded(method, &message)?;
+        self.messages.charge_decoded_size(method, &message)?;
         decode(message).map(Some)
     }
 }

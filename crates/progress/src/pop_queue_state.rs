@@ -89,6 +89,7 @@ impl PopQueueState {
         match self {
             Self::Ordinary(deliveries) => deliveries.available(now_ms, end) > 0,
             Self::Ordered(queue) => {
+                // `SUSPENDED`: no client holds the message.
                 let is_with_consumer =
                     queue.last.unacked().next().is_some_and(|first| first.held_by != LeaseOwner::SUSPENDED);
                 queue.first_unacked() < end
@@ -107,7 +108,7 @@ impl PopQueueState {
     }
 
     /// Converts the state for an unordered group, if needed. Consumers keep the messages that they hold.
-    pub fn make_ordinary(&mut self) -> &mut Deliveries {
+    pub fn make_unordered(&mut self) -> &mut Deliveries {
         if let Self::Ordered(queue) = self {
             *self = Self::Ordinary(Deliveries::with_unacked(queue.end(), queue.unacked()));
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use net::{AcceptedConnection, Acceptor, Network, TrustedProxies};
-use runtime::{in_current_process, supervised};
+use runtime::{abort_on_panic, inherit_simulated_process};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -97,7 +97,7 @@ impl Server {
             unidentified: VecDeque::new(),
             ip_to_reset: ip_to_reset.subscribe(),
         };
-        let accept_task = tokio::spawn(in_current_process(supervised(
+        let accept_task = tokio::spawn(inherit_simulated_process(abort_on_panic(
             "remoting port",
             open.serve(acceptor, stop, drain_max),
         )));
@@ -136,7 +136,6 @@ impl Drop for Server {
     }
 }
 
-/// The connections of a server and their tasks.
 struct OpenConnections {
     limits: ConnectionLimits,
     handler: Arc<dyn Handler>,
@@ -146,7 +145,7 @@ struct OpenConnections {
     tasks: JoinSet<u64>,
     /// Ordered, so that `stop` closes connections deterministically.
     by_id: BTreeMap<u64, Arc<Connection>>,
-    /// Over-limit connections that may not have sent a request yet, oldest first.
+    /// Over-limit connections whose first request has yet to show that they come from a cluster's server; oldest first.
     unidentified: VecDeque<Arc<MemberCheck>>,
     ip_to_reset: watch::Receiver<Option<IpAddr>>,
 }
@@ -169,6 +168,7 @@ impl OpenConnections {
     }
 
     fn admit(&mut self, AcceptedConnection { stream, permit }: AcceptedConnection) {
+        // If this process is killed, clients get a TCP reset, and fail their requests at once.
         stream.reset_if_killed();
         let (reader, connection) =
             Connection::new(stream, ConnectionSide::Accepted, self.limits.clone(), self.memory.clone());
@@ -177,7 +177,7 @@ impl OpenConnections {
         let (handler, memory) = (self.handler.clone(), self.memory.clone());
         let check =
             permit.overflow_reason().map(|overflow_reason| self.check_member(&connection, overflow_reason));
-        self.tasks.spawn(in_current_process(async move {
+        self.tasks.spawn(inherit_simulated_process(async move {
             match check {
                 None => driver::serve(reader, connection, handler, memory).await,
                 // Without the box, the task of every connection would be larger.

@@ -11,6 +11,7 @@ pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
     impl Drop for AbortGuard<'_> {
         fn drop(&mut self) {
             // Reached only while a panic unwinds: otherwise `mem::forget` skips this.
+            // A simulation runs many servers in one OS process, so only the panicking one ends.
             if let Some(simulated) = SimulatedProcess::current() {
                 simulated.end(&format!("panic in a critical section: {}", self.0));
                 return;
@@ -26,7 +27,7 @@ pub fn critical<T>(what: &str, work: impl FnOnce() -> T) -> T {
 }
 
 /// Wraps a long-lived task, so that its panic aborts the process. Without the task, the server would look healthy and not work.
-pub fn supervised<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
+pub fn abort_on_panic<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
     let mut task = Box::pin(task);
     poll_fn(move |cx| critical(name, || task.as_mut().poll(cx)))
 }

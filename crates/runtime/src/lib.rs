@@ -21,12 +21,12 @@ mod work;
 
 pub use activity::Activity;
 pub use clock::{Clock, SystemClock};
-pub use critical::{critical, supervised};
+pub use critical::{abort_on_panic, critical};
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use pool::{BlockingPool, PoolFull, PoolLimits};
-pub use process::{ProcessTask, SimulatedProcess, in_current_process};
-pub use runtime::{Runtime, mix};
-pub use tick_grid::TickGrid;
+pub use process::{ProcessTask, SimulatedProcess, inherit_simulated_process};
+pub use runtime::{Runtime, hash_u64};
+pub use tick_grid::AlignedTimer;
 pub use time_zone::time_zone;
 pub use wake::Wake;
 pub use work::{NextStep, Work, Worker};

@@ -19,7 +19,7 @@ use crate::retention::TieredRetention;
 
 /// The directory of the objects in a bucket.
 pub(crate) const SEGMENTS: &str = "segments";
-/// The directory of the list pages in a bucket.
+/// The directory of the *pages* in a bucket: blocks that list the older objects, so that the catalog stays small.
 pub(crate) const PAGES: &str = "pages";
 
 /// Describes the object that holds one segment of the log.
@@ -35,7 +35,7 @@ pub struct SegmentObject {
     pub id: u64,
     /// The object's size.
     pub bytes: u64,
-    /// The offset of the object's index.
+    /// The byte offset of the object's index, which runs to its end.
     pub(crate) index_at: u64,
     pub(crate) footer: BlockHandle,
     /// The earliest store time of its messages; 0 without any.
@@ -60,7 +60,7 @@ impl SegmentObject {
 
     /// Whether both objects were built from the same messages. A rewrite keeps the times; an object of the same segment
     /// with other times comes from a diverged log.
-    pub fn has_same_source(&self, other: &Self) -> bool {
+    pub fn has_same_messages(&self, other: &Self) -> bool {
         (self.first_ms, self.last_ms) == (other.first_ms, other.last_ms)
     }
 
@@ -109,7 +109,7 @@ pub struct Catalog {
     pub objects: ObjectList,
     /// The consume queues that have, or had, messages in the objects.
     pub queues: QueueSpans,
-    /// The current retention. While the Raft group's version is below 5, only the bucket's manifest has it.
+    /// The current retention. While the Raft group's version is below 5, only the bucket's manifest (metadata snapshot) has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<TieredRetention>,
     /// A recent time of the clock by which objects expire, if the broker has no other replica's clock to compare with.
@@ -221,7 +221,7 @@ impl Catalog {
             }
             CatalogChange::Truncate { end } if end < self.end => {
                 // Change the token, because no manifest matches the truncated catalog.
-                (self.end, self.token) = (end, runtime::mix(self.token ^ end));
+                (self.end, self.token) = (end, runtime::hash_u64(self.token ^ end));
                 self.objects.truncate(end);
                 self.queues.values_mut().for_each(|starts| starts.retain(|_, start| start.since < end));
             }

@@ -1,5 +1,5 @@
 //! Finds expired and deleted messages: in the catalog's objects, and in those still in their [grace
-//! period](crate::grace).
+//! period](crate::grace). A queue's live *span* starts at the log position `since`, with the offset `min`.
 //!
 //! Invariant: the offsets in the objects' queue summaries decide which messages belong to one topic. A recreated topic
 //! restarts at offset 0, so a search always notices when it crosses into an earlier topic of the same name.
@@ -168,12 +168,15 @@ async fn directories<'a>(
     let mut versions = BTreeMap::<u64, Vec<(SegmentObject, bool)>>::new();
     let chosen =
         objects.objects_in_range(&catalog.objects, 0..before).await?.into_iter().map(|object| (object, true));
-    let retained =
-        grace::retained_objects(objects, before).await?.into_values().flatten().map(|object| (object, false));
+    let retained = grace::objects_in_saved_catalogs(objects, before)
+        .await?
+        .into_values()
+        .flatten()
+        .map(|object| (object, false));
     for (object, is_in_catalog) in chosen.chain(retained) {
         let known = versions.entry(object.segment).or_default();
         // An earlier catalog may come from a diverged log.
-        if known.iter().all(|(later, _)| *later != object && later.has_same_source(&object)) {
+        if known.iter().all(|(later, _)| *later != object && later.has_same_messages(&object)) {
             known.push((object, is_in_catalog));
         }
     }

@@ -28,14 +28,13 @@ pub(crate) struct KnownNames {
     pub(crate) changed: ChangedFiles,
 }
 
-/// Which of the two files that persist the records have unsaved changes.
+/// Which files have unsaved changes: that of the Raft groups, or that of the other records ("masters").
 #[derive(Debug, Default)]
 pub(crate) struct ChangedFiles {
     pub(crate) groups: bool,
     pub(crate) masters: bool,
 }
 
-/// What is known of one broker name.
 #[derive(Debug, Default)]
 struct NameRecord {
     /// The process that last had broker id 0.
@@ -173,6 +172,6 @@ mod tests {
     fn the_masters_of_release_0_12_0_are_read_whole() {
         let names = read_losslessly(include_str!("../../tests/golden/masters-0.12.0.json"));
         assert!(names.records["slaves"].owner.is_none());
-        assert!(names.may_have_had("a", "Orders") && !names.may_have_had("a", "Refunds"));
+        assert!(names.may_have_had_topic("a", "Orders") && !names.may_have_had_topic("a", "Refunds"));
     }
 }

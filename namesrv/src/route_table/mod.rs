@@ -88,15 +88,15 @@ pub struct TopicQueues {
     pub sys_flag: i32,
     /// Whether the topic is ordered (FIFO).
     pub is_ordered: bool,
-    /// Whether the topic has lite topics, whose names choose the queue.
+    /// Whether the topic has lite topics (lightweight subtopics), whose names choose the queue.
     pub is_lite: bool,
     /// Whether an operator has removed a write permission that the broker had registered.
-    pub is_wiped: bool,
+    pub is_write_perm_wiped: bool,
 }
 
 impl TopicQueues {
     /// Clamps the queue counts, because clients allocate memory for each queue in a route.
-    pub(crate) fn clamped(self) -> Self {
+    pub(crate) fn with_clamped_counts(self) -> Self {
         let number = |queues: i32| queues.clamp(0, topic::QUEUES_MAX);
         Self { read_nums: number(self.read_nums), write_nums: number(self.write_nums), ..self }
     }
@@ -135,13 +135,13 @@ pub(crate) struct BrokerEntry {
     pub(crate) enable_acting_master: bool,
     /// The processes form a Raft group: id 0 never stays empty, and is fenced by term.
     pub(crate) raft_group: bool,
-    /// The highest state version (in a Raft group, the term) registered as id 0, capped at the highest that a live
+    /// The lowest term that may register as id 0 of a Raft group: the highest so far, capped at the highest that a live
     /// process has registered.
     pub(crate) fence: i64,
     /// The topics that a follower has added while no leader was registered.
     pub(crate) unconfirmed_topics: BTreeSet<String>,
     /// When the registration of a new leader, or of a slave, last undid `wipeWritePerm`.
-    pub(crate) reopened_at: Option<Instant>,
+    pub(crate) write_perm_restored_at: Option<Instant>,
 }
 
 impl BrokerEntry {
@@ -213,7 +213,7 @@ pub struct RouteTable {
     /// Grows with each change of `ordered`.
     pub(crate) ordered_revision: u64,
     /// The generation at which `ordered` was last brought up to date.
-    pub(crate) recorded_generation: u64,
+    pub(crate) ordered_updated_at_generation: u64,
     /// The broker names whose [`NameSnapshot`](crate::NameSnapshot) may have changed since it was last recorded.
     pub(crate) changed_names: BTreeSet<String>,
 }
@@ -268,7 +268,6 @@ impl RouteTable {
         self.live.get(broker).map(|live| live.data_version)
     }
 
-    /// Sets the queues of a topic on a broker name.
     pub(crate) fn set_queues(&mut self, topic: &str, broker_name: &str, queues: TopicQueues) {
         let entry = match self.topics.get_mut(topic) {
             Some(entry) => entry,

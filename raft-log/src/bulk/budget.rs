@@ -26,9 +26,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// What sets the rate of bulk reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum BulkLimit {
-    /// The rate follows the commit latency.
+    /// The highest rate that does not slow the producers' commits.
     #[default]
-    Adaptive,
+    FollowsCommitLatency,
     /// A configured rate, in bytes per second.
     Fixed(u64),
     /// No limit.
@@ -50,7 +50,7 @@ struct BudgetState {
     debt_bytes: f64,
     debt_updated_at: Option<Instant>,
     waiters: BTreeMap<WaiterKey, Arc<Notify>>,
-    /// The cumulative fair share of a reader that is always waiting.
+    /// Fair queuing's virtual time: the bytes granted so far to a reader that is always waiting.
     share_bytes: usize,
     arrivals: u64,
 }
@@ -67,8 +67,8 @@ impl BulkBudget {
     }
 
     /// Whether the rate follows the commit latency.
-    pub fn is_adaptive(&self) -> bool {
-        self.0.lock().limit == BulkLimit::Adaptive
+    pub fn follows_commit_latency(&self) -> bool {
+        self.0.lock().limit == BulkLimit::FollowsCommitLatency
     }
 
     /// The current rate; `None` if unlimited.
@@ -116,7 +116,7 @@ impl BulkBudget {
 impl BudgetState {
     fn bytes_per_second(&self, now: Instant) -> Option<f64> {
         match self.limit {
-            BulkLimit::Adaptive => self.rate.limit(now),
+            BulkLimit::FollowsCommitLatency => self.rate.limit(now),
             BulkLimit::Fixed(bytes) => Some(bytes.max(1) as f64),
             BulkLimit::Off => None,
         }

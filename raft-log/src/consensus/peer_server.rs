@@ -36,7 +36,7 @@ use crate::net::handshake::{
 };
 use crate::net::query::write_response;
 use crate::net::snapshot::{RAW_BYTES_MAX, receive_chunked, receive_install, receive_log, send_chunked};
-use crate::repair::source::{RepairSource, serve_successor};
+use crate::repair::source::{RepairSource, serve_take_over_repairs};
 use crate::storage::codec;
 use crate::storage::entry_header::EntryId;
 use crate::storage::snapshots::Snapshot;
@@ -64,7 +64,6 @@ const SNAPSHOT_SPACE_BYTES: u64 = 4 * 1024 * 1024;
 /// The largest control frame: a chunk of log bytes plus overhead, mainly the members' addresses.
 const CONTROL_BYTES_MAX: usize = RAW_BYTES_MAX + 64 * 1024;
 
-/// Serves the other members for as long as the log runs.
 pub(crate) async fn serve(
     listener: Listener,
     replica: Arc<ReplicaState>,
@@ -113,7 +112,8 @@ async fn serve_connection(
                 connection.reader.set_frame_bytes_max(CONTROL_BYTES_MAX);
                 serve_control(connection, from_store, replica, raft).await
             }
-            Channel::Repair { .. } => serve_successor(connection, replica).await,
+            // The caller has restarted the group from its own data (a take-over), and repairs that from this log.
+            Channel::Repair { .. } => serve_take_over_repairs(connection, replica).await,
             Channel::Handshake | Channel::Retire { .. } => {
                 announce_version(&mut connection, version_max).await
             }
@@ -318,7 +318,7 @@ async fn serve_control(
             ControlRequest::Transfer { from_leader, to, last } => {
                 replica.leader_liveness.record_transfer(from_leader.term);
                 if to != replica.node {
-                    replica.defer_for_transfer();
+                    replica.defer_elections_for_transfer();
                 }
                 transfer(raft, from_leader, to, last).await.map(Some)
             }
@@ -342,7 +342,7 @@ async fn serve_control(
             ControlRequest::Query(_) if has_queried && !are_members(replica, from_store) => return Ok(()),
             ControlRequest::Query(query) => {
                 has_queried = true;
-                query_owner(replica, &mut connection.writer, query).await.map(|()| None)
+                query_broker(replica, &mut connection.writer, query).await.map(|()| None)
             }
         };
         match outcome {
@@ -357,13 +357,13 @@ async fn serve_control(
     }
 }
 
-/// Whether both this node and the caller, known by its store id, belong to the Raft group.
+/// Whether both this node and the caller, known by the random id of its data, belong to the Raft group.
 fn are_members(replica: &ReplicaState, from_store: u128) -> bool {
     replica.exclusion().is_none() && replica.members.read().values().any(|member| member.store == from_store)
 }
 
 /// Passes a query to the broker's handler. An immediate ack shows the caller that the connection works.
-async fn query_owner(
+async fn query_broker(
     replica: &ReplicaState,
     writer: &mut FrameWriter,
     query: Vec<u8>,
@@ -399,7 +399,7 @@ async fn vote(
     };
     let missed_leader = !is_binding && replica.may_have_missed_leader();
     let is_transfer = transfer_from.is_some() && transfer_from == replica.log.vote();
-    let has_leader = !is_transfer && replica.defers_votes();
+    let has_leader = !is_transfer && replica.lease_blocks_votes();
     let response = if missed_leader || has_leader || !replica.eligibility.may_vote_for(request.last) {
         let no_vote = Vote { term: 0, node: replica.node, is_committed: false };
         // A candidate adopts the vote in a refusal, and then waits for that election. So a slow node hides its uncommitted vote
@@ -413,6 +413,7 @@ async fn vote(
         raft.pre_vote(vote_request).await
     };
     let response = response.map_err(|error| CallError::Failed(error.to_string()))?;
+    // `record_vote` returns whether the group may have lost committed entries.
     let voted = (is_binding && response.vote_granted).then(|| replica.eligibility.record_vote()).transpose();
     let has_loss = voted.map_err(|error| CallError::Failed(error.to_string()))? == Some(true);
     Ok(ControlResponse::Vote {

@@ -12,7 +12,7 @@ use crate::storage::slot_file::{OpenedSlotFile, SlotFile};
 
 /// Set after a take-over until the whole log is verified. Meanwhile no reader skips corruption, and the superseded members supply
 /// repairs. The file holds the position verified so far.
-pub(crate) const LOG_CHECK_MARKER: &str = "log_check";
+pub(crate) const TAKE_OVER_CHECK_MARKER: &str = "log_check";
 /// Set while the store that superseded this one still checks its log.
 pub(crate) const REPAIR_DUTY_MARKER: &str = "repair_duty";
 
@@ -33,7 +33,7 @@ impl MarkerFile {
         self.is_set.load(Ordering::Relaxed)
     }
 
-    /// `None` if the marker is not set.
+    /// Opens the file, which holds one small record; `None` if the marker is not set.
     pub(crate) fn read(&self) -> Option<Result<OpenedSlotFile, LogError>> {
         let (disk, path) = self.file.as_ref().filter(|_| self.is_set())?;
         Some(SlotFile::open(&**disk, path))

@@ -9,7 +9,7 @@ use crate::storage::batch::{Proposal, Ticket};
 use crate::storage::entry_header::EntryKind;
 
 impl RaftLog {
-    /// Proposes records. They share an entry with other waiting proposals. The ticket gets every outcome, a refusal included.
+    /// Proposes records, which share an entry with other proposals. The ticket (a callback) gets every outcome, even a refusal.
     pub fn propose(&self, proposal: Proposal) {
         self.queue(proposal);
         self.submit_queued();
@@ -26,7 +26,7 @@ impl RaftLog {
         self.batcher.submit_queued();
     }
 
-    /// Proposes records that retention waits for. A full disk accepts them while they fit into the existing segments.
+    /// Re-appends records before retention deletes their segment. A full disk accepts them while they fit the existing segments.
     pub fn propose_for_retention(&self, proposal: Proposal) {
         self.batcher.propose_for_retention(proposal);
         self.submit_queued();
@@ -34,12 +34,12 @@ impl RaftLog {
 
     /// Proposes one system command.
     pub fn propose_system(&self, command: &[u8], ticket: Box<dyn Ticket>) {
-        self.queue_system(None, command, ticket);
+        self.queue_system_command(None, command, ticket);
         self.submit_queued();
     }
 
     /// Like [`queue`](Self::queue), for a system command. With a `term`, the command is valid only in that term.
-    pub fn queue_system(&self, term: Option<u64>, command: &[u8], ticket: Box<dyn Ticket>) {
+    pub fn queue_system_command(&self, term: Option<u64>, command: &[u8], ticket: Box<dyn Ticket>) {
         let proposal = Proposal { records: BytesMut::from(command), count: 1, ticket };
         match term {
             Some(term) => self.batcher.propose_in_term(term, EntryKind::System, proposal),

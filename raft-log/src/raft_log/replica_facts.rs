@@ -13,8 +13,8 @@ use crate::raft_log::RaftLog;
 use crate::status::{Exclusion, PeerStatus};
 
 impl RaftLog {
-    /// Adds the log's facts to the broker's.
-    pub fn facts(&self, owner_facts: ReplicaFacts) -> ReplicaFacts {
+    /// Completes `broker_facts` with the log's membership, last entry and corruption.
+    pub fn facts(&self, broker_facts: ReplicaFacts) -> ReplicaFacts {
         let (status, eligibility) = (self.status().borrow().clone(), &self.replica.eligibility);
         let peer = |peer: &PeerStatus| PeerFacts {
             node: peer.node,
@@ -52,7 +52,7 @@ impl RaftLog {
                 None
             },
             peers: status.peers.iter().map(peer).collect(),
-            ..owner_facts
+            ..broker_facts
         };
         if status.peers.is_empty() {
             let standbys = self.replica.known_standbys.lock().clone().into_iter();
@@ -70,8 +70,9 @@ impl RaftLog {
 
     /// The bytes left to verify after a take-over (`--beginNewGroup`). `None` if done; 0 while it waits for a repair.
     pub fn unchecked_bytes(&self) -> Option<u64> {
-        let unread = || self.replica.log_check_bytes_left.load(Ordering::Relaxed).min(self.replica.log.end());
-        self.replica.log_check.is_set().then(unread)
+        let unread =
+            || self.replica.take_over_check_bytes_left.load(Ordering::Relaxed).min(self.replica.log.end());
+        self.replica.take_over_check.is_set().then(unread)
     }
 
     /// Whether the log has corruption that no member has repaired.

@@ -1,4 +1,4 @@
-//! Lets a leader admit a member that returns with a different store, such as an empty disk
+//! Lets a leader admit a member that returns with a different store (its data, which has a random id), such as an empty disk
 //! (docs/design/membership.md#replacing-a-store).
 //!
 //! Invariant: the member stays a member, and each step follows from the log, so any later leader can resume. Only an
@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use raft_rules::{RecordedMember, RejoinStep};
 
 use crate::error::GroupError;
-use crate::membership::members_with_data::HAS_DATA;
+use crate::membership::members_with_data::CALLER_HAS_DATA;
 use crate::membership::replica::ReplicaState;
 use crate::net::handshake::{Channel, Dialer};
 use crate::raft_log::RaftLog;
@@ -38,7 +38,7 @@ impl RaftLog {
     }
 
     /// Records `store` as the member's store. The member has no vote on return, and is promoted once it has caught up,
-    /// unless it is a standby.
+    /// unless it is a standby (a permanent learner).
     pub fn replace_store(&self, node: u64, store: u128) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             loop {
@@ -94,7 +94,7 @@ async fn find_replacement_store(
     }
     for dialer in dialers {
         let (_, welcome) = dialer
-            .connect(node, &any_store, Channel::Handshake, Some(HAS_DATA), RESPONSE_TIMEOUT)
+            .connect(node, &any_store, Channel::Handshake, Some(CALLER_HAS_DATA), RESPONSE_TIMEOUT)
             .await
             .ok()?;
         if welcome.store == known.store {

@@ -41,8 +41,8 @@ use crate::storage::recovery::ScanCursor;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks a stopped log for corruption that recovery would find or that a reader has reported. Returns the first
-/// corrupt or unreadable position, and the durable watermark. Call it before anything is built on the log's bytes, and
-/// before opening the log, which treats any bad entry after the watermark as its end.
+/// corrupt or unreadable position, and the end of the synced bytes. Call it before anything is built on the log's bytes,
+/// and before opening the log, which treats any later bad entry as its end.
 pub fn find_corruption(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
@@ -55,7 +55,7 @@ pub fn find_corruption(
     Ok(position.map(|position| (position, log.durable())))
 }
 
-/// Whether the entries that a take-over reads are intact: those that recovery reads, and the last membership entry.
+/// Whether the entries that `--beginNewGroup` reads are intact: those that recovery reads, and the last membership entry.
 pub fn has_intact_tail(
     config: &RaftLogConfig,
     disk: &Arc<dyn Disk>,
@@ -184,7 +184,8 @@ impl OfflineRepair<'_> {
                 corruption.map(|corruption| corruption.position).or_else(|| segments.unreadable_position());
             let Some(position) = first.or_else(|| reported.first().copied()) else { return Ok(()) };
             if members.nodes.is_empty() {
-                (members, facts) = self.log.facts(corruption.map_or(0, |corruption| corruption.known_end))?;
+                (members, facts) =
+                    self.log.facts(corruption.map_or(0, |corruption| corruption.known_log_end))?;
             }
             facts.corruption.take_if(|_| stuck_at != Some(position));
             self.publish(corruption, &members, &facts);
@@ -192,6 +193,7 @@ impl OfflineRepair<'_> {
             let suspects: BTreeSet<u64> = reported.range(start..end).copied().collect();
             let (repaired, holes) = self.attempt(position, corruption, &members, suspects.clone()).await?;
             skip_lost_classic_records(&segments, &holes, &suspects);
+            // A hole is a range that is still corrupt. Among classic (pre-Raft) records it may be skipped.
             let hole = match corruption {
                 Some(_) => holes.iter().find(|hole| hole.range.contains(&position)),
                 None => holes.iter().find(|hole| !(hole.is_classic && hole.has_all_responses())),
@@ -202,7 +204,7 @@ impl OfflineRepair<'_> {
                         if self.log.find_corruption()?.is_some_and(|still| still.position == position) =>
                     {
                         // This disk does not return what was written to it a moment ago.
-                        return Err(LogError::Corrupt { position, durable: corruption.known_end }.into());
+                        return Err(LogError::Corrupt { position, durable: corruption.known_log_end }.into());
                     }
                     None if repaired.bytes == 0 => self.log.make_readable(position)?,
                     _ => {}
@@ -219,8 +221,8 @@ impl OfflineRepair<'_> {
                 }
                 let may_be_permanent = hole.has_all_responses() || hole.corruption().is_shared;
                 if !std::mem::replace(&mut has_repaired_rest, may_be_permanent) && may_be_permanent {
-                    // Repair the rest, so that a salvage loses only what no member has.
-                    for start in (end..corruption.known_end).step_by(segments.segment_bytes() as usize) {
+                    // Repair the rest, so that `--salvage` discards only what no member has.
+                    for start in (end..corruption.known_log_end).step_by(segments.segment_bytes() as usize) {
                         self.attempt(start, Some(corruption), &members, BTreeSet::new()).await?;
                     }
                 }
@@ -244,7 +246,7 @@ impl OfflineRepair<'_> {
             scanner: self.log.scanner.clone(),
             expired_before: 0,
             applied_end: self.config.applied_end.max(self.log.manifest.first_position),
-            written_end: persisted.map_or(self.log.scanned.end, |corruption| corruption.known_end),
+            written_end: persisted.map_or(self.log.scanned.end, |corruption| corruption.known_log_end),
             end: u64::MAX,
             response_past_end: EntriesResponse::NeverStored { is_certain: false },
         };
@@ -252,7 +254,6 @@ impl OfflineRepair<'_> {
         *self.published.lock() = Some(ServedState { source, members: members.clone(), facts });
     }
 
-    /// One attempt at the segment that holds `position`.
     async fn attempt(
         &mut self,
         position: u64,
@@ -293,11 +294,11 @@ impl OfflineRepair<'_> {
             leader: log.leader,
             is_committed,
             suspects,
-            running_end: None,
+            running_log_end: None,
             attempt: self.attempts,
         };
         let (repaired, holes) = attempt
-            .run(from, end.min(corruption.map_or(log.scanned.end, |corruption| corruption.known_end)))
+            .run(from, end.min(corruption.map_or(log.scanned.end, |corruption| corruption.known_log_end)))
             .await?;
         self.repaired.entries += repaired.entries;
         self.repaired.bytes += repaired.bytes;
@@ -343,7 +344,7 @@ impl OfflineRepair<'_> {
 }
 
 fn decide(hole: &LogHole, corruption: CorruptEntry, members: &Members, own_node: u64) -> RepairDecision {
-    if hole.expired_before().is_some_and(|before| before >= corruption.known_end) {
+    if hole.expired_before().is_some_and(|before| before >= corruption.known_log_end) {
         // The leader's snapshot replaces all of this log.
         return RepairDecision::DropAndCatchUp;
     }
@@ -353,7 +354,7 @@ fn decide(hole: &LogHole, corruption: CorruptEntry, members: &Members, own_node:
     if hole.failures.values().any(|failure| *failure == FetchFailure::Superseded) {
         return RepairDecision::Drop;
     }
-    // A member whose store the group does not know has never had an entry.
+    // A member whose store id the group does not know (0) has never had an entry.
     let has_joined = |node: &u64| members.nodes.get(node).is_none_or(|member| member.store != 0);
     let mut voters: BTreeSet<u64> = members.voters.iter().flatten().copied().collect();
     if voters.is_empty() {
@@ -484,7 +485,7 @@ mod tests {
         };
         decide(
             &hole,
-            CorruptEntry { position: 100, known_end: 200, is_durable: true, is_committed },
+            CorruptEntry { position: 100, known_log_end: 200, is_durable: true, is_committed },
             &members,
             0,
         )

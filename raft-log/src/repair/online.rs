@@ -54,7 +54,6 @@ impl OnlineRepair {
         self.failed.lock().values().find_map(|failed| failed.corruption.clone())
     }
 
-    /// Whether the last attempt at every segment succeeded.
     pub(super) fn has_repaired_all(&self) -> bool {
         self.failed.lock().is_empty()
     }
@@ -64,8 +63,8 @@ impl OnlineRepair {
         let segments = replica.log.segments();
         let mut requested: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         loop {
-            advertise_repair(&replica);
-            replica.sleep_until_tick(POLL_INTERVAL).await;
+            tell_readers_if_repairable(&replica);
+            replica.sleep_at_least(POLL_INTERVAL).await;
             for position in segments.take_repair_requests() {
                 requested.entry(segments.segment_start(position)).or_default().insert(position);
             }
@@ -104,7 +103,7 @@ impl OnlineRepair {
         }
     }
 
-    /// Repairs the rest of a segment, and logs what remains.
+    /// Repairs the rest of a segment, and logs and returns the ranges that stay corrupt. `suspects` are readers' reports.
     pub(super) async fn repair_segment(
         &self,
         replica: &ReplicaState,
@@ -157,14 +156,14 @@ impl OnlineRepair {
             leader: log.vote().map_or((u64::MAX, 0), |vote| vote.leader()),
             is_committed: true,
             suspects: suspects.clone(),
-            running_end: Some(log.end()),
+            running_log_end: Some(log.end()),
             attempt: self.attempts.fetch_add(1, Ordering::Relaxed),
         };
         let from = Some(log.start_cursor()).filter(|first| first.position == from.position).unwrap_or(from);
         let (repaired, holes) =
             attempt.run(from, scanner.segment_end(start).min(committed_end(replica))).await?;
         if repaired.bytes > 0 {
-            disk::record_branch(disk::Rare::OnlineRepair);
+            disk::record_coverage(disk::RareBranch::OnlineRepair);
             // Drop the requests for this segment that readers have repeated meanwhile.
             let mut requests = log.segments().take_repair_requests();
             requests.retain(|position| log.segments().segment_start(*position) != start);
@@ -195,12 +194,12 @@ impl OnlineRepair {
         members
             .into_iter()
             .map(peer)
-            .chain(PeerLog::superseded(&replica.group_file, &replica.log_check))
+            .chain(PeerLog::superseded(&replica.group_file, &replica.take_over_check))
             .collect()
     }
 }
 
-/// Lets readers skip corrupt classic records (stored without Raft) of which no member has a better copy, as they did before.
+/// Lets readers skip corrupt classic records (stored without Raft) of which no member has a better copy, as without Raft.
 pub(crate) fn skip_lost_classic_records(
     segments: &disk::Segments,
     holes: &[LogHole],
@@ -216,9 +215,9 @@ pub(crate) fn skip_lost_classic_records(
     }
 }
 
-/// Tells readers that repair is available, if there is another member, or a member from before a take-over.
-pub(crate) fn advertise_repair(replica: &ReplicaState) {
-    let has_other_copy = replica.members.read().len() > 1 || replica.log_check.is_set();
+/// The whole log is repairable if there is another member, or one from before a take-over (`--beginNewGroup`).
+pub(crate) fn tell_readers_if_repairable(replica: &ReplicaState) {
+    let has_other_copy = replica.members.read().len() > 1 || replica.take_over_check.is_set();
     replica.log.segments().set_repairable(has_other_copy.then_some(0));
 }
 

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use disk::Disk;
 
 use crate::membership::group_file::GroupFile;
-use crate::membership::marker_file::{LOG_CHECK_MARKER, MarkerFile};
+use crate::membership::marker_file::{MarkerFile, TAKE_OVER_CHECK_MARKER};
 use crate::net::connection::PeerConnection;
 use crate::net::frame::{ControlRequest, ControlResponse, EntriesResponse, FrameType};
 use crate::net::handshake::{CallError, Channel, Dialer, HandshakeRefusal};
@@ -24,7 +24,7 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to accept a connection. A reader waits meanwhile.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a member did not supply a [`LogItem`]. The texts continue "node N …".
+/// Why a member did not supply a [`LogItem`] (entry, padding or pre-Raft record). The texts continue "node N …".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchFailure {
     #[error("does not respond ({0})")]
@@ -41,7 +41,7 @@ pub(crate) enum FetchFailure {
     MayDiffer,
     #[error("has an entry of a later leader there")]
     Superseded,
-    /// `is_group_wide` is false if the member failed before its second response; a majority must then agree.
+    /// `is_group_wide` is false if the member then failed the `Entries` request; a majority must then agree.
     #[error("has deleted everything before {before}")]
     Deleted { before: u64, is_group_wide: bool },
 }
@@ -88,16 +88,15 @@ impl PeerLog {
     }
 
     /// The members that this store has superseded, while its log is still being verified.
-    pub(crate) fn superseded(group: &GroupFile, log_check: &MarkerFile) -> Vec<Self> {
+    pub(crate) fn superseded(group: &GroupFile, take_over_check: &MarkerFile) -> Vec<Self> {
         let channel = Channel::Repair { generation: group.identity().generation };
-        let members = if log_check.is_set() { group.superseded() } else { Vec::new() };
+        let members = if take_over_check.is_set() { group.superseded() } else { Vec::new() };
         members.into_iter().map(|(node, member)| Self { channel, ..Self::new(node, member, None) }).collect()
     }
 
-    /// Like `superseded`, for the stopped log in this directory.
     pub(crate) fn superseded_from_disk(disk: &Arc<dyn Disk>, directory: &Path) -> Vec<Self> {
-        let log_check = MarkerFile::open(disk.clone(), directory, LOG_CHECK_MARKER);
-        Self::superseded(&GroupFile::open(disk.clone(), directory), &log_check)
+        let take_over_check = MarkerFile::open(disk.clone(), directory, TAKE_OVER_CHECK_MARKER);
+        Self::superseded(&GroupFile::open(disk.clone(), directory), &take_over_check)
     }
 
     /// Whether the member runs with the expected store.
@@ -106,19 +105,18 @@ impl PeerLog {
     }
 
     /// Whether the member's log has this group's history. A superseded member's may have diverged.
-    pub(crate) fn is_in_group(&self) -> bool {
+    pub(crate) fn is_current_member(&self) -> bool {
         self.channel == Channel::Control
     }
 
-    /// Fetches the member's item at `cursor`.
     pub(crate) async fn fetch_item(
         &mut self,
         dialer: &Dialer,
         scanner: &SegmentScanner,
         cursor: ScanCursor,
     ) -> Result<FetchedItem, FetchFailure> {
-        let fetched = self.fetch_unfiltered(dialer, scanner, cursor).await;
-        if self.is_in_group() {
+        let fetched = self.fetch_item_as_reported(dialer, scanner, cursor).await;
+        if self.is_current_member() {
             return fetched;
         }
         // What a superseded member has applied, replaced or deleted says nothing about this group. But both logs start with the
@@ -134,7 +132,7 @@ impl PeerLog {
         }
     }
 
-    async fn fetch_unfiltered(
+    async fn fetch_item_as_reported(
         &mut self,
         dialer: &Dialer,
         scanner: &SegmentScanner,
@@ -199,6 +197,7 @@ impl PeerLog {
         scanner: &SegmentScanner,
         cursor: ScanCursor,
     ) -> Result<Option<LogItem>, CallError> {
+        // Every item starts with its size and magic, which take `FILLER_BYTES`.
         let head = self.read_applied(cursor.position, FILLER_BYTES).await?;
         let Some(len) = scanner.claimed_len(&head, cursor.position) else { return Ok(None) };
         Ok(scanner.check(self.read_applied(cursor.position, len).await?, cursor))

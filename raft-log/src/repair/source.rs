@@ -17,7 +17,7 @@ use crate::storage::recovery::ScanCursor;
 use crate::storage::segment_scanner::SegmentScanner;
 
 /// Serves the replica that has taken over, which may only read.
-pub(crate) async fn serve_successor(
+pub(crate) async fn serve_take_over_repairs(
     mut connection: PeerConnection,
     replica: &ReplicaState,
 ) -> Result<(), CallError> {
@@ -43,7 +43,7 @@ pub(crate) async fn serve_successor(
 #[derive(Debug, Clone)]
 pub(crate) struct RepairSource {
     pub(crate) scanner: SegmentScanner,
-    /// The start of the group's log.
+    /// Retention has deleted everything before this position on all members.
     pub(crate) expired_before: u64,
     /// The end of the applied entries.
     pub(crate) applied_end: u64,

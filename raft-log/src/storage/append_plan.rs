@@ -17,9 +17,8 @@ use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, entry_position, filler,
 };
 use crate::storage::log::LogTail;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 
-/// Entries that are about to be written.
 #[derive(Debug)]
 pub(crate) struct AppendPlan {
     segment_bytes: u64,
@@ -29,7 +28,7 @@ pub(crate) struct AppendPlan {
     last_crc: u32,
     /// The store timestamp of entries proposed here: the leader's clock, even if it was set back.
     timestamp: u64,
-    /// Added to the timestamp in the entry headers; see [`Stamper::clock_uncertainty_ms`].
+    /// How far that clock may be behind. Added to the headers' timestamps, so that no entry expires early.
     clock_uncertainty_ms: u64,
     entries: Vec<PlannedEntry>,
 }
@@ -45,7 +44,6 @@ struct PlannedEntry {
 }
 
 impl AppendPlan {
-    /// Starts a plan at the tail of the log.
     pub(crate) fn after(tail: &LogTail, segment_bytes: u64, unix_ms: i64) -> Self {
         Self {
             segment_bytes,
@@ -60,7 +58,7 @@ impl AppendPlan {
     }
 
     /// Adds an entry. A local proposal is encoded and gets its offsets from `stamper`; a leader's entry is checked.
-    pub(crate) fn add(&mut self, entry: NewEntry, stamper: &mut dyn Stamper) -> Result<(), LogError> {
+    pub(crate) fn add(&mut self, entry: NewEntry, stamper: &mut dyn OffsetStamper) -> Result<(), LogError> {
         let id = entry.id;
         self.clock_uncertainty_ms = stamper.clock_uncertainty_ms();
         match entry.content {
@@ -126,7 +124,7 @@ impl AppendPlan {
         (tail.end, tail.last, tail.last_crc) = (self.end, self.last, self.last_crc);
     }
 
-    fn add_proposed(&mut self, id: EntryId, batch: &SharedBatch, stamper: &mut dyn Stamper) {
+    fn add_proposed(&mut self, id: EntryId, batch: &SharedBatch, stamper: &mut dyn OffsetStamper) {
         let (bytes, count) = {
             let cell = batch.state.lock();
             (cell.batch.bytes(), cell.batch.count())

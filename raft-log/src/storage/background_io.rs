@@ -1,4 +1,5 @@
-//! Disk work that must not block the consensus thread: the next segment, snapshots at segment boundaries, recovery checkpoints.
+//! Disk work that must not block the consensus thread: the next segment, snapshots at segment boundaries, and recovery
+//! checkpoints (which let a start skip durable entries).
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 enum BackgroundJob {
     PrepareSegment(u64),
-    SaveBoundary(UnencodedSnapshot),
+    SaveBoundarySnapshot(UnencodedSnapshot),
     SaveCheckpoints,
 }
 
@@ -75,12 +76,10 @@ impl BackgroundIo {
         self.worker.wake();
     }
 
-    /// Encodes and saves a snapshot for retention.
-    pub(crate) fn save_boundary(&self, snapshot: UnencodedSnapshot) {
-        self.add(BackgroundJob::SaveBoundary(snapshot));
+    pub(crate) fn save_boundary_snapshot(&self, snapshot: UnencodedSnapshot) {
+        self.add(BackgroundJob::SaveBoundarySnapshot(snapshot));
     }
 
-    /// Saves recovery checkpoints for what became durable, for the next start.
     pub(crate) fn save_checkpoints(&self) {
         self.add(BackgroundJob::SaveCheckpoints);
     }
@@ -133,8 +132,9 @@ impl JobRunner {
     fn run(&mut self, job: BackgroundJob, now: Instant) {
         match job {
             BackgroundJob::PrepareSegment(position) => self.prepare_segment(position, now),
-            BackgroundJob::SaveBoundary(snapshot) => {
-                let saved = snapshot.encode().and_then(|snapshot| self.snapshots.save_boundary(&snapshot));
+            BackgroundJob::SaveBoundarySnapshot(snapshot) => {
+                let saved =
+                    snapshot.encode().and_then(|snapshot| self.snapshots.save_boundary_snapshot(&snapshot));
                 if let Err(error) = saved {
                     tracing::warn!(%error, "no snapshot was saved at this segment boundary; retention will use the next one");
                 }

@@ -42,6 +42,7 @@ pub(crate) type OnFlushed = Box<dyn FnMut(Result<u64, DiskError>) + Send>;
 #[derive(Debug)]
 pub(crate) struct Flusher {
     pub(super) mode: FlushMode,
+    /// The flush thread, which serves many appends with one sync (group commit).
     group: GroupFlush,
     /// ASYNC_FLUSH: where the log ended at the last early request for a sync.
     requested: AtomicU64,
@@ -55,7 +56,7 @@ impl Flusher {
         end: u64,
         segments: Arc<Segments>,
         durable_watermark: Arc<Mutex<SlotFile>>,
-        stages: Arc<StageLatencies>,
+        latencies: Arc<StageLatencies>,
         on_flushed: OnFlushed,
     ) -> Result<Self, DiskError> {
         let (mut synced_watermark, clock) = (end, runtime.clone());
@@ -67,7 +68,7 @@ impl Flusher {
             let syncs_watermark = segments.segment_start(to) != segments.segment_start(synced_watermark)
                 || to > synced_watermark + WATERMARK_SYNC_BYTES;
             durable_watermark.lock().write(&to.to_be_bytes(), syncs_watermark)?;
-            stages.sync.record(clock.now() - started_at);
+            latencies.sync.record(clock.now() - started_at);
             synced_watermark = if syncs_watermark { to } else { synced_watermark.min(to) };
             Ok(())
         };
@@ -76,7 +77,6 @@ impl Flusher {
         Ok(Self { mode: policy.mode, group, requested: AtomicU64::new(end) })
     }
 
-    /// Records that the log was written up to `end`.
     pub(crate) fn on_appended(&self, end: u64) {
         match self.mode {
             FlushMode::Sync => self.group.request(end),

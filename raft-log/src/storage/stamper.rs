@@ -3,7 +3,7 @@
 use crate::storage::batch::ProposalBatch;
 
 /// Patches records while the leader appends them: queue offsets, physical offsets, store timestamps.
-pub trait Stamper: Send + 'static {
+pub trait OffsetStamper: Send + 'static {
     /// Patches every record of the batch. The first record will lie at `position`, the others follow it back to back,
     /// proposal after proposal. Called on the thread of the log, inside the append: it must not wait for anything.
     ///
@@ -15,7 +15,7 @@ pub trait Stamper: Send + 'static {
     fn clock_uncertainty_ms(&self) -> u64 {
         0
     }
-    /// Discards cached counters: another leader appended, or this node leads a new term. At the next `stamp`,
+    /// Discards cached queue offsets: another leader appended, or this node leads a new term. At the next `stamp`,
     /// everything before the batch is applied.
     fn reset(&mut self);
 }

@@ -90,16 +90,15 @@ impl Opt {
         Self { requirement: Requirement::Required, ..self }
     }
 
-    pub const fn one_of(self) -> Self {
+    pub const fn required_unless_alternative(self) -> Self {
         Self { requirement: Requirement::OneOf, ..self }
     }
 
     /// Defaults to the only cluster. Not for deletions or other irreversible commands.
-    pub const fn or_only_cluster(self) -> Self {
+    pub const fn default_to_only_cluster(self) -> Self {
         Self { defaults_to_only_cluster: true, ..self }
     }
 
-    /// Accepts any number of values.
     pub const fn list(self) -> Self {
         Self { is_list: true, ..self }
     }
@@ -232,7 +231,6 @@ impl ParsedArgs {
         self.missing(options).contains(&key).then_some(key)
     }
 
-    /// Returns a copy with this option set.
     pub fn with(&self, key: &'static str, value: &str) -> Self {
         let mut args = self.clone();
         args.values.insert(key, value.to_owned());
@@ -253,7 +251,6 @@ impl ParsedArgs {
         replaced.map(|(_, value)| value.as_str()).chain(self.value(key)).collect()
     }
 
-    /// The value of an option that the command requires.
     pub fn required(&self, key: &str) -> &str {
         self.value(key).expect("`parse` has checked that every required option is present")
     }
@@ -335,8 +332,8 @@ mod tests {
     use super::*;
 
     const OPTIONS: &[Opt] = &[
-        Opt::value("b", "brokerAddr", "").one_of(),
-        Opt::value("c", "clusterName", "").one_of(),
+        Opt::value("b", "brokerAddr", "").required_unless_alternative(),
+        Opt::value("c", "clusterName", "").required_unless_alternative(),
         Opt::value("t", "topic", "").required(),
         Opt::value("", "attributes", ""),
         Opt::flag("m", "moreStats", ""),

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use protocol::body::HARuntimeInfo;
 use runtime::Runtime;
 use runtime::watch;
-use store::{AdmissionClass, ConsumeQueue, PutResult};
+use store::{ConsumeQueue, DiskAdmissionClass, PutResult};
 use tokio::sync::oneshot;
 
 use super::error::{LogError, OperationError, UnknownCause};
@@ -20,7 +20,7 @@ use super::local::SlaveRole;
 use super::raft::{RaftReplica, RequestGuard, TransferGuard};
 use crate::state::{Change, ChangeStamp};
 
-/// The timeout of a table change. Clients time out after 3 s, tools after 5 s.
+/// The timeout of a change to a metadata table. Clients time out after 3 s, tools after 5 s.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// The timeout of a read barrier ([`fence`]). Clients time out after 3 s.
@@ -28,7 +28,7 @@ pub const FENCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Receives the outcome of an append, once. Called on a thread of the log, so it must not block.
 pub trait AppendCallback: store::OnPut {
-    /// Reports the outcome.
+    /// Reports the final outcome.
     fn complete(self: Box<Self>, outcome: Result<PutResult, LogError>);
 
     /// Called instead of `complete` on a timeout. May return a callback for the late outcome.
@@ -87,12 +87,12 @@ pub struct MessageAppend {
     pub queue: Arc<ConsumeQueue>,
     /// Encoded records, back to back.
     pub records: BytesMut,
-    /// Whether the ack waits for the flush and the slave, if so configured.
+    /// Whether the ack waits for the flush and the slave, if so configured (`waitStoreMsgOK`).
     pub wait: bool,
-    /// Whether a producer waits for the outcome. The log then refuses messages that it cannot acknowledge in time.
-    pub is_awaited: bool,
+    /// Whether a producer waits for the outcome. The log then sheds messages that it cannot acknowledge in time.
+    pub has_waiting_producer: bool,
     /// Selects the disk usage at which the append is rejected.
-    pub admission: AdmissionClass,
+    pub admission: DiskAdmissionClass,
     /// Receives the outcome.
     pub done: OnAppended,
 }
@@ -116,7 +116,7 @@ pub enum MissingOffsetPolicy {
 pub struct Registration {
     /// 0 for the broker that accepts messages.
     pub broker_id: i64,
-    /// This broker's id regardless of leadership.
+    /// The `brokerId` that this broker has while it does not lead.
     pub own_id: i64,
     /// A replica's Raft term. A name server refuses id 0 from an older term.
     pub term: Option<i64>,
@@ -169,7 +169,7 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
         MissingOffsetPolicy::Invalid
     }
 
-    /// Whether another broker of the group may accept a request that failed here with `refusal`.
+    /// Whether another replica may accept a request that failed here with `refusal`.
     fn can_retry_elsewhere(&self, refusal: &LogError) -> bool {
         matches!(refusal, LogError::NotLeader { .. })
     }
@@ -205,16 +205,16 @@ pub trait BrokerLog: Send + Sync + Debug + 'static {
 
 impl dyn BrokerLog {
     /// Whether another broker can take over as leader.
-    pub fn has_peers(&self) -> bool {
+    pub fn is_raft_replica(&self) -> bool {
         self.replica().is_some()
     }
 
     /// Returns a guard to hold until a request reaches the log. A planned leadership transfer waits for it.
-    pub fn admit_request(&self) -> Option<RequestGuard<'_>> {
-        self.replica().map(RaftReplica::admit_request)
+    pub fn delay_leader_transfer(&self) -> Option<RequestGuard<'_>> {
+        self.replica().map(RaftReplica::delay_leader_transfer)
     }
 
-    /// Like `admit_request`, for multi-step work that no other broker may repeat. The work must finish within
+    /// Like `delay_leader_transfer`, for multi-step work that no other broker may repeat. The work must finish within
     /// milliseconds, or is abandoned.
     pub fn defer_leader_transfer(&self) -> Option<TransferGuard> {
         self.replica().map(RaftReplica::defer_leader_transfer)
@@ -238,7 +238,7 @@ pub(crate) async fn wait_for_change(
     }
 }
 
-/// Deletes a topic or consumer group. Buffered consumer offsets must not carry over to a new one of the same name, so a fence
+/// Deletes a topic or consumer group. Buffered consumer offsets must not carry over to a new one of the same name, so `fence`
 /// flushes them to the log, and a second deletion removes them.
 pub async fn commit_deletions_and_purge_offsets(
     log: &dyn BrokerLog,

@@ -22,7 +22,6 @@ const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// This many bytes at the start of an entry identify it: they hold its term, index, body checksum and store time.
 const HEAD_BYTES: usize = 128;
 
-/// How far the log has been read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SourceCursor {
     /// Where the next entry begins.
@@ -68,7 +67,6 @@ impl SourceCursor {
         Ok(crc32fast::hash(&head) == last.head)
     }
 
-    /// The cursor as the end of a replica's log.
     pub(crate) fn log_position(
         &self,
         disk: &dyn Disk,
@@ -83,7 +81,6 @@ impl SourceCursor {
     }
 }
 
-/// The result of parsing at a position.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each message")]
 enum ReadStep<'a> {
     /// An entry. A DLedger entry may have no message.
@@ -105,12 +102,12 @@ pub(crate) struct SourceReader<'a> {
     /// The end of the last filler, the padding at the end of a file. A cursor before this is inside it.
     filled_to: u64,
     /// Where a stopped broker left bytes after the end of its log.
-    pub(crate) leftover: Option<u64>,
+    pub(crate) trailing_bytes_at: Option<u64>,
 }
 
 impl<'a> SourceReader<'a> {
     pub(crate) fn new(disk: &'a dyn Disk, source: &'a SourceStore, cursor: SourceCursor) -> Self {
-        Self { disk, source, cursor, filled_to: 0, leftover: None }
+        Self { disk, source, cursor, filled_to: 0, trailing_bytes_at: None }
     }
 
     /// Whether a later scan can resume at the cursor.
@@ -138,8 +135,9 @@ impl<'a> SourceReader<'a> {
             match self.step(&bytes[at..], remaining - at) {
                 ReadStep::Entry(entry, message) => {
                     message.iter().for_each(&mut *on_message);
+                    // Padding of the same size replaces a DLedger header, so that the message keeps its offset.
                     if entry.index.is_some() {
-                        bytes[at..at + HEADER_BYTES].copy_from_slice(&store::SPACER);
+                        bytes[at..at + HEADER_BYTES].copy_from_slice(&store::PADDING_RECORD);
                     }
                     at += entry.bytes;
                     self.cursor = SourceCursor { position: start + at as u64, last: Some(entry) };
@@ -265,13 +263,12 @@ impl<'a> SourceReader<'a> {
                 Err(self.source.corruption_error(position, format!("{fault}, and {proof}")))
             }
             None => {
-                self.leftover = fault.map(|_| position).filter(|_| !self.source.is_running);
+                self.trailing_bytes_at = fault.map(|_| position).filter(|_| !self.source.is_running);
                 Ok(())
             }
         }
     }
 
-    /// What shows that the log continues after the cursor.
     fn evidence_of_more(&self, has_bytes: bool) -> Result<Option<String>, ImportError> {
         let (source, SourceCursor { position, last }) = (self.source, self.cursor);
         if position + source.segment_bytes < source.files_end() {

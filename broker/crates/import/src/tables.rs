@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use config::json_file;
 use config::queue_mapping::{QueueMapping, members};
-use disk::{Bug, Disk, OpenMode, bak_path, check_link, planted, read_file};
+use disk::{Bug, Disk, OpenMode, bak_path, planted, read_file, reject_dangling_link};
 use protocol::body::{
     Body, ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, SubscriptionGroupWrapper,
     TopicConfigSerializeWrapper, TopicStatsTable,
@@ -93,8 +93,7 @@ fn auth_tables(disk: &dyn Disk, settings: &ImportSettings) -> Vec<TableSpec> {
         .collect()
 }
 
-/// Whether the broker has users that it does not check itself.
-pub(crate) fn has_proxy_users(
+pub(crate) fn has_users_checked_only_by_proxy(
     disk: &dyn Disk,
     settings: &ImportSettings,
     fetched: Option<&FetchedTables>,
@@ -127,7 +126,7 @@ pub(crate) fn run_id(disk: &dyn Disk, root: &Path) -> Result<String, ImportError
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FetchedTables {
     at_ms: i64,
-    /// The run of RocketMQ that ended with these tables; `None` unless they were fetched until it stopped.
+    /// The `run_id` of the RocketMQ process that ended with these tables; `None` unless they were fetched until its end.
     #[serde(default)]
     last_of: Option<String>,
     /// The texts of files, by name.
@@ -227,7 +226,6 @@ impl FetchedTables {
     }
 }
 
-/// A client of the running RocketMQ broker.
 pub(crate) struct RunningBroker<'a> {
     pub(crate) host: &'a dyn ImportHost,
     pub(crate) address: &'a str,
@@ -283,13 +281,13 @@ pub(crate) fn check_tables(
     source: &SourceStore,
 ) -> Result<(), ImportError> {
     let (directory, fetched) = (settings.config.root_dir().join("config"), in_rocksdb(disk, settings));
-    check_link(disk, &directory)?;
+    reject_dangling_link(disk, &directory)?;
     let entries = if disk.exists(&directory) {
         disk.list(&directory).map_err(io_error("list", &directory))?
     } else {
         Vec::new()
     };
-    entries.iter().try_for_each(|entry| check_link(disk, &directory.join(&entry.name)))?;
+    entries.iter().try_for_each(|entry| reject_dangling_link(disk, &directory.join(&entry.name)))?;
     // RocketMQ writes its topics before it stores a message.
     if entries.is_empty() && fetched.is_empty() && !source.segments.is_empty() {
         let what = "it is missing or empty, although the log has messages. Mount it, or restore its files";
@@ -361,7 +359,6 @@ pub(crate) fn read_tables(
     Ok((files, topics))
 }
 
-/// Replaces the directory `config` of the new store, durably.
 pub(crate) fn write_tables(disk: &dyn Disk, target: &Path, files: &ConfigFiles) -> Result<(), ImportError> {
     let to = target.join("config");
     if disk.exists(&to) {

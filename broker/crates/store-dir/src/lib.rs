@@ -8,21 +8,21 @@
 mod decision;
 mod error;
 mod facts;
-mod foreign_store;
-mod half_store;
 pub mod marker;
 mod origin;
 mod overlay;
 mod owner;
+mod partial_store;
 mod permissions;
 mod purpose;
+mod unservable_store;
 
 pub use decision::{StorePlan, decide};
 pub use error::{StoreRefusal, UnservableStore};
-pub use facts::{StoreEntry, StoreFacts, StoreUsage};
-pub use half_store::PartialStore;
+pub use facts::{StoreEntry, StoreFacts, StoreLifeStage};
 pub use origin::{StoreProvenance, TieredOrigin};
 pub use overlay::OverlayDisk;
 pub use owner::identity::{IdOrigin, StoreId, saved_broker_name};
 pub use owner::{LockedStoreDir, WritableStoreDir};
+pub use partial_store::PartialStore;
 pub use purpose::{OpenPurpose, ReplicaIdentity, RestoreSource, ServeMode};

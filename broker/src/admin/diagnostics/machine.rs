@@ -41,7 +41,9 @@ pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
     let problems = if let Some(replica) = parts.log.replica() {
         let sync_latency = replica.raft_log().recent_sync_latency();
         waited = waited.max(sync_latency.current).max(sync_latency.slow_streak);
-        for (reason, count) in replica.transfers_by_reason().into_iter().filter(|(_, count)| *count > 0) {
+        for (reason, count) in
+            replica.health_transfers_by_reason().into_iter().filter(|(_, count)| *count > 0)
+        {
             if history.health_transfers.get(reason).is_none_or(|(recorded, _)| *recorded < count) {
                 history.health_transfers.insert(reason, (count, now_ms));
             }
@@ -54,7 +56,7 @@ pub(crate) fn sample(parts: &BrokerParts, stats: &StoreStats) {
         if flushes_often && parts.store.flushed() < history.log_end {
             waited = waited.max(Duration::from_secs(1) - FLUSH_INTERVAL_MAX);
         }
-        classic_problems(parts, &mut history)
+        master_slave_problems(parts, &mut history)
     };
     let since = |condition: ReplicationProblem| {
         let since_ms = history.problems.get(&condition).copied().unwrap_or(now_ms);
@@ -73,7 +75,7 @@ fn sample_tasks(parts: &BrokerParts, history: &mut MachineHistory, now_ms: i64) 
     let tasks = [
         (
             "cannot copy its master's metadata, so topics, consumer groups or offsets would be missing after a promotion",
-            parts.log.slave().and_then(SlaveRole::table_error),
+            parts.log.slave().and_then(SlaveRole::metadata_copy_error),
         ),
         (
             "cannot reload its accounts, so the previous ones stay in effect and a restart would fail",
@@ -111,7 +113,7 @@ fn raft_problems(status: &RaftStatusBody, history: &mut MachineHistory) -> Vec<R
     problems
 }
 
-fn classic_problems(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
+fn master_slave_problems(parts: &BrokerParts, history: &mut MachineHistory) -> Vec<ReplicationProblem> {
     let status = parts.log.ha_status();
     if !status.master {
         let failure = parts.log.slave().and_then(SlaveRole::last_failure);
@@ -138,6 +140,7 @@ pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> ReplicationFacts 
         failover_ago_ms: failover.map(|at_ms| now_ms - at_ms),
         unhealthy_ago_ms: health_transfers.collect::<BTreeMap<_, _>>(),
         clock_ahead_ms: parts.log.replica().map_or(0, RaftReplica::clock_ahead_ms),
+        // Bytes at the start of the group's log that this replica does not have.
         missing_bytes: parts.log.replica().map_or(0, RaftReplica::missing_bytes),
         ..ReplicationFacts::default()
     };
@@ -161,11 +164,13 @@ pub(super) fn replication(parts: &BrokerParts, now_ms: i64) -> ReplicationFacts 
 pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
     let stats = parts.store.stats()?;
     let waits_ms = parts.stats.history.machine.lock().disk_waits_ms.clone();
+    // A follower whose full disk makes this leader refuse sends.
     let full_follower = parts.full_follower();
     let usage = parts.store.disk_usage()?;
     let is_filling = usage.is_filling() || full_follower.is_some();
     let retains_unread = parts.config.get().keeps_unread();
     let has_space = usage.headroom_bytes >= parts.store.segment_bytes() && full_follower.is_none();
+    // The consumer groups whose unread messages retention has deleted.
     let lost_by = parts.retention.pin.unread.recent_losses().into_iter().map(|((group, topic), ago)| {
         UnreadMessages { group, topic, lost_ago_ms: to_ms(ago), ..UnreadMessages::default() }
     });
@@ -186,13 +191,14 @@ pub(super) fn disk(parts: &BrokerParts) -> Result<DiskFacts, BrokerError> {
         full_in_ms: time_until_full(&parts.stats.disk, &stats, &parts.config.get()).map(to_ms),
         slow_seconds: waits_ms.iter().map(|waited_ms| u32::from(*waited_ms >= SLOW_MS)).sum(),
         slowest_ms: waits_ms.iter().copied().max().unwrap_or(0),
-        median_put_ms: parts.stats.put_latency.percentile(0.5, &stats.put_times_fine) as i64,
+        median_put_ms: parts.stats.put_latency.percentile(0.5, &stats.put_time_histogram) as i64,
     })
 }
 
 /// The consumer groups whose unread messages keep retention from deleting expired segments, furthest behind first.
 fn groups_pinning_expired_segments(parts: &BrokerParts) -> Vec<UnreadMessages> {
     let store = &parts.store;
+    // The log position at which the expired segments end.
     let expired_before = store.expired_before(u64::MAX);
     if expired_before == 0 {
         return Vec::new();
@@ -236,6 +242,7 @@ fn oldest_needed_segment(parts: &BrokerParts) -> ConsumedPrefix {
         // A sealed segment whose time is unreadable is assumed to be the oldest.
         (age_of(position).or(oldest_age_ms).filter(|_| is_finished).unwrap_or(0), reader)
     });
+    // Consumers of lite topics (light queues below a parent topic) have their offsets in another table.
     let lags = lite_lag::cached_lags(parts);
     let lite_ages = lags
         .iter()

@@ -11,13 +11,12 @@ use protocol::{RemotingCommand, RequestCode, ResponseCode, trireme_fields};
 use remoting::{ClientConfig, DiscardingHandler, RemotingClient};
 
 use super::error::BackupError;
-use crate::admin::RESTORED;
+use crate::admin::LAST_RESTORE;
 use crate::config::Config;
 use crate::error::BrokerError;
 use crate::server::broker::StartParams;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The `brokerId` of a leader or master.
 const MASTER_ID: i64 = 0;
 
 pub(super) struct PeerProbe<'a> {
@@ -75,7 +74,8 @@ impl<'a> PeerProbe<'a> {
         found.ok_or(BackupError::NoNameServer { reason })
     }
 
-    /// The address of the leader or master, confirmed to be serving, and the value of [`RESTORED`] in its response.
+    /// The address of the leader or master, confirmed to be serving, and its last restore: a Raft group's generation, or the
+    /// log position up to which a master was restored, or 0.
     pub(super) fn serving_leader(&self) -> Result<(String, u64), BackupError> {
         let no_leader =
             |reason| BackupError::NoLeader { name: self.config.identity().broker.to_string(), reason };
@@ -83,11 +83,14 @@ impl<'a> PeerProbe<'a> {
             .registered()?
             .remove(&MASTER_ID)
             .ok_or_else(|| no_leader("no name server lists one".to_owned()))?;
-        let request = RemotingCommand::request(RequestCode::Ready).with_ext(RESTORED, "1");
+        let request = RemotingCommand::request(RequestCode::Ready).with_ext(LAST_RESTORE, "1");
         let response = self.call(&address, request).map_err(no_leader)?;
         if response.ext_fields.get(trireme_fields::ROLE) == Some(trireme_fields::FOLLOWER) {
             return Err(no_leader(format!("{address} is not the leader")));
         }
-        Ok((address, response.ext_fields.get(RESTORED).and_then(|number| number.parse().ok()).unwrap_or(0)))
+        Ok((
+            address,
+            response.ext_fields.get(LAST_RESTORE).and_then(|number| number.parse().ok()).unwrap_or(0),
+        ))
     }
 }

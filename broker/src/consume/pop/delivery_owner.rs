@@ -1,4 +1,5 @@
-//! The interface that POP and lite groups both implement, so that they share the ack and lease handlers.
+//! The interface that POP and lite groups both implement, so that they share the ack and lease handlers. A *lease* keeps a push
+//! consumer's messages invisible while it sends heartbeats.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use progress::{
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader};
 use protocol::{RemotingCommand, RequestCode, Text, light_queue};
 
-use super::ack_requests::{SUSPEND_FIELD, UNWRITTEN_FIELD};
+use super::ack_requests::{SUSPEND_FIELD, UNDELIVERED_FIELD};
 use super::forwards::DeadLetterForwards;
 use super::shutdown_returns::ShutdownReturns;
 use crate::error::BrokerError;
@@ -24,9 +25,10 @@ use crate::request::{Request, signed, signed_id};
 #[derive(Debug, Default)]
 pub(crate) struct InFlightState {
     pub(crate) leases: Mutex<Leases<DeliveredMessage>>,
+    /// What each recent attempt id received, for a client that repeats it.
     pub(crate) attempts: Mutex<AttemptCache>,
-    pub(crate) receives: Mutex<LatestReceives>,
-    pub(super) returns: Mutex<ShutdownReturns>,
+    pub(crate) proxied_receives: Mutex<LatestReceives>,
+    pub(super) restart_counts: Mutex<ShutdownReturns>,
     pub(super) forwards: DeadLetterForwards,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct AckTarget<'a> {
     pub(crate) lite_topic: &'a str,
     pub(crate) id: DeliveryId,
     /// Whether the receipt handle expires with the invisible time, rather than at the next delivery.
-    pub(crate) expires: bool,
+    pub(crate) ignore_if_expired: bool,
 }
 
 impl AckTarget<'_> {
@@ -62,7 +64,13 @@ pub(crate) struct DeliveredMessage {
 
 impl DeliveredMessage {
     pub(crate) fn to_ack_target<'a>(&'a self, group: &'a Text) -> AckTarget<'a> {
-        AckTarget { group, topic: &self.topic, lite_topic: &self.lite_topic, id: self.id, expires: false }
+        AckTarget {
+            group,
+            topic: &self.topic,
+            lite_topic: &self.lite_topic,
+            id: self.id,
+            ignore_if_expired: false,
+        }
     }
 
     pub(crate) fn from_handle(topic: &str, handle: &str) -> Option<Self> {
@@ -104,7 +112,7 @@ impl DeliveredMessage {
         };
         let request = RemotingCommand::request_with(RequestCode::ChangeMessageInvisibleTime, &header)
             .with_ext(SUSPEND_FIELD, "true")
-            .with_ext(UNWRITTEN_FIELD, "true");
+            .with_ext(UNDELIVERED_FIELD, "true");
         if self.lite_topic.is_empty() {
             request
         } else {
@@ -128,7 +136,6 @@ pub(crate) trait DeliveryTracker: Send + Sync + 'static {
     /// Checks a request about one message, and that this broker is the leader. Returns the delivery that it names.
     fn check(&self, request: &Request, header: &AckMessageRequestHeader) -> Result<DeliveryId, BrokerError>;
 
-    /// Applies an ack, and calls `respond` with the result.
     fn apply_ack(
         self: &Arc<Self>,
         target: AckTarget<'_>,

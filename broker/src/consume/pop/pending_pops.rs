@@ -1,4 +1,4 @@
-//! Wakes waiting pops when messages become visible.
+//! Wakes *held* pops (long polls) when messages become visible.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
@@ -88,7 +88,7 @@ impl PendingPops {
         let selects = |filter: &SubscriptionFilter| filter.matches_tags(arrival.tags_code);
         let interest = |pop: &PopRequest| match wake_interest(pop) {
             // Its filter may reject the message, so wake the next pop as well.
-            WakeInterest::Take if pop.filter.reads_messages() => WakeInterest::Read,
+            WakeInterest::Take if pop.filter.needs_whole_message() => WakeInterest::Read,
             interest => interest,
         };
         let mut woken = Vec::new();
@@ -167,7 +167,6 @@ impl PendingPops {
         self.run(self.held.close());
     }
 
-    /// Drops the pops of closed connections.
     pub(crate) fn discard_closed(&self) {
         self.held.change(|held| held.discard(PopRequest::is_cancelled));
     }

@@ -17,7 +17,7 @@ pub(crate) const SUPERSEDED_FIELD: &str = "superseded";
 /// A receive as its endpoint knows it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProxiedCall {
-    /// Identifies the queue that the call names.
+    /// A hash of the broker name and queue id that the call names.
     pub(crate) assignment: u64,
     /// A random id.
     pub(crate) number: u64,
@@ -25,7 +25,6 @@ pub(crate) struct ProxiedCall {
 }
 
 impl ProxiedCall {
-    /// Tags a pop with the receive that it serves.
     pub(crate) fn annotate(&self, pop: RemotingCommand, now: Instant) -> RemotingCommand {
         let age_ms = now.saturating_duration_since(self.started_at).as_millis();
         pop.with_ext(RECEIVE_FIELD, &format!("{} {} {age_ms}", self.assignment, self.number))
@@ -57,12 +56,12 @@ impl ProxiedReceive {
     ) -> Option<Self> {
         let ProxiedCall { assignment, number, started_at } = ProxiedCall::from_request(pop, now)?;
         let id = ReceiveId::new(group, topic, LeaseOwner::from_client_id(Some(client)), assignment, number);
-        in_flight.receives.lock().add(id, started_at);
+        in_flight.proxied_receives.lock().add(id, started_at);
         Some(Self { in_flight: Arc::clone(in_flight), id })
     }
 
     /// Whether the consumer has started its next receive.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.in_flight.receives.lock().is_superseded(self.id)
+        self.in_flight.proxied_receives.lock().is_superseded(self.id)
     }
 }

@@ -12,7 +12,7 @@ use super::filter_memory::FilterMemoryPermit;
 use super::response::PullResult;
 use super::{PullRequest, PullService};
 use crate::clients::{
-    EXPRESSION_BYTES_MAX, FilterError, FilterSource, MixedRead, Subscription, SubscriptionFilter,
+    EXPRESSION_BYTES_MAX, FilterError, FilterSource, MixedFilterRead, Subscription, SubscriptionFilter,
 };
 use crate::config::Config;
 use crate::error::BrokerError;
@@ -65,8 +65,8 @@ impl PullService {
             subscription,
             commit: offset_to_commit(header),
             hold_until: self.hold_until(header.sys_flag, header.suspend_timeout_millis),
-            is_fenced: false,
-            is_blocked: false,
+            has_passed_read_barrier: false,
+            is_blocked_by_other_filter: false,
         })
     }
 
@@ -113,9 +113,9 @@ impl PullService {
         Ok(CheckedHeader { topic, queue, filter, filter_permit: None, subscription: Some(subscription) })
     }
 
-    /// Updates a pull's filter before each read, because members may have joined or left while it waited. Returns `None` unless
-    /// the members' filters differ.
-    pub(crate) fn update_filter(&self, pull: &mut PullRequest) -> Option<MixedRead> {
+    /// Updates a pull's filter before each read, because members may have joined or left while it waited. If the members' filters
+    /// differ, returns how to read without skipping another member's messages.
+    pub(crate) fn update_filter(&self, pull: &mut PullRequest) -> Option<MixedFilterRead> {
         let clients = &self.parts.clients;
         let group = &pull.group.config.group_name;
         let topic = pull.topic.name();
@@ -204,7 +204,6 @@ impl PullService {
     }
 }
 
-/// The filter that a request itself carries.
 pub(crate) fn filter_from_request(
     config: &Config,
     expression_type: Option<&str>,

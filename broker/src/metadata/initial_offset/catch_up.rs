@@ -1,5 +1,6 @@
 //! Starts the consumer groups here that started on other broker names while this one had no leader. Every start of a master
-//! and every leader change counts as the end of such an outage.
+//! and every leader change counts as the end of such an outage. To *start* a group is to record the log position from which it
+//! must get a topic's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use super::peer_brokers::PeerError;
 use crate::log::Leadership;
 use crate::metadata::consumer_offset::{Outage, StartChange};
 
-/// The pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A broker that stays registered this long without responding is running but unreachable, as behind NAT. Name servers
 /// drop a dead broker after two minutes.
@@ -25,7 +25,6 @@ const ABSENT_MS_MAX: i64 = 72 * 3_600_000;
 /// How many groups' start times are queried concurrently.
 const ROUND_CONCURRENCY: usize = 256;
 
-/// The progress of one catch-up.
 #[derive(Default)]
 struct CatchUpProgress {
     /// The broker names that need no further request.
@@ -64,7 +63,7 @@ async fn catch_up_after_outage(initial_offsets: &InitialOffsets) {
         let is_persisted = topics.offsets.persisted_outage() == pending
             || initial_offsets.persist(vec![StartChange::Outage(pending)]).await.is_ok();
         if is_complete && is_persisted {
-            return topics.offsets.finish_catch_up();
+            return topics.offsets.finish_outage_catch_up();
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -109,7 +108,8 @@ async fn start_missed_groups(
     let request = RemotingCommand::request(RequestCode::GetAllConsumerOffset);
     let offsets: ConsumerOffsetSerializeWrapper = initial_offsets.peers.fetch_body(address, request).await?;
     let pairs = offsets.offset_table.keys().filter_map(|key| key.split_once('@'));
-    let missed = Vec::from_iter(pairs.filter(|(topic, group)| initial_offsets.has_missed(group, topic)));
+    let missed =
+        Vec::from_iter(pairs.filter(|(topic, group)| initial_offsets.has_missed_start(group, topic)));
     let Some((topic, group)) = missed.first() else { return Ok(()) };
     tracing::warn!(
         broker = name,

@@ -31,7 +31,6 @@ use crate::stats::Stats;
 
 /// Topic changes within this time share one registration.
 const DEBOUNCE: Duration = Duration::from_millis(2);
-/// The delay before an unresponsive name server is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The limits of the configured period. Source: RocketMQ `BrokerController.start`.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -41,7 +40,6 @@ const DNS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long unregistering may take, and a last registration before it.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why the registration at a name server failed.
 #[derive(Debug, thiserror::Error)]
 enum RegistrationError {
     #[error("refused with code {code}: {remark}")]
@@ -50,13 +48,13 @@ enum RegistrationError {
     NoResponse(#[from] RemotingError),
 }
 
-/// The dependencies of [`Registrar`].
 pub(crate) struct RegistrarParts {
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) shared_config: Arc<SharedConfig>,
     pub(crate) identity: Identity,
     pub(crate) topics: Arc<TopicTable>,
     pub(crate) log: Arc<dyn BrokerLog>,
+    /// Through it, others `request` a registration, and wait until one with their ticket has finished.
     pub(crate) barrier: Arc<RegistrationBarrier>,
     /// A master's claim to its broker name; `None` for a slave and a Raft replica.
     pub(crate) claim: Option<NameClaim>,
@@ -65,7 +63,6 @@ pub(crate) struct RegistrarParts {
     pub(crate) runtime: Runtime,
 }
 
-/// Registers one broker.
 pub(crate) struct Registrar {
     parts: RegistrarParts,
     client: RemotingClient,
@@ -77,6 +74,7 @@ pub(crate) struct Registrar {
 #[derive(Debug, Clone, Copy)]
 struct LastRegistration {
     state: RegistrationState,
+    /// The count of topic changes that the name server has.
     revision: u64,
     /// The disconnect count at that time. A new connection may lead to another name server.
     disconnects: u64,
@@ -96,7 +94,7 @@ impl Handler for DisconnectHandler {
     fn handle(&self, connection: &Arc<Connection>, requests: &mut Vec<RemotingCommand>) {
         for request in requests.drain(..).filter(|request| !request.is_oneway()) {
             let mut refusal = RemotingCommand::response(ResponseCode::RequestCodeNotSupported);
-            if self.barrier.is_name_taken() {
+            if self.barrier.is_broker_name_taken() {
                 refusal.ext_fields.insert(trireme_fields::NAME_TAKEN, "true");
             }
             connection.send(refusal.answers(&request));
@@ -160,9 +158,9 @@ impl Registrar {
             for server in desired {
                 running.entry(server).or_insert_with_key(|server| {
                     let (tasks, registrar, server) = (Tasks::new(), Arc::clone(&self), server.clone());
-                    let (reporter, listener) = (Arc::clone(&self), server.clone());
+                    let (reporter, report_server) = (Arc::clone(&self), server.clone());
                     tasks.spawn_until_stopped(format!("report to {server}"), async move {
-                        run_group_reports(&reporter.parts, &reporter.client, &listener).await;
+                        run_group_reports(&reporter.parts, &reporter.client, &report_server).await;
                     });
                     let name = format!("register at {server}");
                     tasks.spawn(name, |shutdown| async move { registrar.run(&server, shutdown).await });
@@ -173,7 +171,7 @@ impl Registrar {
                 biased;
                 () = shutdown.requested() => {}
                 _ = registration_requests.changed() => {}
-                () = async { self.parts.runtime.grid().sleep(DNS_CHECK_INTERVAL).await }, if is_by_dns => {}
+                () = async { self.parts.runtime.aligned_timer().sleep(DNS_CHECK_INTERVAL).await }, if is_by_dns => {}
             }
         }
     }
@@ -182,7 +180,7 @@ impl Registrar {
         let mut registration_requests = self.parts.barrier.subscribe();
         let (mut outage, mut last) = (RegistrationOutage::new(self.parts.runtime.now()), None);
         let mut is_listed = false;
-        let mut is_registered_as_unused = self.parts.barrier.awaits_first_message();
+        let mut is_registered_without_messages = self.parts.barrier.awaits_first_message();
         let mut address = self.parts.config.get().advertised(&self.parts.identity);
         loop {
             drop(registration_requests.borrow_and_update());
@@ -193,7 +191,7 @@ impl Registrar {
                 self.unregister(server, &address).await;
                 (address, last) = (current, None);
             }
-            let is_unused = self.parts.barrier.awaits_first_message();
+            let has_no_messages = self.parts.barrier.awaits_first_message();
             let registered = tokio::select! {
                 biased;
                 () = shutdown.requested() => break,
@@ -201,7 +199,7 @@ impl Registrar {
             };
             last = registered.as_ref().ok().copied().flatten();
             let is_responding = registered.is_ok();
-            is_registered_as_unused &= is_unused || !is_responding;
+            is_registered_without_messages &= has_no_messages || !is_responding;
             self.log_reachability(server, registered.map(drop), &mut outage);
             self.parts.barrier.finish_registration(server, ticket, is_responding);
             let wait = match last {
@@ -218,7 +216,7 @@ impl Registrar {
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        if is_registered_as_unused && !self.parts.barrier.awaits_first_message() {
+        if is_registered_without_messages && !self.parts.barrier.awaits_first_message() {
             // Shutdown came before the first message was reported. Report it, or another store could take the name and
             // hide it.
             _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.register(server, &address, last)).await;
@@ -302,7 +300,7 @@ impl Registrar {
         // Send the changes first even if a full registration is due. A full one under a new version replaces the name
         // server's entries, which undoes `wipeWritePerm`.
         let changes = last.and_then(|last| self.body.incremental(state, last.revision));
-        let due = match last.take_if(|last| runtime.now() >= last.full_due_at) {
+        let due_full_body = match last.take_if(|last| runtime.now() >= last.full_due_at) {
             Some(_) => Some(self.body.full(state, runtime).await),
             None => None,
         };
@@ -313,7 +311,7 @@ impl Registrar {
             return Ok(Some(LastRegistration { revision, ..last }));
         }
         let (before, state) = (state, self.current_state());
-        let full = match due.filter(|_| state == before) {
+        let full = match due_full_body.filter(|_| state == before) {
             Some(full) => full,
             None => self.body.full(state, runtime).await,
         };
@@ -373,6 +371,7 @@ impl Registrar {
             (trireme_fields::EXTERNAL_ADDRESS, &config.broker.external_address),
             (ZONE_NAME, group_zone.as_ref().map_or(&config.broker.zone, |zone| &zone.name)),
         ];
+        // A group address is a load balancer's or a virtual IP, which clients use instead of the leader's own.
         if !self.parts.barrier.is_group_address_withdrawn() {
             fields.push((trireme_fields::GROUP_ADDRESS, &config.raft.group_address));
             fields.push((trireme_fields::GROUP_EXTERNAL_ADDRESS, &config.raft.group_external_address));

@@ -28,19 +28,18 @@ pub(crate) struct RegistrationBarrier {
     last_ticket: watch::Sender<u64>,
     servers: watch::Sender<BTreeMap<String, NameServerState>>,
     is_withdrawn: AtomicBool,
-    is_name_taken: AtomicBool,
+    is_broker_name_taken: AtomicBool,
     awaits_first_message: AtomicBool,
     first_message_end: AtomicU64,
 }
 
 impl RegistrationBarrier {
-    /// A barrier for these name servers.
     pub(crate) fn new(servers: &[String]) -> Self {
         let barrier = Self {
             last_ticket: watch::Sender::new(0),
             servers: watch::Sender::new(BTreeMap::new()),
             is_withdrawn: AtomicBool::new(false),
-            is_name_taken: AtomicBool::new(false),
+            is_broker_name_taken: AtomicBool::new(false),
             awaits_first_message: AtomicBool::new(false),
             first_message_end: AtomicU64::new(0),
         };
@@ -76,19 +75,18 @@ impl RegistrationBarrier {
         self.request();
     }
 
-    /// Whether registrations leave out the group's address.
     pub(crate) fn is_group_address_withdrawn(&self) -> bool {
         self.is_withdrawn.load(SeqCst)
     }
 
     /// Records whether the name servers reserve this master's name for another broker.
     pub(crate) fn set_name_taken(&self, is_taken: bool) {
-        self.is_name_taken.store(is_taken, SeqCst);
+        self.is_broker_name_taken.store(is_taken, SeqCst);
     }
 
     /// Whether another broker owns this master's name. The master then refuses sends.
-    pub(crate) fn is_name_taken(&self) -> bool {
-        self.is_name_taken.load(SeqCst)
+    pub(crate) fn is_broker_name_taken(&self) -> bool {
+        self.is_broker_name_taken.load(SeqCst)
     }
 
     /// Arms a registration for the first message since a master's startup. That message ties the broker name to this store.
@@ -107,7 +105,7 @@ impl RegistrationBarrier {
     }
 
     /// Called for every message, in the order of the commit log, with the position after it.
-    pub(crate) fn on_message(&self, end: u64) {
+    pub(crate) fn record_if_first_message(&self, end: u64) {
         if self.awaits_first_message() {
             // Store the position first: a registration that sees the flag cleared must report the message.
             self.first_message_end.store(end, SeqCst);
@@ -116,7 +114,6 @@ impl RegistrationBarrier {
         }
     }
 
-    /// Requests a registration soon.
     pub(crate) fn request(&self) {
         self.issue_ticket();
     }
@@ -128,7 +125,6 @@ impl RegistrationBarrier {
         }
     }
 
-    /// Like [`Self::register`] with the given timeout; false if it expires.
     pub(crate) async fn register_with_timeout(&self, timeout: Duration) -> bool {
         let ticket = self.issue_ticket();
         let mut servers = self.servers.subscribe();
@@ -148,7 +144,6 @@ impl RegistrationBarrier {
         ticket
     }
 
-    /// Notifies of requested registrations.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.last_ticket.subscribe()
     }
@@ -158,7 +153,6 @@ impl RegistrationBarrier {
         RegistrationTicket(*self.last_ticket.borrow())
     }
 
-    /// Completes the registration with this ticket at one server.
     pub(crate) fn finish_registration(&self, server: &str, ticket: RegistrationTicket, is_responsive: bool) {
         self.servers.send_if_modified(|servers| {
             let Some(state) = servers.get_mut(server) else { return false };

@@ -41,7 +41,7 @@ const RECENT_MAX: usize = 1_024;
 /// A change of the topics.
 ///
 /// `limit` is the leader's `topicsMax`, so that all replicas add the same topics. Changes from earlier releases have
-/// none, and use the local limit.
+/// none, and use the local limit. `stamp` has the time and Raft term for the table's new version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum TopicChange {
     /// Adds or replaces topics.
@@ -102,7 +102,6 @@ impl Topic {
         Self { is_light: true, ..Self::new(TopicConfig::new(name, 1, 1, perm)) }
     }
 
-    /// Whether this represents a light queue.
     pub(crate) fn is_light(&self) -> bool {
         self.is_light
     }
@@ -122,7 +121,7 @@ impl Topic {
 
     /// The attribute `lite.topic.expiration`; -1 if it has none. With 0 or less its lite topics never expire.
     pub(crate) fn lite_expiration_minutes(&self) -> i64 {
-        let value = self.config.attributes.get(light_queue::EXPIRATION);
+        let value = self.config.attributes.get(light_queue::EXPIRATION_ATTRIBUTE);
         value.and_then(|value| expiration_minutes(value)).unwrap_or(-1)
     }
 
@@ -153,7 +152,7 @@ impl Topic {
 
     /// Maps a queue to one that survives the topic's shrinking, in which a read-only queue is about to be removed. Static
     /// topics are exempt: their consumers ignore the queue counts.
-    pub(crate) fn surviving_queue(&self, queue: u32) -> u32 {
+    pub(crate) fn queue_after_shrinking(&self, queue: u32) -> u32 {
         let counts = [self.read_queues(), self.write_queues()].into_iter();
         match counts.filter(|count| *count > 0 && self.mapping.is_none()).min() {
             Some(count) if self.has_priorities() => queue.min(count - 1),
@@ -261,6 +260,7 @@ impl TopicMap {
     }
 
     fn apply(&mut self, change: &TopicChange, own_limit: usize) {
+        // `planted` is false except in builds with deliberate bugs, which the fault tests must catch.
         let effective_limit =
             |limit: &Option<usize>| limit.filter(|_| !planted(Bug::LocalLimitDecides)).unwrap_or(own_limit);
         match change {
@@ -329,7 +329,6 @@ impl TopicTable {
         Self::with_mappings(limit, BTreeMap::new())
     }
 
-    /// Like [`Self::new`], for a store with these static topics.
     pub(crate) fn with_mappings(limit: usize, mappings: BTreeMap<String, QueueMapping>) -> Self {
         Self { topics: RwLock::default(), limit, imported_mappings: Mutex::new(mappings) }
     }
@@ -456,7 +455,7 @@ impl Table for TopicTable {
         Ok(())
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(self.limit)))
     }
 

@@ -1,4 +1,5 @@
-//! Passes each newly visible message to long polling, the features' listeners, and the registration barrier.
+//! Passes each newly visible message to long polling and the features' listeners. A master's first message also triggers a
+//! registration at the name servers. A *light* arrival is one in a light queue (RocketMQ's LMQ).
 //!
 //! This is the hot path, so features without a listener are filtered out at startup.
 
@@ -34,7 +35,7 @@ impl ArrivalListener for ArrivalFanout {
     fn on_arrival(&self, arrival: &Arrival<'_>) {
         self.long_polling.on_arrival(arrival);
         self.listeners.iter().for_each(|listener| listener(arrival));
-        self.registration.on_message(arrival.physical_offset + u64::from(arrival.bytes));
+        self.registration.record_if_first_message(arrival.physical_offset + u64::from(arrival.bytes));
     }
 
     fn on_light_arrival(&self, arrival: &LightArrival<'_>) {

@@ -72,9 +72,11 @@ impl LogOwner for LogCallbacks {
             tracing::warn!(%error, "failed to delete the queues of deleted topics; a new topic may get their messages");
         }
         if is_master {
+            // Consumer groups may have started on other broker names while this one was down.
             self.offsets.end_outage(store);
         }
-        // A SYNC_MASTER must not deduplicate retries against messages that its slave may be missing.
+        // Without Raft (`Classic`), send retries are deduplicated against the last run's final messages. A SYNC_MASTER must
+        // not do that, because its slave may be missing them.
         if origin == StoreKind::Classic && config.store.broker_role != BrokerRole::SyncMaster {
             // This can fail, because retention may delete what it reads.
             let acknowledged = store.unacknowledged_before(store.applied()).unwrap_or_else(|error| {
@@ -119,7 +121,7 @@ impl LogOwner for LogCallbacks {
         changes
     }
 
-    fn inherited_changes(&self, classic: &MessageStore) -> Vec<Change> {
+    fn changes_from_classic_store(&self, classic: &MessageStore) -> Vec<Change> {
         let path = self.config.get().root_dir().join("config").join(LOCK_FILE);
         locks_for_raft_bootstrap(&*self.disk, &path, classic.unix_ms())
     }
@@ -132,15 +134,18 @@ impl LogOwner for LogCallbacks {
     /// Decides whether a loss epoch starts, in which consumers' offsets beyond the surviving messages are distrusted
     /// (docs/design/consumers.md#when-the-log-loses-its-end). A master that replaces another store starts one in `NameClaim`.
     fn reconcile(&self, store: &MessageStore, recovery: RecoveryKind) -> Vec<Change> {
-        let starts_epoch = match recovery {
+        let starts_loss_epoch = match recovery {
             RecoveryKind::Slave => return self.truncation_corrections(store),
-            RecoveryKind::PowerCut => return vec![OffsetTable::leave_offset_gaps(store)],
-            RecoveryKind::Succession => return vec![OffsetTable::start_foreign_epoch(store.applied())],
+            RecoveryKind::PowerCut => return vec![OffsetTable::skip_offsets_after_power_cut(store)],
+            // This Raft group has taken the broker name from another one.
+            RecoveryKind::Succession => {
+                return vec![OffsetTable::start_epoch_for_unrelated_log(store.applied())];
+            }
             RecoveryKind::Copy | RecoveryKind::Restore => true,
             RecoveryKind::Import => self.has_offsets_beyond(store),
             RecoveryKind::Restart => false,
         };
-        // A slave of an earlier release wrote no marker in its store.
+        // Unforwarded commits reveal a promoted slave of an earlier release, which wrote no marker file.
         let was_slave = self.offsets.clear_slave_commits();
         let mut changes = self.truncation_corrections(store);
         if !changes.is_empty() {
@@ -148,7 +153,7 @@ impl LogOwner for LogCallbacks {
                 "consumer offsets were past the end of their queues and were reset to it: a crash truncated the log, or these files are a copy whose log is older than its offsets"
             );
         }
-        if starts_epoch || was_slave || store.light().may_have_lost_ends() {
+        if starts_loss_epoch || was_slave || store.light().may_have_lost_ends() {
             tracing::warn!(
                 ?recovery,
                 "the store may be missing messages that consumers have read; these consumers will be moved back"
@@ -188,7 +193,7 @@ impl LogOwner for LogCallbacks {
         self.shared_config.is_applied()
     }
 
-    fn topics_changed(&self) {
+    fn request_name_server_registration(&self) {
         self.registration.request();
     }
 

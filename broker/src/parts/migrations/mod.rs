@@ -5,7 +5,7 @@ mod tables;
 use std::collections::BTreeMap;
 
 use protocol::json::Value;
-use store_dir::{StoreUsage, WritableStoreDir};
+use store_dir::{StoreLifeStage, WritableStoreDir};
 pub(crate) use tables::LegacyFormat;
 
 use crate::config::queue_mapping::QueueMapping;
@@ -17,7 +17,8 @@ pub(crate) fn drop_outdated_mappings(
     mappings: &mut BTreeMap<String, QueueMapping>,
     topics: &Value,
 ) {
-    if store.facts().usage != StoreUsage::Served || store.facts().is_import {
+    // Only a store that Trireme has already run on can have that mismatch.
+    if store.facts().usage != StoreLifeStage::Served || store.facts().is_import {
         return;
     }
     mappings.retain(|topic, mapping| {

@@ -33,7 +33,7 @@ impl SendService {
         if from_ms > 0 && self.writer.runtime.unix_ms() < from_ms {
             return Err(BrokerError::SendsNotYetAccepted { from_ms }.into());
         }
-        if self.registration.is_name_taken() {
+        if self.registration.is_broker_name_taken() {
             return Err(BrokerError::NameTaken.into());
         }
         topic::validate(header.topic).map_err(BrokerError::from)?;
@@ -60,8 +60,8 @@ impl SendService {
         Ok((topic, queue))
     }
 
-    /// The topic to create, or the refusal. Retry topics and `topic::PROBE` are always created. Others inherit from the default
-    /// topic, where that is allowed.
+    /// The topic to create, or the refusal. Retry topics and the consoles' `topic::PROBE` are always created. Others inherit
+    /// from the default topic, if allowed.
     fn missing_topic(&self, config: &Config, message: &IncomingMessage<'_>) -> PrepareError {
         let header = message.header;
         let unit = if header.unit_mode == Some(true) { sys_flag::topic::UNIT } else { 0 };
@@ -70,7 +70,8 @@ impl SendService {
             let created = TopicConfig::new(header.topic, 1, 1, perm::READ | perm::WRITE);
             return PrepareError::NeedsTopic(TopicConfig { topic_sys_flag: sys_flag, ..created });
         }
-        let may_inherit = config.broker.auto_create_topic || header.default_topic != topic::AUTO_CREATE;
+        let may_inherit =
+            config.broker.auto_create_topic || header.default_topic != topic::AUTO_CREATE_TEMPLATE;
         let default = self.topics.get(header.default_topic).filter(|_| may_inherit);
         let created = default.and_then(|default| {
             inherit(header.topic, &default.config, header.default_topic_queue_nums, unit)
@@ -81,7 +82,7 @@ impl SendService {
         )
     }
 
-    /// Chooses the queue. Messages without one are distributed over all of them.
+    /// Messages without a queue are distributed over all of them.
     fn choose_queue(&self, topic: &Topic, requested: i32) -> Result<u32, BrokerError> {
         let illegal = || BrokerError::QueueIllegal {
             topic: topic.name().to_owned(),
@@ -118,7 +119,7 @@ impl SendService {
         let retries_max = retry_group.retry_limit(message.retries_max);
         let retried = message.header.reconsume_times.unwrap_or(0);
         // An orderly consumer has already retried locally, so what it sends back is a dead letter.
-        let is_orderly = || self.locks.has_live_locks(group, self.lock_runtime.unix_ms());
+        let is_orderly = || self.locks.has_live_locks(group, self.queue_lock_runtime.unix_ms());
         if retried > retries_max || (message.header.reconsume_times.is_some() && is_orderly()) {
             self.stats.by_name.add(StatName::DlqPutNums, &format!("{}@{group}", topic.name()), 1);
             return Ok(SendDestination::DeadLetters(topic::dlq_topic(group)));

@@ -20,7 +20,7 @@ use protocol::message::{MessageFields, MessageView, batch_messages, batch_with_u
 use protocol::{RecallHandle, perm, properties, sys_flag, topic};
 use runtime::Runtime;
 use smallvec::SmallVec;
-use store::{AdmissionClass, ConsumeQueue, PutResult, PutStatus};
+use store::{ConsumeQueue, DiskAdmissionClass, PutResult, PutStatus};
 
 use super::dedup_window::DedupWindow;
 use super::delivery_time;
@@ -49,11 +49,12 @@ const BATCH_MESSAGES_MAX: usize = 16_384;
 pub(crate) struct SendService {
     pub(crate) writer: Arc<MessageWriter>,
     pub(crate) topics: Arc<TopicTable>,
+    /// The state of the registration with the name servers.
     pub(crate) registration: Arc<RegistrationBarrier>,
     pub(crate) groups: Arc<GroupTable>,
     pub(crate) locks: Arc<OrderLocks>,
     /// The clock by which `locks` expire.
-    pub(crate) lock_runtime: Runtime,
+    pub(crate) queue_lock_runtime: Runtime,
     pub(crate) stats: Arc<Stats>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) retries: Arc<SendRetryTracker>,
@@ -112,8 +113,7 @@ pub(crate) struct PreparedSend {
     message_type: MessageType,
     received_at: Instant,
     is_oneway: bool,
-    /// Whether retries are merged with the first attempt. Cached because all network threads contend for the
-    /// configuration.
+    /// Whether a retry gets the first attempt's result. Cached because all network threads contend for the configuration.
     is_mergeable: bool,
 }
 
@@ -207,7 +207,6 @@ impl<'a> IncomingMessage<'a> {
 }
 
 impl SendService {
-    /// Checks a message, and builds its records.
     pub(crate) fn prepare(
         &self,
         config: &Config,
@@ -234,8 +233,8 @@ impl SendService {
         })
     }
 
-    /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. If the outcome is
-    /// [`LogError::Unknown`], `done` may return a receiver for the late outcome.
+    /// Passes messages to the log. `done` gets their outcome on a thread of the log, so it must not block. After a timeout
+    /// ([`LogError::Unknown`]), `done` may return a callback for the late outcome.
     pub(crate) fn put(
         self: &Arc<Self>,
         prepared: PreparedSend,
@@ -245,8 +244,8 @@ impl SendService {
         let EncodedSend { topic, queue, due_ms, records, source_retry_topic, .. } = encoded;
         // Orderly consumers return a failed message with a send, and so do the others when their send-back has failed.
         let is_sent_back = source_retry_topic.is_some() || topic::is_retry(topic.name());
-        let admission = if is_sent_back { AdmissionClass::Delivery } else { AdmissionClass::Send };
-        let is_awaited = !is_oneway && !is_sent_back;
+        let admission = if is_sent_back { DiskAdmissionClass::Delivery } else { DiskAdmissionClass::Send };
+        let has_waiting_producer = !is_oneway && !is_sent_back;
         let (sender, bytes) = (Arc::clone(self), records.len() as u64);
         let done = on_appended_with_late_outcome(move |outcome| {
             let outcome = outcome.map(|put| {
@@ -267,7 +266,7 @@ impl SendService {
             queue: consume_queue,
             records,
             wait: true,
-            is_awaited,
+            has_waiting_producer,
             admission,
             done,
         });

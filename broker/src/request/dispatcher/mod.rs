@@ -1,7 +1,8 @@
 //! Dispatches requests of any protocol: looks up the handler, has the [`RequestGate`] admit the request, and runs it locally
 //! or forwards it to the leader.
 //!
-//! Invariant: a request that arrives while there is no leader waits for one, until a deadline.
+//! Invariant: a request that arrives while there is no leader is *parked*: it waits for one, until a deadline. A *fence* is a
+//! read barrier, which confirms that this broker still leads.
 
 mod endpoint_call;
 pub(crate) mod endpoint_link;
@@ -12,7 +13,7 @@ use std::time::Instant;
 
 use daemon::Tasks;
 use protocol::trireme_fields;
-use runtime::{BlockingPool, Runtime, in_current_process};
+use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use tokio::runtime::Handle;
 
 use super::audit::AuditLine;
@@ -33,14 +34,13 @@ use crate::log::{BrokerLog, FENCE_TIMEOUT, LogError};
 use crate::stats::RefusalRecorder;
 
 pub(crate) struct DispatcherParts {
-    /// The broker's name.
     pub(crate) broker: Arc<str>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) runtime: Runtime,
     pub(crate) table: RequestTable,
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) forwarder: Arc<Forwarder>,
-    /// Checks each request first.
+    /// Authenticates and authorizes each request first.
     pub(crate) guard: Option<Arc<dyn RequestGuard>>,
     /// Threads for requests that may wait for a disk.
     pub(crate) workers: Arc<BlockingPool>,
@@ -48,7 +48,6 @@ pub(crate) struct DispatcherParts {
     pub(crate) latency: Option<Arc<RpcLatency>>,
     /// Records refused requests, for diagnostics and metrics.
     pub(crate) refusals: Arc<RefusalRecorder>,
-    /// Called when a client's connection is closed.
     pub(crate) on_closed: Box<dyn Fn(u64) + Send + Sync>,
 }
 
@@ -84,7 +83,6 @@ impl Dispatcher {
         Self { parts, gate, runtime: Handle::current(), task_limiter: Arc::default(), cancellations }
     }
 
-    /// Starts to serve the requests that wait for a leader.
     pub(crate) fn start(&self, tasks: &Tasks) {
         let (dispatcher, forwarder) = (self.clone(), Arc::clone(&self.parts.forwarder));
         if forwarder.is_enabled() {
@@ -125,7 +123,6 @@ impl Dispatcher {
         &self.parts.refusals
     }
 
-    /// Releases the state of a client whose connection has closed.
     pub(crate) fn client_closed(&self, connection_id: u64) {
         self.parts.forwarder.closed(connection_id);
         (self.parts.on_closed)(connection_id);
@@ -146,6 +143,7 @@ impl Dispatcher {
             deadline.is_some_and(|deadline| self.parts.forwarder.has_waited_half_timeout(deadline));
         match self.gate.admit(spec, &request, has_waited) {
             Ok(Some(served_by)) => {
+                // While the request waited, its client may have sent a newer one elsewhere.
                 if deadline.is_some() {
                     request.command.ext_fields.insert(trireme_fields::MAY_BE_STALE, "true");
                 }
@@ -169,10 +167,9 @@ impl Dispatcher {
         }
     }
 
-    /// Serves a request that has waited for a leader.
     fn serve_parked(&self, parked: ParkedRequest) {
         let ParkedRequest { request, reply, policy, deadline } = parked;
-        let _entered = self.parts.log.admit_request();
+        let _entered = self.parts.log.delay_leader_transfer();
         match self.parts.table.find(request.command.code) {
             Some(spec) if !policy.is_admitted => self.admit(spec, request, reply, Some(deadline)),
             Some(spec) => {
@@ -209,13 +206,13 @@ impl Dispatcher {
         let fence = match served_by {
             ServedBy::Here => return self.run(spec, request, reply),
             ServedBy::Leader => {
-                spec.amend.iter().for_each(|amend| amend(&mut request));
+                spec.before_forwarding.iter().for_each(|before_forwarding| before_forwarding(&mut request));
                 return self.parts.forwarder.forward(request, reply, spec.forward_policy(), deadline);
             }
             ServedBy::HereAfterFence(fence) => fence,
         };
         let (dispatcher, policy) = (self.clone(), spec.forward_policy());
-        self.runtime.spawn(in_current_process(async move {
+        self.runtime.spawn(inherit_simulated_process(async move {
             let fence = tokio::time::timeout(FENCE_TIMEOUT, fence).await;
             let Some(reply) = reply.unless_cancelled(&request.caller) else { return };
             match fence {
@@ -231,6 +228,7 @@ impl Dispatcher {
     }
 
     fn run(&self, spec: &HandlerSpec, request: Request, mut reply: Reply) {
+        // Takes the connection off the list of those that get only "no leader", and are eventually reset.
         self.parts.forwarder.unserved.record_served(&request);
         let audit = spec.audit.map(|describe| AuditLine::new(spec.code, describe, &request));
         match &spec.runner {
@@ -240,8 +238,8 @@ impl Dispatcher {
                 reply.respond_to(&request, result);
             }
             Runner::Deferred(handler) => {
-                if !spec.copies_names_lazily {
-                    reply.copy_names(&request);
+                if !spec.copies_names_only_on_refusal {
+                    reply.copy_names_for_refusal(&request);
                 }
                 handler(request, reply);
             }
@@ -249,9 +247,9 @@ impl Dispatcher {
                 let Some(permit) = self.task_limiter.try_acquire(request.caller.connection_id()) else {
                     return reply.respond(Err(BrokerError::Log(LogError::Busy)));
                 };
-                reply.copy_names(&request);
+                reply.copy_names_for_refusal(&request);
                 let result = handler(request);
-                self.runtime.spawn(in_current_process(async move {
+                self.runtime.spawn(inherit_simulated_process(async move {
                     let _permit = permit;
                     let result = result.await;
                     audit.iter().for_each(|line| line.write(&result));
@@ -262,7 +260,7 @@ impl Dispatcher {
         }
     }
 
-    /// Runs a handler on a worker thread. If it needs a download, it reruns afterwards, at most `DOWNLOADS_MAX` times.
+    /// Runs a handler on a worker thread. If it needs a download from tiered storage, it reruns after that.
     fn run_on_worker(&self, request: Request, reply: Reply, audit: Option<AuditLine>) {
         let (owner, bytes, dispatcher) = (request.caller.connection_id(), request.bytes(), self.clone());
         let refused =
@@ -278,7 +276,7 @@ impl Dispatcher {
                 {
                     let request = Request { download_retries: request.download_retries + 1, ..request };
                     let (ended, this) = (download.wait(), dispatcher.clone());
-                    dispatcher.runtime.spawn(in_current_process(async move {
+                    dispatcher.runtime.spawn(inherit_simulated_process(async move {
                         ended.await;
                         this.run_on_worker(request, reply, audit);
                     }));

@@ -17,6 +17,7 @@ pub(super) const TABLE: TableId = TableId::Tiered;
 #[derive(Debug)]
 pub(super) struct TieredTable {
     pub(super) reader: Arc<TieredReader>,
+    /// Counts the changes applied since the start. It is not the catalog's own revision.
     revision: AtomicU64,
     deletions: AtomicU64,
 }
@@ -66,7 +67,7 @@ impl Table for TieredTable {
         self.load(snapshot).map(drop)
     }
 
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         Some(Arc::new(Self::new(TieredReader::new(
             None,
             TieredReaderConfig::default(),

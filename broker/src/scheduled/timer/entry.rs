@@ -20,9 +20,8 @@ const PROGRESS_MARKER: i64 = -1;
 /// Separates the topic and the unique key of a message to recall.
 const KEY_SEPARATOR: char = '+';
 
-/// The name of a message in TIMER_DEL_UNIQKEY. It contains the topic, because messages of two topics may have the same unique key.
-/// Source:
-/// RocketMQ 5.3.3 `TimerMessageStore.buildDeleteKey`.
+/// The name of a message in TIMER_DEL_UNIQKEY. It contains the topic, because two topics may use the same unique key.
+/// Source: RocketMQ 5.3.3 `TimerMessageStore.buildDeleteKey`.
 pub(super) fn timer_key(topic: &str, unique_key: &str) -> String {
     format!("{topic}{KEY_SEPARATOR}{unique_key}")
 }
@@ -83,7 +82,7 @@ pub(super) enum TimerEntry {
 /// What the leader has delivered or copied, for replicas and later leaders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ProgressRecord {
-    /// The timers in a [`DeliveredRange`] were delivered; `seen` is its `added_through`.
+    /// The timers in a [`DeliveredRange`] were delivered; `seen` is its `added_up_to_position`.
     Delivered { due_ms: i64, position: u64, seen: u64 },
     /// From this queue offset on, the queue holds every pending message.
     Copied { from: u64 },
@@ -91,8 +90,8 @@ pub(super) enum ProgressRecord {
 
 impl From<DeliveredRange> for ProgressRecord {
     fn from(delivered: DeliveredRange) -> Self {
-        let DeliveredRange { due_ms, position, added_through } = delivered;
-        Self::Delivered { due_ms, position, seen: added_through }
+        let DeliveredRange { due_ms, position, added_up_to_position } = delivered;
+        Self::Delivered { due_ms, position, seen: added_up_to_position }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Reads the queue of `rmq_sys_wheel_timer` into the timer store, on every broker that has the log.
 //!
 //! Invariant: the timer store reflects the queue up to the read offset. Its files can always be rebuilt from the queue,
-//! which holds every pending message. They never get ahead of the flushed log.
+//! which holds every pending message from offset `complete_from` on. They never get ahead of the flushed log. Timers up to
+//! position `rebuilt_from` predate the last rebuild, and are known only from copies.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -31,7 +32,7 @@ pub(super) struct TimerQueueReader {
     progress: Arc<TimerProgress>,
     /// Messages that are due up to this time may be being delivered, so a recall comes too late.
     pub(super) in_delivery_until_ms: i64,
-    /// What a RocketMQ broker has delivered. These can be days of POP records, so they are not stored at all.
+    /// What a RocketMQ broker has delivered. That can be days of its POP checkpoints, so none of it is stored.
     pub(super) delivered_by_rocketmq: Option<DeliveredRange>,
 }
 
@@ -41,7 +42,6 @@ pub(super) fn timer_store_position(queue_offset: u64) -> u64 {
     2 * (queue_offset + 1)
 }
 
-/// Reads messages of the timers' queue.
 pub(super) fn read_queue(
     store: &MessageStore,
     queue_offset: u64,
@@ -90,7 +90,6 @@ impl TimerQueueReader {
         Ok(Self { timers, messages, progress, in_delivery_until_ms: i64::MIN, delivered_by_rocketmq: None })
     }
 
-    /// The next queue offset to read.
     pub(super) fn next_offset(&self) -> u64 {
         self.timers.position() / 2
     }
@@ -102,7 +101,7 @@ impl TimerQueueReader {
     }
 
     /// Lets retention delete the part of the queue read so far, if no timer is pending.
-    pub(super) fn release_if_empty(&mut self) -> Result<(), TimerError> {
+    pub(super) fn unpin_log_if_empty(&mut self) -> Result<(), TimerError> {
         let (range, complete_from) = (self.timers.range(), self.next_offset());
         let is_rebuilt = self.timers.corrupt_bytes() > 0 && self.is_log_complete();
         if self.timers.pending_count() > 0 || is_rebuilt || range.complete_from >= complete_from {
@@ -215,7 +214,7 @@ impl TimerQueueReader {
         let (timers, position) = (&mut self.timers, timer_store_position(message.queue_offset));
         let is_delivered = |due_ms| {
             self.delivered_by_rocketmq
-                .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_through)
+                .is_some_and(|known| due_ms <= known.due_ms && position <= known.added_up_to_position)
         };
         match TimerEntry::parse(message) {
             Some(TimerEntry::Pending { due_ms, .. }) if is_delivered(due_ms) => Ok(()),
@@ -248,8 +247,8 @@ impl TimerQueueReader {
             Some(TimerEntry::Progress(ProgressRecord::Delivered {
                 due_ms,
                 position,
-                seen: added_through,
-            })) => timers.remove_delivered(DeliveredRange { due_ms, position, added_through }),
+                seen: added_up_to_position,
+            })) => timers.remove_delivered(DeliveredRange { due_ms, position, added_up_to_position }),
             Some(TimerEntry::Progress(ProgressRecord::Copied { from })) => {
                 let LogRange { rebuilt_from, complete_from } = timers.range();
                 let rebuilt_from = if rebuilt_from <= 2 * from { 0 } else { rebuilt_from };

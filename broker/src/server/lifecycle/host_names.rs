@@ -13,7 +13,6 @@ use crate::config::parse_ip;
 use crate::log::raft::RaftReplica;
 use crate::parts::BrokerParts;
 
-/// How often the address is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// For this long after startup, each check bypasses the cache: DNS may still have the address of a replaced machine.
 const WARM_UP_DURATION: Duration = Duration::from_secs(120);
@@ -47,7 +46,7 @@ async fn run(parts: &BrokerParts) {
             let age_max = if parts.runtime.now() < warm_up_end { Duration::ZERO } else { LOOKUP_INTERVAL };
             refresh_own_address(parts, replica, age_max).await;
         }
-        parts.runtime.grid().sleep(CHECK_INTERVAL).await;
+        parts.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -17,7 +17,6 @@ const OFFSET_PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 const CLIENT_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Starts all periodic work.
 pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     let every = |name: &str, period: Duration, work: fn(&BrokerParts)| {
         let parts = Arc::clone(parts);
@@ -25,6 +24,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     };
     tasks.spawn_until_stopped("buffered offsets", run_offset_proposals(Arc::clone(parts)));
     tasks.spawn_until_stopped("light queues", run_light_queue_cleanup(Arc::clone(parts)));
+    // Persists the filters of consumer groups whose members disagree, for the next leader.
     let recorder = FilterRecorder {
         clients: Arc::clone(&parts.clients.connected),
         shared_config: Arc::clone(&parts.metadata.shared_config),
@@ -48,7 +48,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
     every("rates", SECOND, sample_rates);
     every("put times", StatSpan::Minute.period(), |parts| {
         if let Ok(stats) = parts.store.stats() {
-            parts.stats.put_latency.sample(stats.put_times_fine);
+            parts.stats.put_latency.sample(stats.put_time_histogram);
         }
     });
     for span in [StatSpan::Minute, StatSpan::Hour, StatSpan::Day] {
@@ -58,7 +58,7 @@ pub(crate) fn start(tasks: &Tasks, parts: &Arc<BrokerParts>) {
 
 async fn run_offset_proposals(parts: Arc<BrokerParts>) {
     loop {
-        let idle_until = parts.runtime.grid().deadline_after(parts.runtime.now(), SECOND);
+        let idle_until = parts.runtime.aligned_timer().deadline_after(parts.runtime.now(), SECOND);
         parts.metadata.offsets.activity.pause(OFFSET_PROPOSAL_INTERVAL, idle_until).await;
         parts.log.flush_buffered();
     }
@@ -67,7 +67,7 @@ async fn run_offset_proposals(parts: Arc<BrokerParts>) {
 /// Deletes empty light queues (RocketMQ's LMQ) while more than half of the allowed number exist.
 async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
     loop {
-        parts.runtime.grid().sleep(parts.config.get().broker.lite_ttl_check.duration()).await;
+        parts.runtime.aligned_timer().sleep(parts.config.get().broker.lite_ttl_check.duration()).await;
         let queues = parts.store.light();
         let is_near_limit = queues.len() > light_queues_max(&parts.config.get()) / 2 || queues.is_full();
         if is_near_limit
@@ -82,7 +82,7 @@ async fn run_light_queue_cleanup(parts: Arc<BrokerParts>) {
 /// Takes the snapshots of the statistics. With many topics that takes too long for a network thread.
 async fn run_sampling(parts: Arc<BrokerParts>, span: StatSpan) {
     loop {
-        parts.runtime.grid().sleep(span.period()).await;
+        parts.runtime.aligned_timer().sleep(span.period()).await;
         let task_parts = Arc::clone(&parts);
         let sample = move || {
             task_parts.stats.sample(span, task_parts.runtime.unix_ms());

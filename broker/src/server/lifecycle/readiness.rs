@@ -1,7 +1,7 @@
 //! Keeps a broker's readiness up to date, and disconnects the remoting clients that a partitioned replica cannot serve.
 //!
-//! Invariant: a replica becomes ready only when READY would succeed. It then tolerates failed checks for as long as an
-//! election may take.
+//! Invariant: a replica becomes ready only when a READY request would succeed. It then tolerates failed checks for as long as
+//! an election may take.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,18 +49,19 @@ pub(crate) async fn watch(parts: Arc<BrokerParts>, forwarder: Arc<Forwarder>) {
         } else {
             Readiness::Disconnected
         });
+        // Unserved connections get only "no leader". Behind a load balancer, a reset moves their clients to another replica.
         if leaderless_time.is_zero() {
             forwarder.clear_unserved();
-        } else if parts.health.sheds_clients() && parts.config.get().has_group_address() {
+        } else if parts.health.should_move_clients_away() && parts.config.get().has_shared_client_address() {
             forwarder.reset_unserved();
         }
         if is_ready {
             let period = if parts.health.has_balancer() { WATCHED_INTERVAL } else { IDLE_INTERVAL };
-            let grid = parts.runtime.grid();
+            let aligned_timer = parts.runtime.aligned_timer();
             tokio::select! {
                 biased;
                 Ok(()) = leadership.changed() => {}
-                () = grid.sleep(period) => {}
+                () = aligned_timer.sleep(period) => {}
             }
         } else {
             tokio::time::sleep(FAILING_INTERVAL).await;

@@ -14,7 +14,6 @@ use crate::error::DiskError;
 /// The extension of a repaired copy that has not replaced its segment yet.
 pub(super) const REPAIRED_EXTENSION: &str = "repaired";
 
-/// How much of a segment is copied at once.
 const COPY_BYTES: usize = 1 << 20;
 
 /// The smallest range that covers all writes made while a segment is copied.
@@ -67,11 +66,11 @@ impl Segments {
     /// Durably replaces corrupt bytes with `bytes`. A patched copy replaces the segment, so that bytes which readers
     /// hold do not change.
     pub fn repair(&self, position: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.repair_parts(&[(position, bytes)])
+        self.repair_ranges(&[(position, bytes)])
     }
 
     /// Like [`Self::repair`], for several ranges of one segment. They must cover all its unreadable bytes.
-    pub fn repair_parts(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
+    pub fn repair_ranges(&self, parts: &[(u64, &[u8])]) -> Result<(), DiskError> {
         let _repair_lock = self.repair_lock.lock();
         let Some((position, _)) = parts.first() else { return Ok(()) };
         let start = self.segment_start(*position);
@@ -180,7 +179,6 @@ fn write_unless_zeros(copy: &dyn DiskFile, at: u64, bytes: &[u8]) -> io::Result<
     if bytes.iter().all(|byte| *byte == 0) { Ok(()) } else { copy.write_at(at, bytes) }
 }
 
-/// Whether the parts together cover `range`.
 fn is_covered(mut range: Range<u64>, parts: &[(u64, &[u8])]) -> bool {
     while range.start < range.end {
         let ranges = parts.iter().map(|(position, bytes)| *position..position + bytes.len() as u64);
@@ -208,7 +206,7 @@ fn copy_changes(old: &dyn DiskFile, copy: &dyn DiskFile, range: Range<u64>) -> i
 }
 
 /// Removes repaired copies and staged segments that a crash left behind.
-pub(super) fn remove_unfinished(
+pub(super) fn remove_unfinished_copies(
     disk: &dyn Disk,
     directory: &Path,
     entries: &mut Vec<DirectoryEntry>,

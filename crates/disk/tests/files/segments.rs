@@ -303,7 +303,7 @@ fn unreadable_ranges_are_reported_and_the_rest_is_salvaged() {
     assert_eq!(segments.unreadable_ranges(2 * SEGMENT - 1).unwrap(), lost);
     assert!(segments.read(SEGMENT + 8000, 500).unwrap_err().is_unreadable());
     assert_eq!(segments.unreadable_position(), Some(SEGMENT + 8000), "until it is repaired");
-    let salvaged = segments.salvage(SEGMENT + 8000, 5000).unwrap();
+    let salvaged = segments.read_best_effort(SEGMENT + 8000, 5000).unwrap();
     assert!(salvaged[..192].iter().chain(&salvaged[192 + 4096..]).all(|byte| *byte == 7));
     assert!(salvaged[192..192 + 4096].iter().all(|byte| *byte == 0xff));
 }
@@ -319,7 +319,7 @@ fn a_repair_must_cover_all_unreadable_ranges_of_a_segment() {
     disk.make_unreadable(path, 20480..24576);
     assert!(segments.repair(0, &[8; 4096]).unwrap_err().is_unreadable());
     assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1);
-    segments.repair_parts(&[(0, &[8; 4096]), (20000, &[9; 5000])]).unwrap();
+    segments.repair_ranges(&[(0, &[8; 4096]), (20000, &[9; 5000])]).unwrap();
     let read = segments.read(0, SEGMENT as usize).unwrap();
     assert_eq!(segments.unreadable_position(), None);
     assert!(read[..4096] == [8; 4096] && read[4096] == 7 && read[20000..25000] == [9; 5000]);

@@ -12,12 +12,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::Sleep;
 
 use super::server::{ServerTls, TlsMode};
-use super::server_name::{HelloRewrite, hide_invalid_name};
+use super::server_name::{HelloRewrite, hide_invalid_sni};
 use super::session::{TlsPhase, TlsSession};
 use crate::proxy::PeerAddress;
 use crate::stream::ReadHalf;
 
-/// Keeps an idle peer from holding a connection permit.
+/// Keeps an idle peer from occupying one of the port's limited connections.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The type of a handshake record, the first byte of every TLS connection. A plaintext frame that starts with it would
@@ -46,7 +46,7 @@ pub struct TlsReader {
     pub(super) peer: PeerAddress,
 }
 
-/// Which ClientHello the server expects next. It is buffered whole, so that [`hide_invalid_name`] can edit it before rustls.
+/// Which ClientHello the server expects next. It is buffered whole, so that an invalid SNI can be hidden from rustls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AwaitedHello {
     First,
@@ -140,7 +140,7 @@ impl TlsReader {
         self.check_deadline(cx)?;
         loop {
             let hello =
-                (self.awaited_hello != AwaitedHello::None).then(|| hide_invalid_name(&mut self.encrypted));
+                (self.awaited_hello != AwaitedHello::None).then(|| hide_invalid_sni(&mut self.encrypted));
             let complete = if hello == Some(HelloRewrite::Incomplete) {
                 &mut BytesMut::new()
             } else {
@@ -151,7 +151,9 @@ impl TlsReader {
             }
             self.awaited_hello = match (self.awaited_hello, hello) {
                 (awaited_hello, Some(HelloRewrite::Incomplete)) => awaited_hello,
-                (AwaitedHello::First, Some(HelloRewrite::Changed)) if self.session.requested_retry() => {
+                (AwaitedHello::First, Some(HelloRewrite::Changed))
+                    if self.session.sent_hello_retry_request() =>
+                {
                     AwaitedHello::Second
                 }
                 _ => AwaitedHello::None,

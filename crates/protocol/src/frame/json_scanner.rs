@@ -5,7 +5,7 @@
 use crate::byte_search::find_any;
 use crate::error::FrameError;
 
-/// Where a text is: start and length.
+/// Start and length.
 pub(super) type ByteRange = (usize, usize);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(super) enum ScannedValue {
     /// A string, without its quotes and unescaped.
     Text(ByteRange),
     /// A number, `true` or `false`, as written.
-    Bare(ByteRange),
+    Unquoted(ByteRange),
     /// `null`.
     Null,
     /// An object or array, skipped.
@@ -98,7 +98,7 @@ impl<'a> JsonScanner<'a> {
             }
             b'-' | b'+' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
                 let bare = self.bare();
-                if self.slice(bare) == b"null" { ScannedValue::Null } else { ScannedValue::Bare(bare) }
+                if self.slice(bare) == b"null" { ScannedValue::Null } else { ScannedValue::Unquoted(bare) }
             }
             _ => return Err(self.error()),
         };
@@ -201,7 +201,7 @@ impl<'a> JsonScanner<'a> {
         digits.iter().try_fold(0, |value, digit| Some(value << 4 | (*digit as char).to_digit(16)?))
     }
 
-    /// Skips an object or array: counts brackets outside of strings.
+    /// Counts brackets outside of strings.
     fn skip_nested(&mut self) -> Result<(), FrameError> {
         let mut depth = 0usize;
         loop {

@@ -1,4 +1,5 @@
-//! Finds the first problem that keeps a Raft group from serving.
+//! Finds the first problem that keeps a Raft group from serving. A *store* is a replica's data on disk; a *take-over*
+//! (`--beginNewGroup`) restarts the group from one store, and retires the other replicas.
 //!
 //! Invariant: a step that loses messages is only a last resort, and continues from the most recent reachable log.
 
@@ -27,7 +28,7 @@ pub fn diagnose(view: &GroupView) -> Option<Diagnosis> {
     if own.membership == MembershipStatus::Retired {
         return Some(retired(own, leader));
     }
-    // A bootstrapping replica that finds a peer in another group has lost the bootstrap race, and holds no message.
+    // A bootstrapping replica that finds a peer in another group (`Undisclosed`) has lost the race, and holds no message.
     let lost_bootstrap_race = |replica: &ReplicaFacts| {
         replica.is_bootstrapping
             && view.all().any(|replica| replica.membership == MembershipStatus::Undisclosed)
@@ -97,6 +98,7 @@ struct GroupAnalysis<'a> {
     absent: Vec<&'a PeerFacts>,
     /// The members that run with an empty or different store.
     without_store: Vec<u64>,
+    /// The last commit that the name servers saw.
     known_commit: Option<CommitPoint>,
 }
 
@@ -111,7 +113,7 @@ impl<'a> GroupAnalysis<'a> {
         let members = Vec::from_iter(peers.iter().filter(|peer| peer.is_member || knows_voters.is_none()));
         let voters =
             members.iter().filter(|peer| peer.is_voter || (knows_voters.is_none() && !peer.is_standby));
-        // A tool can also reach peers that refuse to bootstrap. Count them as absent.
+        // `mqadmin` also reaches peers whose settings keep them out of the bootstrap. Count them as absent.
         let refuses =
             |peer: &PeerFacts| knows_voters.is_none() && matches!(peer.contact, PeerContact::Differs(_));
         let runs = |peer: &&PeerFacts| !refuses(peer) && view.all().any(|replica| replica.node == peer.node);
@@ -229,7 +231,7 @@ impl<'a> GroupAnalysis<'a> {
 
     /// Too few voters can vote, or the only log that could win cannot be replicated.
     fn without_majority(&self, best: &ReplicaFacts) -> Option<Diagnosis> {
-        // A member whose copy of the entry is also corrupt does not need it from the leader.
+        // A member whose copy of the entry is also corrupt (`is_shared`) does not need it from the leader.
         let is_stuck = best.corruption.as_ref().is_some_and(|corruption| !corruption.is_shared)
             && best.activity != ReplicaActivity::AwaitsRepair;
         if self.available_voters().count() >= self.majority() && !is_stuck {
@@ -248,7 +250,11 @@ impl<'a> GroupAnalysis<'a> {
         // Replicas that cannot reach each other have not tried a repair.
         let partitioned = if cause == DiagnosisCause::Corrupt { self.partitioned() } else { None };
         Some(partitioned.unwrap_or_else(|| {
-            diagnosis.with_last_resort(self.loss_condition(), take_over_step(best), self.describe_loss(best))
+            diagnosis.with_last_resort(
+                self.last_resort_condition(),
+                take_over_step(best),
+                self.describe_loss(best),
+            )
         }))
     }
 
@@ -327,11 +333,11 @@ impl<'a> GroupAnalysis<'a> {
         // A standby, or a replica with a corrupt log, may have entries that the available voters are missing.
         Some(match self.with_store.first().filter(|first| first.last > best.last) {
             Some(first) => diagnosis.with_last_resort(
-                self.loss_condition(),
+                self.last_resort_condition(),
                 solo_take_over_step(first),
                 self.describe_loss(first),
             ),
-            None => diagnosis.with_last_resort(self.loss_condition(), step, self.describe_loss(best)),
+            None => diagnosis.with_last_resort(self.last_resort_condition(), step, self.describe_loss(best)),
         })
     }
 
@@ -351,7 +357,7 @@ impl<'a> GroupAnalysis<'a> {
         let mut step = solo_take_over_step(&best);
         step.description.insert_str(0, "pause the producers; ");
         Diagnosis::new(DiagnosisCause::Corrupt, reason, self.restore_stores_step()).with_last_resort(
-            self.loss_condition(),
+            self.last_resort_condition(),
             step,
             CORRUPT_ENTRIES,
         )
@@ -381,7 +387,7 @@ impl<'a> GroupAnalysis<'a> {
             self.start_absent_step(),
         );
         Some(diagnosis.with_last_resort(
-            self.loss_condition(),
+            self.last_resort_condition(),
             solo_take_over_step(first),
             self.describe_loss(first),
         ))
@@ -407,7 +413,6 @@ impl<'a> GroupAnalysis<'a> {
         )
     }
 
-    /// The mismatched setting for which this peer refuses connections.
     fn differing_setting(&self, node: u64) -> Option<&'a str> {
         self.view.all().find_map(|replica| match &replica.peer(node)?.contact {
             PeerContact::Differs(setting) => Some(setting.as_str()),
@@ -457,7 +462,6 @@ impl<'a> GroupAnalysis<'a> {
         )
     }
 
-    /// The step that brings back the absent replicas and missing stores.
     fn restore_stores_step(&self) -> RecoveryStep {
         let mount = format!(
             "restart {} with the right volume mounted",
@@ -477,7 +481,7 @@ impl<'a> GroupAnalysis<'a> {
         }
     }
 
-    fn loss_condition(&self) -> String {
+    fn last_resort_condition(&self) -> String {
         let lost = Vec::from_iter(
             self.absent.iter().map(|peer| peer.node).chain(self.without_store.iter().copied()),
         );

@@ -45,8 +45,12 @@ pub(super) fn find_resync_point(
         let start = segments.segment_start(at);
         let segment_end = start + segments.segment_bytes();
         let end = segment_end.min(limit);
-        let chunk =
-            SegmentChunk { bytes: &segments.salvage(at, (end - at) as usize)?, at, start, segment_end };
+        let chunk = SegmentChunk {
+            bytes: &segments.read_best_effort(at, (end - at) as usize)?,
+            at,
+            start,
+            segment_end,
+        };
         let durable = usize::try_from(torn_from.saturating_sub(at)).unwrap_or(usize::MAX);
         let missing = chunk.missing_write(durable);
         // Skip the corrupt position itself.
@@ -75,8 +79,12 @@ pub(crate) fn has_missing_write(segments: &Segments, from: u64, to: u64) -> Resu
         let start = segments.segment_start(at);
         let segment_end = start + segments.segment_bytes();
         let end = segment_end.min(to);
-        let chunk =
-            SegmentChunk { bytes: &segments.salvage(at, (end - at) as usize)?, at, start, segment_end };
+        let chunk = SegmentChunk {
+            bytes: &segments.read_best_effort(at, (end - at) as usize)?,
+            at,
+            start,
+            segment_end,
+        };
         if chunk.missing_write(0).is_some() {
             return Ok(true);
         }
@@ -90,7 +98,6 @@ struct SegmentChunk<'a> {
     bytes: &'a [u8],
     /// Log position of `bytes`.
     at: u64,
-    /// Log position of the segment's start.
     start: u64,
     segment_end: u64,
 }
@@ -114,7 +121,7 @@ impl SegmentChunk<'_> {
         { messages }.find(is_message).or_else(|| { fillers }.find(is_filler))
     }
 
-    /// The first all-zero sector from `durable` on. Zeros after a filler do not count.
+    /// The first all-zero sector after the chunk's `durable` (synced) bytes. Zeros after a filler do not count.
     fn missing_write(&self, durable: usize) -> Option<usize> {
         let mut from = durable;
         while from < self.bytes.len() {

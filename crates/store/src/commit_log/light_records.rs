@@ -13,8 +13,9 @@ use crate::error::StoreError;
 use crate::light::LightBatch;
 use crate::state::StoreState;
 
-/// The queue of `light_queue::EXPIRY_TOPIC` that records deletions of light queues other than lite topics. Its first
-/// record must delete nothing.
+/// The queue of `light_queue::EXPIRY_TOPIC` that records deletions of light queues other than lite topics. Once it has a
+/// record, new light queues start above all earlier offsets. The broker appends an empty record first, so that this holds
+/// before any queue is deleted.
 pub const LIGHT_DELETIONS_QUEUE: u32 = 1;
 /// Every record is longer, so no queue's offsets grow faster than the log's position divided by this.
 const RECORD_BYTES_MIN: u64 = 64;
@@ -24,20 +25,19 @@ const WALK_BATCH_EVENTS: usize = 1024;
 /// Fills in the light queue offsets of the record at `position`. Returns whether it has placeholders for any.
 #[inline]
 pub(crate) fn assign_light_offsets(state: &StoreState, record: &mut [u8], position: u64) -> bool {
-    if !light_queue::is_reserved(record) {
+    if !light_queue::has_offset_placeholders(record) {
         return false;
     }
     let properties_at =
         record.len() - StoredRecord::parse(record).map_or(0, |record| record.properties.len());
-    light_queue::stamp(&mut record[properties_at..], position, |name| {
+    light_queue::fill_placeholders(&mut record[properties_at..], position, |name| {
         state.light.assign(name, position, || first_offset(state, name, position))
     });
     true
 }
 
-/// The first offset of a new light queue. After any plain light queue was deleted, new ones start above every offset
-/// used so far, so that a consumer with a stale offset skips nothing in a recreated queue. Lite topics always start at
-/// 0.
+/// The first offset of a new light queue. After a deletion it lies above every offset used so far, so that a consumer with a
+/// stale offset skips nothing in a recreated queue. Lite topics always start at 0.
 fn first_offset(state: &StoreState, name: &str, position: u64) -> u64 {
     let deletions = || state.queues.find(light_queue::EXPIRY_TOPIC, LIGHT_DELETIONS_QUEUE);
     let is_raised = !name.starts_with(light_queue::LITE_PREFIX)
@@ -59,12 +59,11 @@ pub(crate) fn add_light_events(
     }
     let tags_code = tags_code();
     let unit = ConsumeQueueUnit { physical_offset, bytes: record.bytes.len() as u32, tags_code };
-    for (name, offset) in light_offsets.filter(|_| record.is_queued()) {
+    for (name, offset) in light_offsets.filter(|_| record.has_consume_queue_entry()) {
         batch.add_message(name, offset.min(light_queue::OFFSET_MAX), unit, record.store_timestamp);
     }
 }
 
-/// Calls `add_light_events` for each of several contiguous records.
 pub(crate) fn add_light_events_of_records(batch: &mut LightBatch, mut records: &[u8]) {
     while let Some(record) = StoredRecord::parse(records) {
         add_light_events(batch, &record, || record.tags_code());
@@ -81,7 +80,8 @@ pub(crate) fn scan_light_events(
     mut on_batch: impl FnMut(&mut LightBatch) -> Result<(), StoreError>,
 ) -> Result<bool, StoreError> {
     let mut batch = LightBatch::default();
-    let mut reader = LogReader::new(segments, from.max(segments.start()).min(to), to).repair_or_skip();
+    let mut reader =
+        LogReader::new(segments, from.max(segments.start()).min(to), to).repair_or_skip_corrupt();
     reader.walk(&mut |record| {
         add_light_events(&mut batch, record, || record.tags_code());
         if batch.len() >= WALK_BATCH_EVENTS {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::light_queue;
-use runtime::mix;
+use runtime::hash_u64;
 
 use super::memtable::LightUnit;
 use super::sharded_map::ShardedMap;
@@ -26,7 +26,7 @@ pub struct LightQueue {
     pub last_position: u64,
     /// The store time of the last message.
     pub last_time_ms: i64,
-    /// The number of the run (index file) or memtable that holds the queue's newest entry; 0 if there is none.
+    /// The number of the run (index file, or memtable until it is written) that holds the queue's newest entry; 0 if none.
     pub(super) run: u32,
     /// The size of the last message; 0 if it predates this process.
     pub(super) last_bytes: u32,
@@ -47,9 +47,11 @@ pub struct LightEnds {
     queues: ShardedMap<LightQueue>,
     /// The number of lite topics (light queues below a parent topic) of each parent.
     parents: Arc<BTreeMap<Box<str>, usize>>,
+    /// A hash of all names and ends, which replicas compare.
     hash: u64,
     /// The wrapping sum of all queues' ends.
     offsets: u64,
+    /// The approximate size of the encoding.
     bytes: usize,
 }
 
@@ -89,7 +91,6 @@ impl LightEnds {
         (self.hash, self.offsets)
     }
 
-    /// The approximate size of the encoding.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -112,8 +113,8 @@ impl LightEnds {
 
     /// Updates the totals. An end of 0 means no queue.
     fn update_totals(&mut self, name: &str, before: u64, after: u64) {
-        let name_hash = mix(u64::from(crc32fast::hash(name.as_bytes())));
-        let hash = |end: u64| if end == 0 { 0 } else { mix(name_hash.wrapping_add(end)) };
+        let name_hash = hash_u64(u64::from(crc32fast::hash(name.as_bytes())));
+        let hash = |end: u64| if end == 0 { 0 } else { hash_u64(name_hash.wrapping_add(end)) };
         self.hash = self.hash.wrapping_sub(hash(before)).wrapping_add(hash(after));
         self.offsets = self.offsets.wrapping_sub(before).wrapping_add(after);
         if before > 0 && after > 0 {

@@ -30,11 +30,9 @@ const CRC_BYTES: usize = 4;
 const EXTENSION_BYTES_MAX: usize = EXTENSION_HEAD_BYTES + ROLLBACKS_MAX * ROLLBACK_BYTES + CRC_BYTES;
 const _: () =
     assert!(EXTENSION_AT + EXTENSION_BYTES_MAX <= CHECKPOINT_BYTES, "the extension fits into the page");
-/// A Raft group wrote the log.
 const FLAG_RAFT_LOG: u64 = 1;
 /// The queues must be rebuilt.
 const FLAG_CORRUPT: u64 = 2;
-/// The store was closed cleanly.
 const FLAG_CLOSED: u64 = 4;
 /// The file `queueends` holds units (queue entries) that are not in their queues' files. Always set with
 /// `FLAG_CORRUPT`, so that a release that cannot read them rebuilds the queues.
@@ -60,17 +58,17 @@ pub(crate) struct Checkpoint {
     pub(crate) queue_ends: u32,
     /// The store time of the oldest unit that the queue ends file buffers, if any.
     pub(crate) buffered_since: Option<i64>,
-    /// What the index had on the disk.
+    /// The key index's checksums: of its immutable ("sealed") files, and of its newest entries (the "run").
     pub(crate) index: IndexCheckpoint,
     /// Whether the log holds entries of a Raft group.
     pub(crate) is_raft_log: bool,
     /// Whether the queues must be rebuilt. Only older releases set this.
     pub(crate) is_corrupt: bool,
-    /// Whether this checkpoint closed the store, with no stale units in any queue. The file `abort` also marks an
+    /// Whether this checkpoint closed the store, with no units past the end of any queue. The file `abort` also marks an
     /// unclean stop, but can get lost.
     pub(crate) is_closed: bool,
     /// Whether the directory of the light queues must be there.
-    pub(crate) has_light: bool,
+    pub(crate) has_light_queues: bool,
     /// Whether the light queues have all messages of the log. An earlier release may have copied or skipped some.
     pub(crate) is_light_indexed: bool,
     /// Clock rollbacks before `position`.
@@ -91,7 +89,7 @@ impl Checkpoint {
             let flags = flag(self.is_raft_log, FLAG_RAFT_LOG)
                 | flag(self.is_corrupt, FLAG_CORRUPT)
                 | flag(self.is_closed, FLAG_CLOSED)
-                | flag(self.has_light, FLAG_HAS_LIGHT)
+                | flag(self.has_light_queues, FLAG_HAS_LIGHT)
                 | flag(self.is_light_indexed, FLAG_LIGHT_INDEXED)
                 | flag(self.buffered_since.is_some(), FLAG_BUFFERS_UNITS | FLAG_CORRUPT);
             let clock_rollbacks: Vec<ClockRollback> = self.clock_rollbacks.before(position).collect();
@@ -167,7 +165,7 @@ impl Checkpoint {
             is_raft_log: number(7) & FLAG_RAFT_LOG != 0,
             is_corrupt: number(7) & FLAG_CORRUPT != 0 && !buffers_units,
             is_closed: number(7) & FLAG_CLOSED != 0,
-            has_light: number(7) & FLAG_HAS_LIGHT != 0,
+            has_light_queues: number(7) & FLAG_HAS_LIGHT != 0,
             is_light_indexed: number(7) & FLAG_LIGHT_INDEXED != 0,
             clock_rollbacks: ClockRollbacks::new(clock_rollbacks),
         })
@@ -230,7 +228,7 @@ mod tests {
             index: IndexCheckpoint { sealed_crc: 1, run_len: 2, run_crc: 3 },
             is_raft_log: true,
             is_corrupt: false,
-            has_light: true,
+            has_light_queues: true,
             is_light_indexed: true,
             is_closed: true,
             clock_rollbacks: ClockRollbacks::new(entries),

@@ -26,7 +26,6 @@ fn to_buckets(fine: &PutTimes) -> [u64; 13] {
     buckets
 }
 
-/// The counts of one store since it was opened.
 #[derive(Debug)]
 pub(crate) struct Counters {
     opened: Instant,
@@ -59,7 +58,7 @@ pub struct StoreStats {
     /// Puts by time to completion: <1, <10, <50, <100, <200, <500 ms, <1, <2, <3, <4, <5, <10 s, longer.
     pub put_times: [u64; 13],
     /// Put latencies in the finer buckets.
-    pub put_times_fine: PutTimes,
+    pub put_time_histogram: PutTimes,
     /// Messages read since the start.
     pub get_messages: u64,
     /// Reads that found something.
@@ -92,7 +91,7 @@ pub struct StoreStats {
     pub disk_available: u64,
     /// Puts that wait to be appended.
     pub puts_waiting: usize,
-    /// How long the current append has been running (a busy page cache).
+    /// How long the current append has been running. A long one shows that the page cache is busy.
     pub current_append_duration: Duration,
 }
 
@@ -156,7 +155,6 @@ impl Counters {
         self.append_started.store(0, Ordering::Relaxed);
     }
 
-    /// How long the current append has been running.
     pub(crate) fn current_append_duration(&self, now: Instant) -> Duration {
         match self.append_started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -170,15 +168,15 @@ impl Counters {
     /// The counters' values; all other fields are left at their defaults.
     pub(crate) fn stats(&self, now: Instant) -> StoreStats {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let put_times_fine = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
+        let put_time_histogram = std::array::from_fn(|bucket| value(&self.put_buckets[bucket]));
         StoreStats {
             put_messages: value(&self.put_messages),
             put_bytes: value(&self.put_bytes),
             put_failed: value(&self.put_failed),
             deleted_early: value(&self.deleted_early),
             put_time_max: Duration::from_nanos(value(&self.put_nanos_max)),
-            put_times: to_buckets(&put_times_fine),
-            put_times_fine,
+            put_times: to_buckets(&put_time_histogram),
+            put_time_histogram,
             get_messages: value(&self.get_messages),
             get_found: value(&self.get_found),
             get_missed: value(&self.get_missed),

@@ -1,13 +1,12 @@
 //! On a Raft replica with ASYNC_FLUSH, ensures that an offset which consumers have seen (an *exposed* offset) is never reused
 //! (docs/design/consumers.md#when-the-log-loses-its-end).
 //!
-//! Invariant: a replica exposes no offset beyond the `exposure_limit` of what it has synced. A committed message synced
-//! on one disk survives a power cut of all machines, so the next leader's offset gap covers every offset that a
-//! consumer has seen.
+//! Invariant: a replica exposes no offset beyond a queue's *bound*: the `exposure_limit` of its synced end. A committed
+//! message synced on one disk survives a power cut of all machines, and the next leader skips a *gap* of offsets up to there.
 
 use std::sync::atomic::Ordering;
 
-use crate::consume_queue::{ConsumeQueue, GAP_MIN, exposure_limit};
+use crate::consume_queue::{ConsumeQueue, POWER_CUT_GAP_MIN, exposure_limit};
 use crate::error::StoreError;
 use crate::state::StoreState;
 
@@ -18,8 +17,8 @@ impl StoreState {
             queue.exposed_bound.store(u64::MAX, Ordering::SeqCst);
             return Ok(());
         }
-        // An earlier durable message suffices too, because its bound lies at least `GAP_MIN` ahead.
-        let ends = [next, next.saturating_sub(GAP_MIN / 2).max(queue.min_offset() + 1)];
+        // An earlier durable message suffices too, because its bound lies at least `POWER_CUT_GAP_MIN` ahead.
+        let ends = [next, next.saturating_sub(POWER_CUT_GAP_MIN / 2).max(queue.min_offset() + 1)];
         if ends.into_iter().any(|end| self.raise_bound_if_durable(queue, end)) {
             return Ok(());
         }
@@ -31,14 +30,15 @@ impl StoreState {
         let near = self.queues.filter(ConsumeQueue::is_near_exposed_bound);
         let is_busy = |queue: &&ConsumeQueue| {
             let end = queue.max_offset();
+            // Try an end that lies an eighth of the gap back, which is usually synced already.
             !self.raise_bound_if_durable(queue, end - (exposure_limit(end) - end).min(end) / 8)
         };
         self.sync_and_raise_bounds(&near.iter().map(|queue| &**queue).filter(is_busy).collect::<Vec<_>>())
     }
 
     /// Whether an offset beyond the queue's end lies in the gap before its next message.
-    pub(crate) fn is_in_pending_gap(&self, queue: &ConsumeQueue, offset: u64) -> bool {
-        let cut_at = self.queues.power_cut_at.load(Ordering::Relaxed);
+    pub(crate) fn is_in_power_cut_gap(&self, queue: &ConsumeQueue, offset: u64) -> bool {
+        let cut_at = self.queues.log_end_at_power_cut.load(Ordering::Relaxed);
         queue.offset_after_power_cut(cut_at).is_some_and(|next| offset <= next)
     }
 
@@ -78,6 +78,6 @@ impl StoreState {
 
 /// Records that a queue is durable up to `end`.
 fn raise_bound(queue: &ConsumeQueue, end: u64) {
-    queue.exposed_end.fetch_max(end, Ordering::Relaxed);
+    queue.end_at_last_bound.fetch_max(end, Ordering::Relaxed);
     queue.exposed_bound.fetch_max(exposure_limit(end), Ordering::SeqCst);
 }

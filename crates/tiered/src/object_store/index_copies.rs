@@ -1,4 +1,5 @@
-//! Caches the indexes of the newest uploaded objects on the local disk, so that lookups need fewer requests.
+//! Caches the indexes of the newest uploaded objects on the local disk, so that lookups need fewer requests. An object
+//! holds one log segment, and ends with its index.
 //!
 //! Invariant: the copies stay within their limits, except that the newest object always has a copy. At startup an empty
 //! directory means that nothing was uploaded.
@@ -12,7 +13,7 @@ use disk::{Disk, OpenMode};
 use crate::catalog::SegmentObject;
 use crate::error::TieredError;
 use crate::object_list::ObjectList;
-use crate::object_store::{ObjectStore, RANGE_BYTES};
+use crate::object_store::{ObjectStore, REQUEST_BYTES_MAX};
 
 /// The copies take at most this share of their disk.
 const PERCENT_MAX: u64 = 5;
@@ -31,11 +32,11 @@ pub struct IndexCopyState {
 impl ObjectStore {
     /// Caches the indexes of the newest objects on the local disk, and evicts all others. Downloads the missing ones if
     /// `has_space`, and skips objects that the bucket has lost. If the list has only grown since `last`, only its new
-    /// objects are processed.
+    /// objects are processed. `list` is the catalog's at `catalog_revision`, which grows with each change of the objects.
     pub async fn copy_indexes(
         &self,
         list: ObjectList,
-        revision: u64,
+        catalog_revision: u64,
         last: Option<IndexCopyState>,
         has_space: bool,
     ) -> Result<IndexCopyState, TieredError> {
@@ -52,8 +53,8 @@ impl ObjectStore {
         for object in missing.iter().take(if has_space { usize::MAX } else { 0 }) {
             let copy = async {
                 let file = disk.open(&unfinished, OpenMode::CreateNew)?;
-                for from in (object.index_at..object.bytes).step_by(RANGE_BYTES as usize) {
-                    let bytes = self.get(object, from..object.bytes.min(from + RANGE_BYTES)).await?;
+                for from in (object.index_at..object.bytes).step_by(REQUEST_BYTES_MAX as usize) {
+                    let bytes = self.get(object, from..object.bytes.min(from + REQUEST_BYTES_MAX)).await?;
                     file.write_at(from - object.index_at, &bytes)?;
                 }
                 Ok::<_, TieredError>(disk.rename(&unfinished, &directory.join(object.name()))?)
@@ -63,7 +64,7 @@ impl ObjectStore {
                 copied => copied?,
             }
         }
-        self.copied_before_revision.store(revision, Relaxed);
+        self.first_uncached_revision.store(catalog_revision, Relaxed);
         Ok(IndexCopyState { list, spare_bytes })
     }
 
@@ -78,19 +79,19 @@ impl ObjectStore {
         disk.create_dir_all_unsynced(directory)?;
         let bytes_max = disk.space(directory)?.total / 100 * PERCENT_MAX;
         let (mut newest, mut bytes) = (Vec::new(), 0);
-        'parts: for part in list.parts(0..u64::MAX).iter().rev() {
-            for object in self.load_part(part).await?.iter().rev() {
+        'pages_and_tail: for part in list.pages_and_tail(0..u64::MAX).iter().rev() {
+            for object in self.load_listed_objects(part).await?.iter().rev() {
                 // A tenth is left for the next uploads.
                 if !newest.is_empty()
                     && (bytes + index_bytes(object) > bytes_max / 10 * 9 || newest.len() == FILES_MAX)
                 {
-                    break 'parts;
+                    break 'pages_and_tail;
                 }
                 bytes += index_bytes(object);
                 newest.push(*object);
             }
         }
-        self.local_from.store(newest.last().map_or(0, |object| object.segment), Relaxed);
+        self.first_cached_segment.store(newest.last().map_or(0, |object| object.segment), Relaxed);
         let mut missing: HashSet<String> = newest.iter().map(SegmentObject::name).collect();
         for entry in disk.list(directory)? {
             if !missing.remove(&entry.name) {

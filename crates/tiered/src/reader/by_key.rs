@@ -10,7 +10,7 @@ use store::{KeyQuery, StoreError};
 use super::TieredReader;
 use crate::catalog::SegmentObject;
 use crate::layout::{Section, summary_key};
-use crate::object_list::ListPart;
+use crate::object_list::PageOrTail;
 
 /// How many objects are searched concurrently.
 const SEARCH_CONCURRENCY: usize = 32;
@@ -20,21 +20,21 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 const ADDRESS_BATCH_MAX: usize = 2_048;
 
 impl TieredReader {
-    /// The matching messages in the objects before a position, newest first, and the error that ended the search early,
+    /// The matching messages in the objects before a log position, newest first, and the error that ended the search early,
     /// if any. May block on the local disk.
     pub async fn query(&self, query: &KeyQuery<'_>, before: u64) -> (Vec<Bytes>, Option<StoreError>) {
-        let mut parts = self.catalog().objects.parts(0..before);
+        let mut pages_and_tail = self.catalog().objects.pages_and_tail(0..before);
         let may_have = |first_ms: i64, last_ms: i64| first_ms <= query.end && query.begin <= last_ms;
-        parts.retain(|part| match part {
-            ListPart::Page(page) => may_have(page.first_ms, page.last_ms),
-            ListPart::Tail(_) => true,
+        pages_and_tail.retain(|part| match part {
+            PageOrTail::Page(page) => may_have(page.first_ms, page.last_ms),
+            PageOrTail::Tail(_) => true,
         });
         let (mut found, mut searched) = (Vec::new(), 0);
         let search = async {
             while let Some(part) =
-                parts.pop().filter(|_| self.serves_reads() && found.len() < query.count_max)
+                pages_and_tail.pop().filter(|_| self.serves_reads() && found.len() < query.count_max)
             {
-                let mut objects = retry_until_loaded(|| self.load_part_objects(&part)).await?;
+                let mut objects = retry_until_loaded(|| self.listed_objects(&part)).await?;
                 objects.retain(|object| object.segment < before && may_have(object.first_ms, object.last_ms));
                 objects.reverse();
                 let searches = stream::iter(objects)
@@ -59,10 +59,10 @@ impl TieredReader {
         (found, outcome.err())
     }
 
-    fn load_part_objects(&self, part: &ListPart) -> Result<Vec<SegmentObject>, StoreError> {
+    fn listed_objects(&self, part: &PageOrTail) -> Result<Vec<SegmentObject>, StoreError> {
         match part {
-            ListPart::Tail(tail) => Ok(tail.to_vec()),
-            ListPart::Page(page) => {
+            PageOrTail::Tail(tail) => Ok(tail.to_vec()),
+            PageOrTail::Page(page) => {
                 let block = self.index()?.0.block(&page.object(), page.block)?;
                 Ok(page.objects(&block, 0).collect())
             }
@@ -74,10 +74,10 @@ impl TieredReader {
         object: &SegmentObject,
         query: &KeyQuery<'_>,
     ) -> Result<Vec<Bytes>, StoreError> {
-        let (index, mut left, mut found) = (self.index()?, usize::MAX, Vec::new());
-        while left > 0 {
+        let (index, mut unsearched, mut found) = (self.index()?, usize::MAX, Vec::new());
+        while unsearched > 0 {
             let (mut addresses, earlier) =
-                retry_until_loaded(|| self.addresses_for_key(object, query, left)).await?;
+                retry_until_loaded(|| self.addresses_for_key(object, query, unsearched)).await?;
             for addresses in addresses.make_contiguous().rchunks(query.count_max.max(1)) {
                 retry_until_loaded(|| index.prefetch_messages(object, addresses)).await?;
                 for address in addresses.iter().rev() {
@@ -92,7 +92,7 @@ impl TieredReader {
                 // Yield, so that the timeout also fires when all blocks are cached.
                 tokio::task::yield_now().await;
             }
-            left = earlier;
+            unsearched = earlier;
         }
         Ok(found)
     }
@@ -124,7 +124,6 @@ impl TieredReader {
     }
 }
 
-/// Retries a read until the blocks that it needs are downloaded.
 async fn retry_until_loaded<T>(read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
     loop {
         let download = match read() {

@@ -7,14 +7,14 @@ use crate::error::LogError;
 use crate::storage::append_plan::AppendPlan;
 use crate::storage::entry::NewEntry;
 use crate::storage::flush::FlushMode;
-use crate::storage::stamper::Stamper;
+use crate::storage::stamper::OffsetStamper;
 
 impl LocalLog {
     /// Appends entries. `on_written` gets the log's new end before the flusher reports it as durable.
     pub(crate) fn append(
         &self,
         entries: impl IntoIterator<Item = NewEntry>,
-        stamper: &mut dyn Stamper,
+        stamper: &mut dyn OffsetStamper,
         on_written: impl FnOnce(u64),
     ) -> Result<(), LogError> {
         let plan = self.plan(entries, stamper)?;
@@ -23,11 +23,11 @@ impl LocalLog {
         Ok(())
     }
 
-    /// Plans an append: gives each entry its position.
+    /// Gives each entry its position.
     pub(crate) fn plan(
         &self,
         entries: impl IntoIterator<Item = NewEntry>,
-        stamper: &mut dyn Stamper,
+        stamper: &mut dyn OffsetStamper,
     ) -> Result<AppendPlan, LogError> {
         let (segment_bytes, now) = (self.segments.segment_bytes(), self.runtime.unix_ms());
         let mut plan = AppendPlan::after(&self.tail.read(), segment_bytes, now);
@@ -46,6 +46,7 @@ impl LocalLog {
     pub(crate) fn write(&self, plan: &AppendPlan) -> Result<(), LogError> {
         plan.write(&self.segments)?;
         if self.flusher.mode == FlushMode::Sync {
+            // Zero the next blocks in advance, so that later syncs need not persist file metadata.
             self.segments.prefill_after(plan.span(), self.node);
         }
         Ok(())
@@ -58,11 +59,11 @@ impl LocalLog {
     }
 
     /// Like `commit`, but leaves a fast sync to the caller. If this returns true, the caller must call `sync_appended`.
-    pub(crate) fn commit_unsynced(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
+    pub(crate) fn commit_leaving_sync(&self, plan: AppendPlan, on_written: impl FnOnce(u64)) -> bool {
         self.flusher.on_appended_inline(self.extend(plan, on_written))
     }
 
-    /// Syncs what `commit_unsynced` has left.
+    /// Syncs what `commit_leaving_sync` has left.
     pub(crate) fn sync_appended(&self) {
         self.flusher.sync_appended();
     }

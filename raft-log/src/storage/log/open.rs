@@ -43,6 +43,7 @@ impl LocalLog {
         let OpenedSlotFile { file: mut durable_watermark, record: watermark } =
             SlotFile::open(&*disk, &directory.join("durable"))?;
         let before = manifest.manifest.clone();
+        // A crash interrupted the replacement of the log by a snapshot: finish clearing it.
         if before.is_resetting {
             segments.clear()?;
             durable_watermark.write(&0_u64.to_be_bytes(), true)?;
@@ -75,14 +76,14 @@ impl LocalLog {
         }
         let durable_watermark = Arc::new(Mutex::new(durable_watermark));
         let policy = FlushPolicy { mode: options.flush, interval: options.flush_interval };
-        let stages = Arc::<StageLatencies>::default();
+        let latencies = Arc::<StageLatencies>::default();
         let flusher = Flusher::start(
             &runtime,
             policy,
             scanned.end,
             segments.clone(),
             durable_watermark.clone(),
-            stages.clone(),
+            latencies.clone(),
             options.on_flushed,
         )?;
         let tail = LogTail {
@@ -109,7 +110,7 @@ impl LocalLog {
             tail: RwLock::new(tail),
             verify_below: 0.into(),
             flusher,
-            stages,
+            latencies,
             checkpoints,
             lost_power,
             is_copy_interrupted: before.is_resetting && before.purged.is_none(),
@@ -139,7 +140,7 @@ impl LocalLog {
     }
 }
 
-/// Decodes a [`SlotFile`] record as a position; 0 if there is none.
+/// Decodes a [`SlotFile`]'s only record as a position; 0 if there is none.
 pub(crate) fn decode_position(record: Option<&[u8]>) -> u64 {
     record.and_then(|record| record.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

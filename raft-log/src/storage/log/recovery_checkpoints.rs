@@ -176,7 +176,6 @@ impl RecoveryCheckpoint {
         checkpoint
     }
 
-    /// Adds the segment's next entry.
     pub(crate) fn add(&mut self, header: &EntryHeader) {
         let point = (header.id.index, header.position);
         if self.points.last().is_none_or(|(_, last)| header.position >= last + POINT_INTERVAL_BYTES) {
@@ -203,7 +202,7 @@ impl RecoveryCheckpoint {
         is_contiguous && is_newer && self.end > scanned.end
     }
 
-    /// Whether the log still holds the checkpoint's last entry. Startup checks every segment, so the disk must not read ahead.
+    /// Whether the log still holds the checkpoint's last entry. Startup checks every segment, so it uses `read_exact`, which does not read ahead.
     fn matches_log(&self, segments: &Segments) -> bool {
         let header = segments.read_exact(self.last_position, ENTRY_HEADER_BYTES);
         segments.end() >= self.end
@@ -297,7 +296,7 @@ impl LocalLog {
     pub(crate) fn verify_startup_entries(&self, applied: u64) -> Result<(), LogError> {
         let header = self.drop_checkpoints_if_corrupt(self.header(applied))?;
         self.drop_checkpoints_if_corrupt(self.members_at(applied))?;
-        self.drop_checkpoints_if_corrupt(self.search_terms())?;
+        self.drop_checkpoints_if_corrupt(self.read_term_boundaries())?;
         let is_purged = self.purged().is_some_and(|purged| applied <= purged.index);
         let from = header.map(|header| header.position + u64::from(header.total_bytes));
         let from = from.or_else(|| is_purged.then(|| self.start_cursor().position));
@@ -307,7 +306,7 @@ impl LocalLog {
     }
 
     /// Reads the entries of a binary search for the changes of the leader. Source: openraft `LogIdList::get_key_log_ids`.
-    fn search_terms(&self) -> Result<(), LogError> {
+    fn read_term_boundaries(&self) -> Result<(), LogError> {
         let id = |index| {
             Ok::<_, LogError>(self.read(index..index + 1, usize::MAX, |entry| Ok(entry.header.id))?.pop())
         };
@@ -345,7 +344,7 @@ impl LocalLog {
         }
     }
 
-    /// The state of the log before the entry at `position`.
+    /// The id, checksum and end of the entry before the one at `position`.
     fn cursor_before(&self, position: u64) -> Result<ScanCursor, LogError> {
         let mut start = self.start_cursor();
         let point = position.checked_sub(1).and_then(|before| self.tail.read().index.point_at(before));
@@ -400,7 +399,8 @@ impl CheckpointDraft {
             || (limit == segment + segments.segment_bytes()
                 && header_at(segments, limit)?.is_some_and(|next| next.id.index == last.id.index + 1));
         if !is_last
-            && EntryHeader::check(&segments.salvage(last.position, last.total_bytes as usize)?).is_err()
+            && EntryHeader::check(&segments.read_best_effort(last.position, last.total_bytes as usize)?)
+                .is_err()
         {
             return Ok(None);
         }

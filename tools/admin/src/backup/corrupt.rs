@@ -1,6 +1,6 @@
 //! Retains backups whose log is corrupt. Each may be the only copy of its intact messages, so none overwrites another.
 //!
-//! The newest is `<name>.damaged`. An earlier one moves into a directory named by its start time, as `--keep` names them.
+//! The newest is `<broker name>.damaged`. An earlier one moves into a directory that is named after its start time.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub(super) fn corrupt_copy_path(directory: &Path, name: &str) -> PathBuf {
 }
 
 /// Retains a copy whose log is corrupt at `corrupt_positions`. Returns the error to report.
-pub(super) fn retain_copy(
+pub(super) fn retain_corrupt_copy(
     partial: &PartialBackup,
     directory: &Path,
     name: &str,

@@ -188,12 +188,12 @@ pub(crate) trait ResourceFields: Clone + Default + Serialize {
     }
 
     /// These fields, followed by the broker name's overrides.
-    fn layers_for(&self, broker: &str) -> impl Iterator<Item = &Self> {
+    fn base_and_overrides(&self, broker: &str) -> impl Iterator<Item = &Self> {
         [self].into_iter().chain(self.brokers().get(broker))
     }
 }
 
-/// Deserializes a map in which a key without a value gets the default.
+/// Deserializes a map; a key without a value gets the default.
 fn by_name<'de, D, V>(deserializer: D) -> Result<BTreeMap<String, V>, D::Error>
 where
     D: Deserializer<'de>,

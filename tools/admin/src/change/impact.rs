@@ -64,7 +64,7 @@ pub(super) enum ChangeRisk {
 }
 
 pub(super) async fn assess_risks(session: &Session, risks: &[ChangeRisk]) -> Vec<PlanWarning> {
-    // A shared id lets each broker scan its pending messages once for all risks.
+    // A shared id lets each broker scan its pending (delayed and half) messages once for all risks.
     let scan_id = Runtime::system().random();
     let checks = Vec::from_iter(risks.iter().map(|risk| risk.assess(session, scan_id)));
     let warnings: Vec<Option<PlanWarning>> =
@@ -156,7 +156,8 @@ impl ChangeRisk {
                 .map(|usage| Impact::for_deleted_offsets(&usage, group)),
             ),
             Self::RevokedCredentials { user, revoked, addresses, down } => {
-                let text = signatures::in_use_reason(session, addresses, down, user, *revoked).await?;
+                let text =
+                    signatures::credentials_in_use_reason(session, addresses, down, user, *revoked).await?;
                 // The subject identifies the warning across runs, so strip the digits: signature ages and client ports vary.
                 let subject = text.replace(|ch: char| ch.is_ascii_digit(), "");
                 return Some(PlanWarning { subject, ..PlanWarning::blocking(text) });
@@ -180,7 +181,6 @@ impl ChangeRisk {
     }
 }
 
-/// The impact of one change at one broker name.
 #[derive(Debug, Default)]
 struct Impact {
     texts: Vec<String>,

@@ -20,7 +20,7 @@ pub(crate) const COMMAND: Command = Command {
     name: "exportMetrics",
     about: "Export the metrics of a cluster's brokers to a file.",
     options: &[
-        Opt::value("c", "clusterName", "name of the cluster").required().or_only_cluster(),
+        Opt::value("c", "clusterName", "name of the cluster").required().default_to_only_cluster(),
         Opt::value("f", "filePath", "directory of metrics.json [default: /tmp/rocketmq/export]"),
     ],
     run: |ctx| Box::pin(run(ctx)),
@@ -128,7 +128,6 @@ fn compute_load(
     }
 }
 
-/// Language and version of every consumer.
 async fn clients(session: &Session, address: &str, groups: &SubscriptionGroupWrapper) -> Vec<String> {
     let mut found = BTreeSet::new();
     let names = groups.subscription_group_table.keys();

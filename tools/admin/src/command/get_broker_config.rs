@@ -14,8 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "getBrokerConfig",
     about: "Show the configuration of a broker.",
     options: &[
-        Opt::broker("b", "brokerAddr", "of this broker").one_of(),
-        Opt::value("c", "clusterName", "of every broker of this cluster").one_of().or_only_cluster(),
+        Opt::broker("b", "brokerAddr", "of this broker").required_unless_alternative(),
+        Opt::value("c", "clusterName", "of every broker of this cluster")
+            .required_unless_alternative()
+            .default_to_only_cluster(),
     ],
     run: |ctx| Box::pin(run(ctx)),
 };
@@ -55,7 +57,7 @@ async fn fetch_config(session: &Session, address: &str) -> anyhow::Result<String
     Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
 
-/// A server's properties for `--json`.
+/// A server's properties for `--json`. `server` is the JSON key of its address.
 pub(super) fn to_json_object(server: &str, address: &str, config: &str) -> JsonObject {
     let keys = properties(config).map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
     JsonObject::default().text(server, address).value("config", &keys.collect::<BTreeMap<_, _>>())

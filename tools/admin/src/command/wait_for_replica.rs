@@ -128,9 +128,9 @@ async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Durat
     let mut deadline = ProgressDeadline::new(timeout, Instant::now());
     let (mut target_index, mut report_at) = (None, Instant::now() + REPORT_INTERVAL);
     // Assume recent lag: the replica may have become ready just before the first request, and still have stale users.
-    let (mut was_refused, mut last_lagging_at) = (false, ctx.session.is_signed().then(Instant::now));
+    let (mut was_refused, mut last_lagging_at) = (false, ctx.session.has_credentials().then(Instant::now));
     loop {
-        if ctx.session.is_signed() && is_not_ready_yet(ctx, address).await {
+        if ctx.session.has_credentials() && is_not_ready_yet(ctx, address).await {
             last_lagging_at = Some(Instant::now());
         }
         let may_have_stale_users = last_lagging_at.is_some_and(|at: Instant| at.elapsed() < APPLY_TIMEOUT);
@@ -169,7 +169,6 @@ async fn wait(ctx: &mut CommandContext<'_>, address: &str, timeout: Option<Durat
     Ok(())
 }
 
-/// A deadline that progress extends.
 struct ProgressDeadline {
     at: Instant,
     /// The upper bound for `at`.
@@ -199,7 +198,7 @@ impl ProgressDeadline {
     }
 }
 
-/// Whether the replica is not ready yet. Needs no credentials.
+/// Needs no credentials.
 async fn is_not_ready_yet(ctx: &CommandContext<'_>, address: &str) -> bool {
     let response = ctx.session.call(address, RemotingCommand::request(RequestCode::Ready)).await;
     response.is_err_and(|error| is_transient(&error))

@@ -134,7 +134,7 @@ impl ClusterPlan {
     }
 
     /// The machines that gRPC clients connect to.
-    pub fn main_set(&self) -> &MachineSet {
+    pub fn grpc_entry_set(&self) -> &MachineSet {
         self.voting_sets().find(|set| set.has_name_servers()).expect("one site votes")
     }
 
@@ -148,8 +148,8 @@ impl ClusterPlan {
     }
 
     /// The machine that runs the printed `mqadmin` commands.
-    pub fn main_host(&self) -> &str {
-        &self.main_set().machines[0].host
+    pub fn admin_host(&self) -> &str {
+        &self.grpc_entry_set().machines[0].host
     }
 
     /// The host of each load balancer, and the directory of its files.
@@ -209,7 +209,6 @@ impl MachineSet {
         self.machines.iter().map(|machine| machine.host.as_str())
     }
 
-    /// `host:port` of each machine.
     pub fn addresses(&self, port: u16) -> impl Iterator<Item = String> {
         self.hosts().map(move |host| format!("{host}:{port}"))
     }
@@ -232,7 +231,6 @@ impl MachineSet {
         if let Some(ClientAddress::LoadBalancer(host)) = &self.address { Some(host) } else { None }
     }
 
-    /// The value of `raftGroupAddress`.
     pub fn group_address(&self, group: &RaftGroupPlan) -> String {
         self.address.as_ref().map(|host| format!("{host}:{}", group.port())).unwrap_or_default()
     }

@@ -124,13 +124,12 @@ impl<'a> ClusterBrokers<'a> {
         search.failure.map_or(Ok(copies), Err)
     }
 
-    /// Whether the message is in its broker's key index.
     pub(super) async fn is_indexed(&self, found: &LocatedMessage) -> Result<bool, AdminError> {
         let Some(mut cursor) = self.cursor(&found.broker, &found.message.topic, found)? else {
             return Ok(false);
         };
         cursor.before = Some(found.message.physical_offset + 1);
-        cursor.is_queued_only = false;
+        cursor.skips_unqueued_messages = false;
         Ok(!cursor.since(StoreLocation::from_message(found)).search_remaining(self.session).await?.is_empty())
     }
 
@@ -150,7 +149,7 @@ impl<'a> ClusterBrokers<'a> {
             && topic != found.message.topic
             && topic == original_topic(&found.message)
         {
-            cursor.is_queued_only = false;
+            cursor.skips_unqueued_messages = false;
         }
         Ok(cursor)
     }
@@ -170,6 +169,7 @@ impl<'a> ClusterBrokers<'a> {
         }
     }
 
+    /// The message's consume queue entry.
     async fn unit(&self, found: &LocatedMessage) -> Result<QueryConsumeQueueResponseBody, AdminError> {
         let header = QueryConsumeQueueRequestHeader {
             topic: Some(found.message.topic.as_str().into()),

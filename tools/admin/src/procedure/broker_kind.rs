@@ -23,7 +23,7 @@ pub(super) enum BrokerKind {
 
 impl BrokerKind {
     pub async fn detect(session: &Session, address: &str) -> Result<Self, AdminError> {
-        Ok(match fetch_status(session, address).await?.get("brokerVersionDesc") {
+        Ok(match fetch_runtime_stats(session, address).await?.get("brokerVersionDesc") {
             Some(version) if version.starts_with("Trireme") => Self::Trireme,
             Some(version) if version.starts_with("V4_") => Self::RocketMq4,
             _ => Self::RocketMq5,
@@ -32,7 +32,7 @@ impl BrokerKind {
 }
 
 /// Fetches the broker's runtime statistics, which `mqadmin brokerStatus` prints.
-pub(super) async fn fetch_status(
+pub(super) async fn fetch_runtime_stats(
     session: &Session,
     address: &str,
 ) -> Result<BTreeMap<String, String>, AdminError> {
@@ -45,7 +45,6 @@ pub(super) async fn fetch_status(
     Ok(response?.table)
 }
 
-/// Reads one numeric value from the result of [`fetch_status`].
 pub(super) fn status_number(status: &BTreeMap<String, String>, key: &str) -> anyhow::Result<i64> {
     let value = status.get(key).and_then(|value| value.parse().ok());
     value.with_context(|| format!("its status has no {key}: see mqadmin brokerStatus"))

@@ -44,7 +44,6 @@ pub(crate) struct StateFiles {
 struct StateFilesInner {
     directory: PathBuf,
     tables: Arc<Tables>,
-    /// The messages that tables refer to.
     store: Arc<MessageStore>,
     pending: Mutex<Vec<(Vec<Change>, OnApplied)>>,
     /// Locked by the thread that writes.
@@ -56,7 +55,7 @@ struct StateFilesInner {
 type SavedTables = BTreeMap<TableId, SavedTable>;
 
 struct SavedTable {
-    /// The table revision in file and journal; `None` while they may hold an unapplied change.
+    /// The table's change counter as of file and journal; `None` while they may hold an unapplied change.
     revision: Option<u64>,
     journal: Journal,
     /// Flush intervals since the journal was created.
@@ -77,11 +76,11 @@ pub(crate) struct SyncedTable {
     pub(crate) code: RequestCode,
     /// Whether some masters do not have this table.
     pub(crate) is_optional: bool,
-    /// Whether it refers to messages, which the slave must have before it adopts the table.
+    /// Whether it refers to messages, which the slave must have before it installs the table.
     pub(crate) depends_on_log: bool,
 }
 
-/// The receivers of the side effects of changes.
+/// The receivers of the side effects of changes: the store deletes queues, and the broker (`owner`) registers topics.
 #[derive(Clone)]
 pub(crate) struct EffectTargets {
     pub(crate) store: Arc<MessageStore>,
@@ -123,7 +122,7 @@ impl StateFiles {
         Ok(Self { inner: Arc::new(inner), wake: Wake::default() })
     }
 
-    /// Calls `done` once the changes are applied, and persisted if their table is write-ahead.
+    /// Calls `done` once the changes are applied, and persisted first if they must survive a crash (*write-ahead*).
     pub(crate) fn propose(&self, changes: &[Change], done: OnApplied, effects: &EffectTargets) {
         if !self.inner.tables.need_write_ahead(changes) {
             return done(self.inner.apply(changes, effects));
@@ -164,7 +163,7 @@ impl StateFiles {
     }
 
     /// Replaces a slave's table by the master's; returns whether they differed.
-    pub(crate) fn adopt(&self, table: TableId, text: &[u8]) -> Result<bool, LogError> {
+    pub(crate) fn install_from_master(&self, table: TableId, text: &[u8]) -> Result<bool, LogError> {
         let mut saved = self.inner.saved.lock();
         let Some((id, file)) = self.inner.tables.files().find(|(id, _)| *id == table) else {
             return Ok(false);
@@ -180,7 +179,7 @@ impl StateFiles {
         self.inner.tables.files()
     }
 
-    pub(crate) fn synced_tables(&self) -> Vec<SyncedTable> {
+    pub(crate) fn tables_copied_by_slaves(&self) -> Vec<SyncedTable> {
         let synced = |(id, file): (TableId, &dyn TableFile)| {
             let (code, is_optional) = (file.slave_sync_request_code()?, file.is_optional());
             Some(SyncedTable {
@@ -193,7 +192,6 @@ impl StateFiles {
         self.inner.tables.files().filter_map(synced).collect()
     }
 
-    /// Starts the writer thread.
     pub(crate) fn start(
         &self,
         runtime: &Runtime,
@@ -203,10 +201,19 @@ impl StateFiles {
         let now = runtime.now();
         let due = |(_, file): (TableId, &dyn TableFile)| {
             let interval = file.flush_interval(config);
-            SaveSchedule { name: file.name(), interval, at: runtime.grid().deadline_after(now, interval) }
+            SaveSchedule {
+                name: file.name(),
+                interval,
+                at: runtime.aligned_timer().deadline_after(now, interval),
+            }
         };
         let due = self.inner.tables.files().map(due).collect();
-        let writer = StateFileWriter { inner: self.inner.clone(), effects, due, grid: runtime.grid() };
+        let writer = StateFileWriter {
+            inner: self.inner.clone(),
+            effects,
+            due,
+            aligned_timer: runtime.aligned_timer(),
+        };
         runtime.spawn("state-files", &self.wake, writer)
     }
 
@@ -265,7 +272,6 @@ fn load(disk: &dyn Disk, path: &Path, file: &dyn TableFile) -> Result<Option<Jou
 }
 
 impl StateFilesInner {
-    /// Applies changes to the tables, and then their effects.
     fn apply(&self, changes: &[Change], effects: &EffectTargets) -> Result<(), LogError> {
         let mut deleted_topics = Vec::new();
         self.apply_keeping_queues(changes, effects, &mut deleted_topics)?;
@@ -287,7 +293,7 @@ impl StateFilesInner {
             match effect {
                 Effect::QueuesDeleted { topic } => deleted_topics.push(topic),
                 Effect::GroupDeleted { .. } | Effect::OffsetsDeleted { .. } | Effect::DigestDue => {}
-                Effect::TopicsChanged => effects.owner.topics_changed(),
+                Effect::TopicsChanged => effects.owner.request_name_server_registration(),
             }
         }
         Ok(())

@@ -79,7 +79,7 @@ impl RaftReplica {
 
     /// Whether this replica has led since startup, and knows of no later leader's entry that it is missing.
     fn was_last_leader(&self) -> bool {
-        self.name_state.has_led() && self.log.leader_last_index() <= self.log.applied().0
+        self.name_ownership.has_led() && self.log.leader_last_index() <= self.log.applied().0
     }
 
     /// Whether this process was paused a moment ago, so that a request which it reads now may have waited that long.
@@ -92,7 +92,7 @@ impl RaftReplica {
         self.log.leader_was_unresponsive(term)
     }
 
-    /// Where the other replicas of the group serve clients, as far as this one knows. Standbys are left out.
+    /// Where the other replicas of the group serve clients, as far as this one knows. Permanent learners are left out.
     pub fn peer_client_addresses(&self) -> Vec<String> {
         // The table keeps the addresses of former members. After a restore, those can be the replicas of the original group.
         let members = self.member_ids(|member| member.node != self.node_id && !member.is_standby);
@@ -118,7 +118,7 @@ impl RaftReplica {
         if stall_duration < STALLED_MIN { Vec::new() } else { self.peer_client_addresses() }
     }
 
-    /// How long the log has been stalled. Zero for a superseded replica, whose log has stopped on purpose.
+    /// How long the log has been stalled. Zero for a *retired* replica, which `--beginNewGroup` elsewhere has superseded.
     pub(super) fn stall_duration(&self) -> Duration {
         if self.is_retired() { Duration::ZERO } else { self.log.stall_duration() }
     }
@@ -145,8 +145,8 @@ impl RaftReplica {
         self.peers.iter().any(|peer| matches_ip(&peer.address)) || self.addresses.any(matches_ip)
     }
 
-    pub(crate) fn admit_request(&self) -> RequestGuard<'_> {
-        self.leader_state.admit_request()
+    pub(crate) fn delay_leader_transfer(&self) -> RequestGuard<'_> {
+        self.leader_state.delay_leader_transfer()
     }
 
     pub(crate) fn defer_leader_transfer(&self) -> TransferGuard {
@@ -172,7 +172,8 @@ impl BrokerLog for RaftReplica {
             self.store.count_rejected();
             return append.done.complete(Err(LogError::FollowerFull { node }));
         }
-        let is_move = append.admission == store::AdmissionClass::Move;
+        // A move re-appends an undelivered message, so that retention can delete its segment.
+        let is_move = append.admission == store::DiskAdmissionClass::Move;
         let proposal =
             stamper::make_proposal(append, &self.append_state.in_flight, &self.store, self.runtime.now());
         let Some(proposal) = proposal else { return };
@@ -193,13 +194,14 @@ impl BrokerLog for RaftReplica {
         {
             return done(Err(error));
         }
-        self.log.queue_system(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
+        self.log.queue_system_command(None, &encode_changes(changes), Box::new(ChangeTicket(done)));
         self.append_state.submit_queued();
     }
 
     /// Proposes a possibly empty change. For why this is not a ReadIndex, see
     /// docs/design/replication.md#reads-at-the-leader.
     fn fence(&self, done: OnApplied) {
+        // `planted` injects a bug for the tests; it is false in a release.
         if planted(Bug::UncheckedRead) {
             return done(Ok(()));
         }

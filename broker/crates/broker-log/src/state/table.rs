@@ -45,18 +45,18 @@ pub trait Table: Send + Sync + Debug {
     /// An empty shadow copy, for a table that may become large. The copy changes only through `apply` and `restore`,
     /// and must then encode to the same bytes. A replica encodes snapshots from it while this table keeps changing. A
     /// table without a copy blocks the Raft thread while it is encoded, so it must be small.
-    fn new_shadow_copy(&self) -> Option<Arc<dyn Table>> {
+    fn new_shadow_for_snapshots(&self) -> Option<Arc<dyn Table>> {
         None
     }
 
-    /// An alternative to `new_shadow_copy` for a large table that can share memory with its earlier states: captures the table
+    /// An alternative to `new_shadow_for_snapshots` for a large table that can share memory with its earlier states: captures the table
     /// cheaply, for a later `snapshot`. Such a table maintains its digest incrementally.
     fn freeze(&self) -> Option<FrozenTable> {
         None
     }
 
-    /// Buffers a change again, unless a newer value was buffered since. Called when the log refused the change, or its
-    /// outcome is unknown.
+    /// For a table whose changes a leader buffers before it proposes them, such as consumer offsets: buffers a refused or
+    /// unconfirmed change again, unless a newer value was buffered since.
     fn rebuffer(&self, _change: &[u8]) {}
 
     /// The table's file, if it has one: masters and slaves persist the table there.
@@ -126,7 +126,7 @@ pub trait TableFile {
         None
     }
 
-    /// A number that grows with each change, so that an unchanged table need not be written again.
+    /// A change counter, so that an unchanged table need not be written again.
     fn revision(&self) -> u64;
 
     /// Replaces this table by that of a file or a master; returns whether they differed.
@@ -180,7 +180,6 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The deleted object, if there is one.
     pub(crate) fn deleted(&self) -> Option<DeletedObject<'_>> {
         match self {
             Self::QueuesDeleted { topic } => Some(DeletedObject::Topic(topic)),

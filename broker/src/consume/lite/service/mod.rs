@@ -36,7 +36,7 @@ use crate::stats::Stats;
 /// The most clients of one group that a leader keeps track of.
 const CONSUMERS_MAX: usize = 100_000;
 /// The size limit for all sessions (a group's state in one lite topic). They must fit into a Raft snapshot, together with the
-/// ends of the light queues.
+/// end offsets of all lite topics.
 const TABLE_BYTES_MAX: usize = 384 << 20;
 /// The longest sleep while there are timers: the wall clock may jump.
 const TIMER_SLEEP_MAX_MS: i64 = 1_000;
@@ -87,10 +87,10 @@ impl LiteService {
 
     /// The requests that only lite consumers send.
     pub(crate) fn handlers(self: &Arc<Self>) -> Vec<HandlerSpec> {
-        let (change, hold) = (Access::Change, "pollTime");
+        let (change, long_poll_field) = (Access::Change, "pollTime");
         vec![
             HandlerSpec::new(RequestCode::PopLiteMessage, change, Runner::deferred(self, Self::pop))
-                .held(hold)
+                .held(long_poll_field)
                 .with_undo(receive::undo),
             HandlerSpec::new(
                 RequestCode::LiteSubscriptionCtl,
@@ -106,7 +106,6 @@ impl LiteService {
         ]
     }
 
-    /// POP_LITE_MESSAGE.
     fn pop(self: &Arc<Self>, request: Request, reply: Reply) {
         let group = request.command.ext_fields.get("consumerGroup").unwrap_or_default();
         match self.parts.clients.check_namespace(group, &request.command) {
@@ -148,7 +147,7 @@ impl LiteService {
         if !topic.is_readable() {
             return Err(BrokerError::TopicNotReadable { topic: parent.to_owned() });
         }
-        writer.store.light().check_indexed()?;
+        writer.store.light().check_covers_whole_log()?;
         // Accepted messages stay readable after light queues are disabled or the topic's type changes.
         if writer.store.light().lite_topic_count(parent) == 0 {
             if !topic.is_lite() {
@@ -236,7 +235,7 @@ async fn fire_timers(table: Arc<LiteTable>) {
             groups.wakes_at_ms = next_ms.unwrap_or(i64::MAX);
             next_ms
         };
-        let earlier = table.earlier_timer.notified();
+        let earlier = table.timer_wakeup.notified();
         match next_ms.map(|at_ms| at_ms.saturating_sub(now_ms).clamp(1, TIMER_SLEEP_MAX_MS)) {
             Some(ms) => _ = tokio::time::timeout(Duration::from_millis(ms.unsigned_abs()), earlier).await,
             None => earlier.await,

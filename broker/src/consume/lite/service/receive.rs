@@ -20,7 +20,7 @@ use protocol::header::{
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, ResponseCode, properties};
 use remoting::ResponseReservation;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
@@ -43,17 +43,16 @@ const RETRY_DELAY_MS: i64 = 1_000;
 /// The minimum wait for buffer space on a congested connection, even without long polling.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A receive that passed its checks.
 pub(super) struct LiteReceive {
     pub(super) header: PopLiteMessageRequestHeader,
     pub(super) caller: Caller,
     /// Messages with other tags count as consumed.
     pub(super) tags: TagSet,
     deadline: Instant,
+    /// Set behind nginx, where only the consumer's next receive shows that it has abandoned this one.
     proxied: Option<ProxiedReceive>,
 }
 
-/// A message about to be sent to a consumer.
 pub(super) struct OutgoingMessage {
     pub(super) record: Bytes,
     pub(super) offset: u64,
@@ -171,6 +170,7 @@ impl LiteReceive {
         self.header.attempt_id.as_deref().filter(|id| !id.is_empty())
     }
 
+    /// Whether this is a push consumer, whose heartbeats keep its messages invisible.
     pub(super) fn is_leased(&self) -> bool {
         self.header.leased == Some(true)
     }
@@ -219,7 +219,7 @@ impl LiteService {
         );
         let (service, receive) =
             (Arc::clone(self), LiteReceive { header, caller: request.caller, tags, deadline, proxied });
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match service.receive(&receive, &mut reply).await {
                 Ok(received) => respond(&receive, reply, received),
                 Err(error) => reply.respond(Err(error)),
@@ -415,7 +415,7 @@ impl LiteService {
         }
         // The caller is gone, so return the messages, unless a retry of the receive has replayed them.
         if receive.caller.is_cancelled()
-            && !self.parts.in_flight.attempts.lock().is_repeated(bound.group, at_ms)
+            && !self.parts.in_flight.attempts.lock().was_replayed(bound.group, at_ms)
         {
             for name in delivered_names {
                 self.propose(

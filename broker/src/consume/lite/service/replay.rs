@@ -18,7 +18,6 @@ use crate::request::read_in_pool;
 type LiteTopicMessage = (Arc<str>, OrderedMessage);
 
 impl LiteService {
-    /// Caches the attempt id of a receive that got messages.
     pub(super) fn record_attempt(&self, receive: &LiteReceive, popped_ms: i64) {
         if let Some(key) = receive.attempt_key() {
             let result = AttemptResult { popped_ms, offsets: Vec::new() };
@@ -80,7 +79,7 @@ impl LiteService {
         let (header, at_ms) = (&receive.header, deliveries[0].1.popped_ms);
         // The response to a receive for 0 messages reaches no client.
         if header.max_msg_num > 0 {
-            self.parts.in_flight.attempts.lock().add_repeated(&header.consumer_group, at_ms);
+            self.parts.in_flight.attempts.lock().record_replay(&header.consumer_group, at_ms);
         }
         // Extend before the read, so as not to overwrite a time that the consumer sets during it.
         let mut extensions = Vec::new();
@@ -108,7 +107,7 @@ impl LiteService {
         Ok((!messages.is_empty()).then_some(ReceiveResult::Messages { at_ms, messages, reservation: None }))
     }
 
-    /// Hides a message for the receive's invisible time at least. Returns whether the consumer still holds it.
+    /// Returns whether the consumer still holds the message.
     async fn extend_invisible(
         self: &Arc<Self>,
         receive: &LiteReceive,

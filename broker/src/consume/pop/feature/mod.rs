@@ -23,7 +23,7 @@ use crate::feature::{Feature, OnArrival};
 use crate::metadata::consumer_offset::{OffsetTable, QueueOffsets};
 use crate::state::{Change, Table};
 
-/// How often idle consumers' leases and old attempts are removed.
+/// How often idle consumers' leases and old attempt ids are removed.
 const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -58,7 +58,6 @@ impl PopFeature {
         }
     }
 
-    /// Starts the tasks that expire waiting pops and leases.
     pub(crate) fn start(&self, tasks: &Tasks) {
         held::spawn_expiry_tasks(
             &self.pending_pops,
@@ -73,8 +72,8 @@ impl PopFeature {
         tasks.spawn_periodic("leases of push consumers", LEASE_EXPIRY_INTERVAL, move || {
             in_flight.leases.lock().expire(runtime.now());
             in_flight.attempts.lock().expire(runtime.now());
-            in_flight.receives.lock().expire(runtime.now());
-            in_flight.returns.lock().expire(runtime.now());
+            in_flight.proxied_receives.lock().expire(runtime.now());
+            in_flight.restart_counts.lock().expire(runtime.now());
         });
     }
 }

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use disk::{Bug, planted};
 use progress::{AttemptKey, LeaseOwner};
 use remoting::ResponseReservation;
-use runtime::{BlockingPool, Runtime, in_current_process};
+use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use store::MessageStore;
 
 use super::claimed::FetchResult;
@@ -59,7 +59,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time that a pop waits for the object store.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The retry interval of a held pop while members' filters differ. Nothing wakes it when a member leaves or the wait ends.
+/// The retry interval of a held pop whose next message only another member's filter matches: that member may leave.
 const MIXED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry interval while the group has used up its memory budget for unacked messages. Nothing wakes a pop when other groups
 /// or topics free some.
@@ -82,7 +82,7 @@ pub(crate) struct PopParts {
     pub(crate) log: Arc<dyn BrokerLog>,
     pub(crate) config: Arc<LiveConfig>,
     pub(crate) stats: Arc<Stats>,
-    pub(crate) backlog_reads: Arc<BacklogReadThrottle>,
+    pub(crate) backlog_read_throttle: Arc<BacklogReadThrottle>,
     /// Stores messages that exhausted their attempts.
     pub(crate) dead_letters: Arc<SendBackService>,
     /// Threads that read messages.
@@ -90,13 +90,12 @@ pub(crate) struct PopParts {
     /// Threads for the few acknowledgements that need their message read.
     pub(crate) workers: Arc<BlockingPool>,
     pub(crate) runtime: Runtime,
-    /// How far the wall clock of `runtime` is ahead of the clients' clocks.
+    /// How far a test has set the wall clock of `runtime` ahead.
     pub(crate) advance: ClockAdvance,
     /// Runs pops that wait for the creation of their group.
     pub(crate) tasks: tokio::runtime::Handle,
 }
 
-/// Serves pops, notifications and acks.
 #[derive(Debug)]
 pub(crate) struct PopService {
     pub(super) parts: PopParts,
@@ -136,12 +135,10 @@ pub(crate) struct PopRequest {
 }
 
 impl PopRequest {
-    /// Whether the client's connection is closed.
     pub(super) fn is_cancelled(&self) -> bool {
         self.reply.caller().is_cancelled()
     }
 
-    /// Whether the pop reads from this queue.
     pub(super) fn waits_for(&self, queue: u32) -> bool {
         self.queue.is_none_or(|requested| requested == queue)
     }
@@ -306,7 +303,7 @@ impl PopService {
         }
         if let Some(download) = fetched.download.take() {
             let (this, topic, group) = (Arc::clone(self), Arc::clone(&pop.topic), Arc::clone(&pop.group));
-            self.parts.tasks.spawn(in_current_process(async move {
+            self.parts.tasks.spawn(inherit_simulated_process(async move {
                 download.wait().await;
                 this.parts.pending_pops.wake_group(topic.name(), &group.config.group_name);
             }));
@@ -332,7 +329,7 @@ impl PopService {
     fn try_acquire_read_budget(&self, pop: &PopRequest, fetched: &FetchResult) -> bool {
         pop.has_read_budget
             || !fetched.is_backlog()
-            || self.parts.backlog_reads.budget().try_acquire(fetched.bytes)
+            || self.parts.backlog_read_throttle.budget().try_acquire(fetched.bytes)
     }
 
     /// Reruns a pop when its congested connection has buffer space. Its messages are released meanwhile, so no invisible time
@@ -347,7 +344,7 @@ impl PopService {
         // A consumer on another connection can have the messages at once.
         self.parts.pending_pops.wake_group(pop.topic.name(), pop.group_name());
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             let deadline = pop.deadline.max(pop.started_at + BUSY_TIMEOUT);
             match tokio::time::timeout_at(deadline.into(), reservation.wait_until_granted()).await {
                 Ok(()) => this.submit(PopRequest { reservation: Some(reservation), ..pop }),
@@ -367,8 +364,8 @@ impl PopService {
         drop(fetched);
         let this = Arc::clone(self);
         let group = Arc::clone(&pop.group);
-        self.parts.tasks.spawn(in_current_process(async move {
-            this.parts.backlog_reads.wait(&group.config.group_name, delayed).await;
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
+            this.parts.backlog_read_throttle.wait(&group.config.group_name, delayed).await;
             this.submit(PopRequest { has_read_budget: true, ..pop });
         }));
     }

@@ -43,7 +43,6 @@ pub(crate) struct RedeliveryHistory {
 }
 
 impl RedeliveryHistory {
-    /// When a message was last redelivered.
     pub(crate) fn last(&self, group: &str, topic: &str, queue: u32, offset: u64) -> Option<RedeliveryRecord> {
         let all = self.latest.lock();
         let mut matching = all.iter().rev().filter(|(_, at, _)| *at == offset);
@@ -126,7 +125,7 @@ impl PopService {
             return refused(RedeliveryRejection::Unacknowledged);
         };
         let mut state = queue.lock();
-        if state.is_detached || state.is_resetting {
+        if state.is_obsolete || state.is_resetting {
             return Err(LogError::Busy.into());
         }
         parts.table.reconcile_offset(&queue, &mut state);

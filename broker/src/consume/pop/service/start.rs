@@ -7,7 +7,7 @@ use progress::{LeaseOwner, POP_COUNT_MAX};
 use protocol::body::SubscriptionGroupConfig;
 use protocol::header::PopMessageRequestHeader;
 use protocol::perm;
-use runtime::in_current_process;
+use runtime::inherit_simulated_process;
 
 use super::first_pop::InitMode;
 use super::{PopRequest, PopService};
@@ -33,7 +33,7 @@ struct CheckedPop {
 }
 
 impl PopService {
-    /// Serves one pop. Creates its group first where that is allowed, unless the request takes no messages.
+    /// Creates its group first where that is allowed, unless the request takes no messages.
     pub(in crate::consume::pop) fn pop(
         self: &Arc<Self>,
         header: PopMessageRequestHeader,
@@ -45,7 +45,7 @@ impl PopService {
             return self.check_and_start(&header, init_mode, group, reply);
         }
         if header.max_msg_nums == 0 {
-            return match self.parts.groups.check_new(name) {
+            return match self.parts.groups.check_auto_creation(name) {
                 Ok(()) => {
                     let group = Group::new(SubscriptionGroupConfig::new(name.as_str()));
                     self.check_and_start(&header, init_mode, Arc::new(group), reply)
@@ -54,7 +54,7 @@ impl PopService {
             };
         }
         let this = Arc::clone(self);
-        self.parts.tasks.spawn(in_current_process(async move {
+        self.parts.tasks.spawn(inherit_simulated_process(async move {
             match this.parts.groups.get_or_create(&header.consumer_group).await {
                 Ok(group) => this.check_and_start(&header, init_mode, group, reply),
                 Err(error) => reply.respond(Err(error)),
@@ -70,7 +70,7 @@ impl PopService {
         reply: Responder<PopResult>,
     ) {
         let now_ms = self.parts.runtime.unix_ms();
-        // RocketMQ's proxy does not set `bornTime`.
+        // RocketMQ's proxy does not set `bornTime`. `advance` is how far a test has set this broker's clock ahead.
         let born_ms = if header.born_time == 0 {
             now_ms
         } else {

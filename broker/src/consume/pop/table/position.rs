@@ -4,8 +4,8 @@
 //! for hours.
 //!
 //! Invariant: these changes leave the consumer offset at the first unacked message. So a pull consumer, or a slave that
-//! knows only that offset, repeats messages but loses none. The log gets ordinary deltas with a later `since_ms`, which
-//! replace a queue's state on replicas of every release.
+//! knows only that offset, repeats messages but loses none. The log gets deltas with a later `since_ms` (the time of the last
+//! reset), which replace a queue's state on replicas of every release.
 
 use progress::{Deliveries, Delivery, GroupQueue, LeaseOwner, PersistedQueue, PopChangeBatch, PopQueueState};
 
@@ -99,7 +99,7 @@ impl PopTable {
     ) -> Result<Option<Vec<Change>>, LogError> {
         let before = self.find(&name.group, &name.topic, name.queue);
         let mut state = before.as_ref().map(|queue| queue.lock());
-        if state.as_ref().is_some_and(|state| state.is_detached || state.is_resetting) {
+        if state.as_ref().is_some_and(|state| state.is_obsolete || state.is_resetting) {
             return Err(LogError::Busy);
         }
         let persisted = self.persisted_queue(name);
@@ -124,7 +124,7 @@ impl PopTable {
         }
         // Pops that are reading the old state deliver nothing.
         let carried = state.as_mut().map(|state| {
-            state.is_detached = true;
+            state.is_obsolete = true;
             (state.offset_before_rewind, state.has_consumer, state.pause)
         });
         drop(state);

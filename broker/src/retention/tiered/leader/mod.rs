@@ -1,5 +1,6 @@
 //! The leader's part of tiered storage: it gets each finished segment uploaded, verifies the object, and commits it to the
 //! *catalog*, the replicated list of objects. It then publishes a copy of the catalog, the *manifest*, in the bucket.
+//! An object that leaves the catalog stays in the bucket for a *grace period*.
 //!
 //! Invariant: an object is committed only after it was read back and, if a follower created it, its queue list matches
 //! the leader's queues. No replica deletes a segment before that entry.
@@ -45,9 +46,9 @@ pub(super) struct TieredLeader {
     pub(super) service: Arc<TieredService>,
     published: Option<PublishedManifest>,
     /// Whether this store is confirmed to own its key prefix in the bucket.
-    has_claimed: bool,
+    owns_key_prefix: bool,
     /// The last manifest of the prefix's previous owner whose objects were protected for the grace period.
-    retired: Option<ManifestName>,
+    protected_previous_manifest: Option<ManifestName>,
     /// The effective retention, and the version of the settings applied to it.
     pub(super) retention: Option<TieredRetention>,
     settings: Option<SettingsVersion>,
@@ -84,8 +85,8 @@ impl TieredLeader {
         Self {
             service,
             published: None,
-            has_claimed: false,
-            retired: None,
+            owns_key_prefix: false,
+            protected_previous_manifest: None,
             retention: None,
             settings: None,
             last_retention_time: None,
@@ -157,7 +158,7 @@ impl TieredLeader {
     }
 
     /// Confirms leadership and prefix ownership. Precedes every change to the bucket.
-    pub(super) async fn prepare(&mut self) -> Result<(), UploadError> {
+    pub(super) async fn confirm_leader_and_owner(&mut self) -> Result<(), UploadError> {
         self.confirm_leadership().await?;
         self.claim_prefix().await
     }
@@ -173,7 +174,7 @@ impl TieredLeader {
         if !(is_finished || is_failing || is_due || lost.is_some() || !self.to_rewrite.is_empty()) {
             return Ok(false);
         }
-        self.prepare().await?;
+        self.confirm_leader_and_owner().await?;
         // Expire first: a full bucket accepts no manifest until something is deleted.
         if self.is_scan_due() {
             self.scan_result = Some(self.expire().await);
@@ -222,7 +223,7 @@ impl TieredLeader {
         let TieredParts { feature, store, log, .. } = &self.service.parts;
         let (config, end, now) =
             (feature.config.get(), finished_segments_end(store, store.applied()), Instant::now());
-        if !log.has_peers() {
+        if !log.is_raft_replica() {
             return end.min(finished_segments_end(store, store.flushed()));
         } else if config.store.flush_disk_type == FlushDiskType::SyncFlush {
             return end;
@@ -239,9 +240,8 @@ impl TieredLeader {
         self.recent_ends.front().filter(|first| is_synced(first)).map_or(0, |(_, end)| *end)
     }
 
-    /// Uploads the next segment, and commits its object.
     async fn upload(&mut self, segment: u64) -> Result<(), UploadError> {
-        debug_assert!(self.has_claimed, "only the owner of the prefix uploads");
+        debug_assert!(self.owns_key_prefix, "only the owner of the prefix uploads");
         let (object, summaries) = self.create_object(segment, true).await?;
         let (at, end) = (object.revision, self.service.reader().catalog().end);
         if (1..segment).contains(&end) {
@@ -391,7 +391,7 @@ impl TieredLeader {
         Ok(spans)
     }
 
-    /// Commits changes to the queues' uploaded offset ranges, in log entries of limited size.
+    /// Commits changes to *spans*, the queues' uploaded offset ranges, in log entries of limited size.
     pub(super) async fn commit_span_changes(
         &self,
         spans: QueueSpans,
@@ -409,7 +409,8 @@ impl TieredLeader {
         Ok(())
     }
 
-    /// Commits an edit that advances the catalog from revision `at` to `revision`.
+    /// Commits an edit that advances the catalog from revision `at` to `revision`. A random `token` shows whether this very edit
+    /// was applied. `chosen` are the objects to add.
     pub(super) async fn commit(&self, at: u64, revision: u64, edit: ListEdit) -> Result<(), UploadError> {
         debug_assert!(revision > at, "a commit advances the catalog's revision");
         let (runtime, list) =

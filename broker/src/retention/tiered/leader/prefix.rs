@@ -4,7 +4,7 @@
 //! Invariant: the prefix belongs to the store whose random identity is in the newest manifest's name. Nothing is uploaded or
 //! deleted while that is another store, or while that manifest has messages missing from this store, which would be
 //! collected as garbage. Only an operator can abandon them, with a command or by restoring a backup, and they then stay
-//! for the grace period.
+//! in the bucket for the *grace period* in which they can be restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,14 +76,14 @@ impl TieredLeader {
             None if objects.keys().await?.is_empty() => self.commit(0, 1, ListEdit::default()).await?,
             None => return Err(UploadError::ForeignPrefix { location }),
         }
-        if !self.has_claimed && service.reader().catalog().retention.is_none() {
+        if !self.owns_key_prefix && service.reader().catalog().retention.is_none() {
             let newest = self.newest_readable(&names).await?;
             self.raise_retention(
                 &newest.map(|newest| newest.retention(&service.desired_retention())).unwrap_or_default(),
             );
         }
-        self.has_claimed = true;
-        origin.mark_original();
+        self.owns_key_prefix = true;
+        origin.mark_store_as_original();
         self.published = self.published.filter(|published| names.contains(&published.name));
         self.apply_settings().await?;
         self.sync_clock().await;
@@ -96,8 +96,8 @@ impl TieredLeader {
         if !changes.is_empty() {
             commit_changes(&*self.parts().log, &changes).await?;
         }
-        self.service.save().await?;
-        self.parts().feature.origin.mark_original();
+        self.service.persist_catalog().await?;
+        self.parts().feature.origin.mark_store_as_original();
         Ok(())
     }
 
@@ -153,14 +153,14 @@ impl TieredLeader {
 
     /// Deletes all manifests but this owner's newest ones. An earlier owner may have uploaded until it noticed the take-over.
     async fn delete_manifests(&mut self, names: &[ManifestName], identity: u64) -> Result<(), UploadError> {
-        debug_assert!(self.has_claimed, "only the owner of the prefix deletes manifests");
+        debug_assert!(self.owns_key_prefix, "only the owner of the prefix deletes manifests");
         let (own, foreign): (Vec<ManifestName>, Vec<ManifestName>) =
             names.iter().partition(|name| name.identity == identity);
-        if foreign.last() > self.retired.as_ref() {
+        if foreign.last() > self.protected_previous_manifest.as_ref() {
             if let Some(manifest) = self.newest_readable(&foreign).await? {
                 self.retain_for_grace_period(manifest).await?;
             }
-            self.retired = foreign.last().copied();
+            self.protected_previous_manifest = foreign.last().copied();
         }
         for old in foreign.iter().chain(&own[..own.len().saturating_sub(MANIFESTS_RETAINED)]) {
             // Uploads must continue even if the bucket refuses deletions.
@@ -183,9 +183,10 @@ impl TieredLeader {
         let (own, other) = (self.service.reader().catalog().clone(), &manifest.catalog);
         let difference = self.service.objects()?.diff(&own.objects, &other.objects).await?;
         let mut has_all = difference.is_same_log();
+        // Each revision has a random token, so equal tokens mean the same catalog.
         if has_all && (own.token == other.token || (own.revision > other.revision && own.end >= other.end)) {
             return Ok(());
-        } else if self.has_claimed {
+        } else if self.owns_key_prefix {
             return Err(UploadError::SecondWriter { location });
         }
         if self.parts().feature.origin.provenance() != CopyProvenance::Replacement {
@@ -241,7 +242,7 @@ impl TieredLeader {
         let service = Arc::clone(&self.service);
         let (objects, mut plan) = (service.objects()?, TieredChange::default());
         let location = objects.location();
-        match self.prepare().await {
+        match self.confirm_leader_and_owner().await {
             Ok(()) => {
                 plan.notes.push(format!("this broker already owns {location}"));
                 return Ok(plan);
@@ -272,7 +273,7 @@ impl TieredLeader {
         }
         if should_apply {
             (self.published, self.gc_task, self.collector) = (None, None, Arc::default());
-            (self.expiry_scan, self.last_grace_save, self.retired) = (None, None, None);
+            (self.expiry_scan, self.last_grace_save, self.protected_previous_manifest) = (None, None, None);
             if let Some((manifest, difference)) = newest {
                 self.advance_past_manifest(manifest, &difference).await?;
             }
@@ -287,14 +288,14 @@ impl TieredLeader {
             commit_changes(&*service.parts.log, &changes).await?;
             self.apply_settings().await?;
             self.publish().await?;
-            self.prepare().await?;
+            self.confirm_leader_and_owner().await?;
             tracing::warn!(location, "this broker has taken over the prefix");
         }
         Ok(plan)
     }
 
-    /// Whether the log has the first and the last message of each queue in an object. The queues cannot tell: a topic may have been
-    /// deleted since.
+    /// Whether the log has the first and the last message of each queue in an object. The queues cannot tell: a topic may have
+    /// been deleted since.
     async fn log_has_object_messages(&self, object: &SegmentObject) -> Result<bool, UploadError> {
         for ((topic, queue_id), summary) in self.queue_summaries(object).await? {
             for (position, stored_ms) in
@@ -335,7 +336,7 @@ impl TieredLeader {
             return Ok(());
         }
         let (table_revisions, catalog) = (self.table_revisions(), self.service.reader().catalog().clone());
-        self.service.save().await?;
+        self.service.persist_catalog().await?;
         let (name, service) = (ManifestName::for_catalog(&catalog), Arc::clone(&self.service));
         let files = self
             .parts()
@@ -362,7 +363,6 @@ impl TieredLeader {
     }
 }
 
-/// The contents of the metadata files, by file name.
 fn table_files(tables: &[Arc<dyn Table>]) -> BTreeMap<String, String> {
     let file_of = |table: &Arc<dyn Table>| {
         let file = table.file()?;

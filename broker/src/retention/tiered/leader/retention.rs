@@ -22,7 +22,7 @@ impl TieredLeader {
         self.settings = None;
     }
 
-    /// The effective retention. Panics unless `prepare` or `raise_retention` has set it.
+    /// The effective retention. Panics unless the leader has already set it.
     pub(in crate::retention::tiered) fn retention(&self) -> &TieredRetention {
         self.retention.as_ref().expect("the retention is set when the prefix is claimed")
     }
@@ -71,7 +71,7 @@ impl TieredLeader {
         self.published.iter_mut().for_each(|published| published.is_outdated = true);
         self.record_retention().await.inspect_err(|_| self.retention = before)?;
         self.apply_settings().await?;
-        self.service.save().await
+        self.service.persist_catalog().await
     }
 
     async fn record_retention(&self) -> Result<(), UploadError> {

@@ -61,6 +61,7 @@ pub(super) struct SettingsVersion {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct RetentionSettings {
     hours: u64,
+    /// How long an object stays in the bucket after it has left the catalog.
     grace_hours: u64,
 }
 
@@ -80,7 +81,6 @@ pub(crate) struct TieredService {
 }
 
 impl TieredService {
-    /// Starts the tasks, and returns the request handlers.
     pub(crate) fn start(parts: TieredParts, tasks: &Tasks) -> Vec<HandlerSpec> {
         let service =
             Arc::new(Self { parts, running_upload: Mutex::default(), lost_object: Mutex::default() });
@@ -129,7 +129,7 @@ impl TieredService {
     }
 
     /// Persists the catalog, and lets retention delete the segments that it lists.
-    pub(super) async fn save(&self) -> Result<(), UploadError> {
+    pub(super) async fn persist_catalog(&self) -> Result<(), UploadError> {
         let (log, end) = (Arc::clone(&self.parts.log), self.reader().catalog().end);
         self.parts.feature.runtime.run_blocking(move || log.persist_tables(&[TABLE])).await?;
         self.reader().set_durable_end(end);
@@ -161,7 +161,7 @@ impl TieredService {
             Some(_) if has_changed => TICK,
             Some(_) => IDLE_TICK,
         };
-        feature.runtime.grid().sleep(tick).await;
+        feature.runtime.aligned_timer().sleep(tick).await;
     }
 
     /// On every broker: saves each new catalog, tracks the upload lag, and frees unused memory.
@@ -169,7 +169,7 @@ impl TieredService {
         let (TieredParts { feature, store, .. }, mut saved_end, mut last_state) = (&self.parts, 0, None);
         for ticks in (0..10).cycle() {
             let end = self.reader().catalog().end;
-            if end != saved_end && self.save().await.is_ok() {
+            if end != saved_end && self.persist_catalog().await.is_ok() {
                 saved_end = end;
             }
             let next = feature.next_segment(store);
@@ -200,7 +200,7 @@ impl TieredService {
             *log.leadership().borrow(),
             Leadership::Slave | Leadership::Follower { leader: Some(_), .. }
         ) {
-            feature.origin.mark_original();
+            feature.origin.mark_store_as_original();
         }
         if self.reader().bucket().is_some()
             && let Err(error) = feature.origin.write()
@@ -246,7 +246,7 @@ impl TieredService {
         let mut copied_changes = None;
         loop {
             let changes = self.parts.feature.table.revision();
-            if bucket.take_index_missing() {
+            if bucket.take_index_copy_missing() {
                 copied = None;
             }
             let is_due = copied.is_none() || copied_changes != Some(changes);
@@ -276,7 +276,6 @@ impl TieredService {
         }
     }
 
-    /// The retention that this broker's settings request.
     pub(super) fn desired_retention(&self) -> TieredRetention {
         let keys = &self.parts.feature.config.get().tiered;
         let (hours, topics) = (keys.retention_hours(), self.parts.topics.read());

@@ -12,7 +12,7 @@ use crate::commit_log::put::{Put, PutSource};
 use crate::error::StoreError;
 
 impl CommitLogAppender {
-    /// Assigns a put's offsets, or queues it as pending.
+    /// Assigns the offsets of a put (a request to store messages) and adds it to the next write, or queues it as pending.
     pub(super) fn admit(
         &mut self,
         plan: &mut AppendPlan,
@@ -22,7 +22,7 @@ impl CommitLogAppender {
         capacity: WindowCapacity,
     ) {
         if source == PutSource::Other
-            || self.pending.can_bypass(started_at, self.end.position, capacity, self.started_at)
+            || self.pending.can_write_at_once(started_at, self.end.position, capacity, self.started_at)
         {
             self.assign_offsets(plan, put, source, started_at);
         } else {

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use disk::{DiskError, GroupFlush};
-use protocol::message::{FILLER_BYTES_MIN, encode_filler, patch_record};
+use protocol::message::{FILLER_BYTES_MIN, encode_filler, set_offsets_and_store_time};
 use runtime::{NextStep, Work};
 use smallvec::SmallVec;
 
@@ -85,7 +85,6 @@ fn append_rounds<'a>(
     }
 }
 
-/// The writer of the commit log.
 pub(crate) struct CommitLogAppender {
     state: Arc<StoreState>,
     flush: Arc<GroupFlush>,
@@ -93,8 +92,8 @@ pub(crate) struct CommitLogAppender {
     end: LogEnd,
     /// Unix time in ms at the start of this round (one batch of requests). It may be earlier than the last store time.
     now: i64,
-    /// When this round began.
     started_at: Instant,
+    /// Sends that flow control holds back.
     pending: PendingSends<Put>,
     /// Whether this is the last round, which ignores flow control.
     is_closing: bool,
@@ -159,7 +158,7 @@ impl CommitLogAppender {
                 request.reject(StoreError::Failed);
                 continue;
             }
-            // Puts and raw bytes both extend `self.end`, so write out one kind before buffering the other.
+            // Puts and a master's ("raw") bytes both extend `self.end`, so write one kind before buffering the other.
             match request {
                 AppendRequest::Put { put, source, started_at } => {
                     self.write_raw(std::mem::take(&mut raw));
@@ -260,7 +259,7 @@ impl CommitLogAppender {
             }
             let end = starts.get(nth + 1).map_or(put.records.len(), |end| *end as usize);
             let record = &mut put.records[start as usize..end];
-            patch_record(record, queue_offset, position, self.end.timestamp);
+            set_offsets_and_store_time(record, queue_offset, position, self.end.timestamp);
             is_light |= assign_light_offsets(&self.state, record, position);
             // Last, because the checksum covers fields that were just filled in.
             fill_checksum(record, position);
@@ -304,15 +303,18 @@ impl CommitLogAppender {
                 return Err(StoreError::ZeroRunInProperties { at, bytes: put.records.len() });
             }
             let properties = IndexedProperties::parse(record.properties);
-            if self.state.index.is_some() && record.is_indexed() {
+            if self.state.index.is_some() && record.has_key_index_entries() {
                 properties.for_each_key(queue.topic_hash(), |hash| {
                     plan.keys.push(IndexEntry { hash, physical_offset: at as u64 });
                 });
             }
-            if record.is_queued() {
+            if record.has_consume_queue_entry() {
                 // Count a delay from `now`, not from the store time, because the wall clock decides when the message is due.
-                let tags_code =
-                    properties.tags_code(queue.is_schedule(), self.now, &self.state.config.delay_levels);
+                let tags_code = properties.tags_code(
+                    queue.is_delay_level_queue(),
+                    self.now,
+                    &self.state.config.delay_levels,
+                );
                 let unit = ConsumeQueueUnit {
                     physical_offset: at as u64,
                     bytes: record.bytes.len() as u32,
@@ -476,15 +478,14 @@ impl CommitLogAppender {
         }
         if is_async {
             self.flush.record_written(position);
-            self.state.notify_readable();
-            self.state.advance();
+            self.state.notify_readable_by_slaves();
+            self.state.apply_confirmed_batches();
         } else {
             self.flush.request(position);
         }
     }
 }
 
-/// The first unit of each put, if any.
 fn first_units<'a>(puts: &[PlannedPut], units: &'a [QueuedUnit]) -> Vec<Option<&'a QueuedUnit>> {
     let mut left = units;
     puts.iter()

@@ -28,7 +28,7 @@ use unit_search::LinkCache;
 pub(super) const RUN_UNITS: usize = 1 << 17;
 /// A memtable of this size is written at once. Only a log replay gets that far ahead of the checkpoints.
 const RUN_UNITS_MAX: usize = 4 * RUN_UNITS;
-/// Limit on the encoded ends, which must fit into a Raft snapshot along with the subscriptions.
+/// Limit on the encoded ends, which must fit into a Raft snapshot along with the rest of the replicated state.
 const ENDS_BYTES_MAX: usize = 384 << 20;
 /// Assigned offsets are not pruned below this count.
 const ASSIGNED_MIN: usize = 1024;
@@ -40,10 +40,10 @@ pub struct LightQueues {
     /// The persisted manifest, if any. Locked by the thread that writes files, before `index`.
     pub(super) stored: Mutex<Option<LightManifest>>,
     pub(super) index: RwLock<LightIndex>,
+    /// Which runs hold the units of queues whose consumers lag far behind.
     pub(super) link_cache: Mutex<LinkCache>,
     assigned: Mutex<AssignedOffsets>,
-    /// See [`Self::check_indexed`].
-    pub(crate) is_indexed: bool,
+    pub(crate) covers_whole_log: bool,
 }
 
 #[derive(Debug)]
@@ -62,7 +62,6 @@ pub(super) struct LightIndex {
     pub(super) due: SealTrigger,
     /// Whether the next seal must write all ends, because the files are no valid base for a delta.
     pub(super) needs_all_ends: bool,
-    /// See [`LightQueues::may_have_lost_ends`].
     may_have_lost_ends: bool,
 }
 
@@ -137,7 +136,7 @@ impl LightQueues {
         };
         let (stored, index) = (Mutex::new(stored), RwLock::new(index));
         let (link_cache, assigned) = Default::default();
-        (Self { files, stored, index, link_cache, assigned, is_indexed: false }, loaded)
+        (Self { files, stored, index, link_cache, assigned, covers_whole_log: false }, loaded)
     }
 
     /// The queue with this name.
@@ -171,7 +170,7 @@ impl LightQueues {
     }
 
     /// Runs `inspect` under a lock that blocks dispatch, so keep it short.
-    pub fn with_ends<T>(&self, inspect: impl FnOnce(&LightEnds) -> T) -> T {
+    pub fn with_queue_ends<T>(&self, inspect: impl FnOnce(&LightEnds) -> T) -> T {
         inspect(&self.index.read().ends)
     }
 
@@ -182,8 +181,8 @@ impl LightQueues {
 
     /// Fails if the log may have a message that an earlier release left out of these queues: a reader would skip it, and a writer
     /// would assign its offset again.
-    pub fn check_indexed(&self) -> Result<(), crate::StoreError> {
-        if self.is_indexed { Ok(()) } else { Err(crate::StoreError::LightUnindexed) }
+    pub fn check_covers_whole_log(&self) -> Result<(), crate::StoreError> {
+        if self.covers_whole_log { Ok(()) } else { Err(crate::StoreError::LightUnindexed) }
     }
 
     pub(crate) fn mark_ends_lost(&self) {
@@ -195,7 +194,7 @@ impl LightQueues {
         self.index.read().sealed_at.is_some()
     }
 
-    /// Applies the log's next events, and updates each message in `batch` with its logical offset.
+    /// Applies the log's next events, and updates each message in `batch` with the offset that it got.
     pub(crate) fn extend(&self, batch: &mut LightBatch) -> Result<(), StoreError> {
         if batch.len() == 0 {
             return Ok(());

@@ -1,8 +1,8 @@
 //! The last steps of closing a store.
 //!
-//! A complete close writes every unit (consume queue entry) to its queue's files, where RocketMQ and our first release expect it.
+//! A complete close writes every unit (consume queue entry) to its queue's files, where RocketMQ and old releases expect it.
 //! A fast close stores the few unwritten units of each queue in the checkpoint instead (docs/design/storage.md#consume-queues).
-//! Invariant: a checkpoint is marked closed only if no queue file has stale units from a crash.
+//! Invariant: a checkpoint is marked closed only if no queue file has *stale* units, which a crash left past its end.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,8 @@ impl Maintenance {
     /// Makes the coming close a fast one, unless a complete close is quick too.
     pub(crate) fn request_fast_close(&self) {
         let queues = self.state.queues.list();
-        let mut incomplete = queues.iter().filter(|queue| queue.unwritten() > 0 || !queue.is_verified());
+        let mut incomplete =
+            queues.iter().filter(|queue| queue.in_memory_units() > 0 || !queue.are_files_verified());
         let complete_max = self.state.config.checkpoint_queues.saturating_mul(COMPLETE_CLOSE_FACTOR);
         if incomplete.nth(complete_max).is_some() {
             self.is_fast_close.store(true, Ordering::Release);
@@ -33,6 +34,7 @@ impl Maintenance {
     /// Stores the last checkpoint. The background work must have ended.
     pub(crate) fn close(&self) -> Result<(), StoreError> {
         let queues = &self.state.queues;
+        // Everything is synced, so no offset that consumers have seen can be lost any more.
         self.state.exposed.iter().try_for_each(|exposed| exposed.close(queues))?;
         let kind = if self.is_fast_close() {
             CheckpointKind::FastClose {
@@ -46,16 +48,16 @@ impl Maintenance {
         if kind.is_closed() {
             self.sync_zeroed_units()?;
         }
-        self.state.light.seal_next();
+        self.state.light.persist_at_next_checkpoint();
         self.store_checkpoint(&HashSet::new(), kind)
     }
 
     /// Syncs the zeroing of stale units, which RocketMQ would otherwise read after a clean stop.
     fn sync_zeroed_units(&self) -> Result<(), StoreError> {
-        let blanked = self.state.queues.filter(|queue| queue.has_unsynced_zeroing());
-        if blanked.len() > INDIVIDUAL_SYNCS_MAX {
-            return self.sync_file_system(&blanked);
+        let zeroed = self.state.queues.filter(|queue| queue.has_unsynced_zeroing());
+        if zeroed.len() > INDIVIDUAL_SYNCS_MAX {
+            return self.sync_file_system(&zeroed);
         }
-        blanked.iter().try_for_each(|queue| queue.sync_zeroed_units())
+        zeroed.iter().try_for_each(|queue| queue.sync_zeroed_units())
     }
 }

@@ -1,5 +1,5 @@
 //! The store's periodic maintenance: checkpoints, retention, queue rebuilds, and *writing out* the in-memory units
-//! (entries) of consume queues to their files.
+//! (entries) of consume queues to their files. `light` is the index of the light queues (RocketMQ's LMQ).
 //!
 //! Invariant: a checkpoint is stored only after everything that it covers is durable, log first. A close, an operator's
 //! request or a test may call a step directly; locks serialize that with the background work.
@@ -22,7 +22,7 @@ use self::unread_risk::UnreadRisk;
 use super::ends_snapshot::EndsSnapshot;
 use super::retention::SpaceShortage;
 use crate::commit_log::store_times::ClockRollbacks;
-use crate::consume_queue::{BufferPlan, ConsumeQueue, EncodedEnds, QueueEndsFile};
+use crate::consume_queue::{ConsumeQueue, EncodedEnds, QueueEndsFile, WriteOutPlan};
 use crate::error::{StoreError, ignore_disk_full};
 use crate::index::IndexCheckpoint;
 use crate::recovery::checkpoint::{Checkpoint, CheckpointFile};
@@ -47,7 +47,7 @@ pub(crate) struct CheckpointFiles {
 enum CheckpointKind {
     Running,
     CompleteClose,
-    /// `has_no_stale_units`: no queue file has stale units from a crash.
+    /// `has_no_stale_units`: no crash has left units past the end of a queue.
     FastClose {
         has_no_stale_units: bool,
     },
@@ -59,7 +59,6 @@ impl CheckpointKind {
     }
 }
 
-/// The steps of the maintenance.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
     pub(super) state: Arc<StoreState>,
@@ -70,7 +69,6 @@ pub(crate) struct Maintenance {
     stored: Mutex<Checkpoint>,
     /// Counts checkpoints, so that each queue has its turn to be written out.
     turn: AtomicUsize,
-    /// The running rebuild of corrupt queues.
     rebuild: Mutex<Option<QueueRebuild>>,
     is_fast_close: AtomicBool,
     shortage: Mutex<SpaceShortage>,
@@ -97,16 +95,14 @@ impl Maintenance {
         }
     }
 
-    /// Writes the queues' newest units to their files.
     pub(crate) fn write_out(&self) -> Result<(), StoreError> {
         self.write_out_large_queues(1)
     }
 
-    /// Writes out the queues that have at least `units` unwritten units.
     pub(crate) fn write_out_large_queues(&self, units: usize) -> Result<(), StoreError> {
         self.state
             .queues
-            .filter(|queue| queue.unwritten() >= units)
+            .filter(|queue| queue.in_memory_units() >= units)
             .iter()
             .try_for_each(|queue| queue.write_out())
     }
@@ -119,7 +115,6 @@ impl Maintenance {
         self.store_checkpoint(&HashSet::new(), CheckpointKind::Running)
     }
 
-    /// Clears the checkpoint's closed flag.
     pub(crate) fn mark_open(&self) -> Result<(), StoreError> {
         let mut stored = self.stored.lock();
         if stored.is_closed {
@@ -182,11 +177,11 @@ impl Maintenance {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let plan = match kind {
             CheckpointKind::Running => {
-                BufferPlan::new(&queues, &ends, self.state.config.checkpoint_queues, turn)
+                WriteOutPlan::new(&queues, &ends, self.state.config.checkpoint_queues, turn)
             }
             // After a clean stop RocketMQ reads only the queue files, so write out every queue.
-            CheckpointKind::CompleteClose => BufferPlan::new(&queues, &ends, usize::MAX, turn),
-            CheckpointKind::FastClose { .. } => BufferPlan::for_fast_close(&queues, &ends),
+            CheckpointKind::CompleteClose => WriteOutPlan::new(&queues, &ends, usize::MAX, turn),
+            CheckpointKind::FastClose { .. } => WriteOutPlan::for_fast_close(&queues, &ends),
         };
         let ends = EncodedEnds::new(position, &ends, &plan.units);
         let mut next = Checkpoint {
@@ -201,11 +196,11 @@ impl Maintenance {
             is_raft_log: self.state.is_raft_log.load(Ordering::Acquire),
             is_corrupt: false,
             is_closed: kind.is_closed(),
-            has_light: self
+            has_light_queues: self
                 .state
                 .light
                 .before_checkpoint(position, stored.position.unwrap_or(0).max(log_start))?,
-            is_light_indexed: self.state.light.is_indexed,
+            is_light_indexed: self.state.light.covers_whole_log,
             clock_rollbacks: ClockRollbacks::new(self.state.clock_rollbacks.read().before(position)),
         };
         for queue in &plan.to_write {
@@ -234,7 +229,7 @@ impl Maintenance {
         self.files.checkpoint.store(&next)?;
         *stored = next;
         // Deletions up to `position` are now durable, so those topics' files can go.
-        self.state.queues.remove_retired(position);
+        self.state.queues.remove_deleted_topic_files(position);
         self.state.light.after_checkpoint(position)
     }
 
@@ -343,7 +338,7 @@ impl Maintenance {
 
     /// Removes from queues and index everything before `start`.
     pub(crate) fn trim(&self, start: u64) -> Result<(), StoreError> {
-        self.release_if_low_on_space()?;
+        self.free_dropped_if_low_on_space()?;
         for queue in self.state.queues.list().iter() {
             if self.is_fast_close() {
                 // The next startup trims each queue when it checks its files.
@@ -357,7 +352,6 @@ impl Maintenance {
         self.trim_index(start)
     }
 
-    /// Removes from the index everything before `start`.
     pub(crate) fn trim_index(&self, start: u64) -> Result<(), StoreError> {
         self.state.clock_rollbacks.write().trim(start);
         if let Some(index) = &self.state.index {

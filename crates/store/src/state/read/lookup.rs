@@ -9,7 +9,7 @@ use super::cold_reads::READ_AHEAD_REQUESTS;
 use super::key_scope::{FileSelector, KeyScope};
 use super::verified::VerifiedRead;
 use super::verified_queue::{QueueSlot, VerifiedQueue};
-use crate::commit_log::{HEAD_BYTES, IndexedProperties, LogReader, StoredRecord, store_timestamp};
+use crate::commit_log::{IndexedProperties, LogReader, RECORD_HEAD_BYTES, StoredRecord, store_timestamp};
 use crate::consume_queue::{ConsumeQueue, ConsumeQueueUnit};
 use crate::error::StoreError;
 use crate::index::{IndexQuery, KeyHash, TimeSpan};
@@ -48,7 +48,7 @@ impl TimeBoundary {
 
 /// Cached search for the log's first retained message. A Raft log may begin with many entries without messages.
 #[derive(Debug, Default)]
-pub(crate) struct FirstMessage {
+pub(crate) struct FirstMessageCache {
     log_start: u64,
     scanned_to: u64,
     stored_at: Option<i64>,
@@ -126,7 +126,6 @@ impl StoreState {
         }
     }
 
-    /// The store time of the message at an offset of a queue.
     pub(crate) fn store_time(&self, queue: &ConsumeQueue, offset: u64) -> Result<Option<i64>, StoreError> {
         let Some(unit) = self.unit(queue, offset)? else { return Ok(None) };
         self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)
@@ -135,10 +134,11 @@ impl StoreState {
     /// A message's store time. For a lost message, falls back to the unverified bytes at `position`, because `None`
     /// would sort before all others.
     fn time_of(&self, message: Option<Bytes>, position: u64) -> Result<Option<i64>, StoreError> {
-        let head = match message.map_or_else(|| self.segments.salvage(position, HEAD_BYTES), Ok) {
-            Err(_) if position < self.segments.start() => return Ok(None),
-            head => head?,
-        };
+        let head =
+            match message.map_or_else(|| self.segments.read_best_effort(position, RECORD_HEAD_BYTES), Ok) {
+                Err(_) if position < self.segments.start() => return Ok(None),
+                head => head?,
+            };
         Ok(store_timestamp(&head).filter(|stored| *stored >= 0))
     }
 
@@ -158,7 +158,7 @@ impl StoreState {
     }
 
     /// The store time of the message at `position`, adjusted for clock rollbacks.
-    pub(crate) fn search_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
+    pub(crate) fn monotonic_store_time_at(&self, position: u64) -> Result<Option<i64>, StoreError> {
         let stored = self.time_of(self.message_at(position)?, position)?;
         Ok(stored.map(|stored| self.clock_rollbacks.read().search_time(position, stored)))
     }
@@ -168,7 +168,7 @@ impl StoreState {
         let (start, end) = (self.segments.start(), self.applied());
         let mut first = self.first_message.lock();
         if first.log_start != start {
-            *first = FirstMessage { log_start: start, scanned_to: start, stored_at: None };
+            *first = FirstMessageCache { log_start: start, scanned_to: start, stored_at: None };
         }
         if first.stored_at.is_none() && first.scanned_to < end {
             let mut reader = LogReader::new(&self.segments, first.scanned_to, end).skip_corrupt();
@@ -202,7 +202,7 @@ impl StoreState {
         Ok(low)
     }
 
-    /// Messages by key, newest first. With `sent_to` it may omit messages that were sent to other topics.
+    /// Messages by key, newest first. With `sent_to` it may omit messages that their producers sent to other topics.
     pub(crate) fn query(
         &self,
         query: &KeyQuery<'_>,
@@ -235,7 +235,6 @@ impl StoreState {
         Ok(KeyResult { messages, index_timestamp, index_offset, next_before: files.next_before() })
     }
 
-    /// The messages at `positions` that match the query.
     fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {
         self.prefetch_records(positions.iter().map(|at| *at..at.saturating_add(ESTIMATED_RECORD_BYTES)));
         let mut messages = Vec::new();

@@ -15,7 +15,7 @@ use crate::doctor::formatting::{format_duration, format_list, pluralize};
 
 /// A filter is suspect when it matches none of this many messages.
 const UNMATCHED_MESSAGES_MIN: u32 = 10;
-/// The maximum number of differing subscriptions that a finding shows.
+/// How many differing subscriptions a finding shows.
 const VARIANTS_MAX: usize = 5;
 
 pub(super) fn check(ctx: &mut RuleContext<'_>) {
@@ -107,7 +107,8 @@ fn check_duplicate_ids(ctx: &mut RuleContext<'_>, name: &str) {
         }
     }
     for (id, connections) in duplicates {
-        // After a reconnect the broker may still have the old connection, which sends no more heartbeats.
+        // After a reconnect the broker may still have the old connection, which sends no more heartbeats. `joined_ms` and
+        // `silent_ms` are the times since the join and the last heartbeat.
         let newest_ms =
             connections.iter().filter_map(|consumer| consumer.joined_ms).min().unwrap_or(i64::MAX);
         let alive = connections.iter().filter(|consumer| consumer.silent_ms <= newest_ms).count();
@@ -127,7 +128,7 @@ fn check_duplicate_ids(ctx: &mut RuleContext<'_>, name: &str) {
     }
 }
 
-/// Reports members whose subscriptions differ, and the stalls that this causes.
+/// Reports differing subscriptions, and the stalls that they cause.
 fn check_subscriptions<'a>(ctx: &mut RuleContext<'a>, name: &str, group: &ConsumerGroup<'a>) {
     let waits = FilterWait::for_group(ctx.snapshot, name, group);
     let retries_wait = filter_changes(ctx.snapshot, name).iter().any(|change| topic::is_retry(&change.topic));
@@ -313,8 +314,9 @@ fn check_unmatched_filters(ctx: &mut RuleContext<'_>, name: &str, group: &Consum
         // Look for a typo: wrong letter case, or a separator other than `||`.
         let mut words = filter.split(['|', ',', ';', ' ']).filter(|word| !is_sql && !word.is_empty());
         let is_typo = words.any(|word| tags.iter().any(|tag| tag.eq_ignore_ascii_case(word)));
-        let is_stable = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));
-        let severity = Warning.or_note_unless(is_typo || (sampled >= UNMATCHED_MESSAGES_MIN && is_stable));
+        let has_no_recent_restart = per_broker.iter().all(|(broker, ..)| !ctx.recently_restarted(broker));
+        let severity =
+            Warning.or_note_unless(is_typo || (sampled >= UNMATCHED_MESSAGES_MIN && has_no_recent_restart));
         let summary = format!(
             "the filter \"{filter}\" matches nothing: none of the latest {}",
             pluralize(sampled, "message")

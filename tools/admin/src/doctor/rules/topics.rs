@@ -19,6 +19,7 @@ const HOT_MESSAGES_MIN: i64 = 100;
 type TopicOnBroker<'a> = (&'a BrokerSnapshot, &'a BrokerMetadata, &'a TopicConfig);
 
 struct ConsumedTopics<'a> {
+    /// Those with a subscriber or a committed offset.
     topics: BTreeSet<&'a str>,
     /// The topics that connected consumers subscribe to.
     subscribed: BTreeSet<&'a str>,
@@ -51,8 +52,7 @@ pub(super) fn check(ctx: &mut RuleContext<'_>) {
     }
 }
 
-/// Checks a topic that the operator named on the command line.
-pub(super) fn check_requested(ctx: &mut RuleContext<'_>, name: &str) {
+pub(super) fn check_named_by_operator(ctx: &mut RuleContext<'_>, name: &str) {
     let mut served = ctx.snapshot.broker_metadata();
     if !served.any(|(_, metadata)| metadata.topics.contains_key(name)) {
         let cluster = &ctx.snapshot.brokers[0].cluster;
@@ -86,11 +86,11 @@ fn check_unconsumed(ctx: &mut RuleContext<'_>, name: &str, consumed: &ConsumedTo
     }
     let Some(other) = consumed.subscribed.iter().find(|other| is_mistyped(name, other)) else { return };
     let is_starved = recent_messages(ctx, other) == 0;
-    let is_stable = !ctx.snapshot.brokers.iter().any(|broker| ctx.recently_restarted(broker));
+    let has_no_recent_restart = !ctx.snapshot.brokers.iter().any(|broker| ctx.recently_restarted(broker));
     let summary =
         format!("got {} in the last minutes, but no consumer group reads it", pluralize(count, "message"));
     ctx.add(
-        Warning.or_note_unless(is_starved && is_stable),
+        Warning.or_note_unless(is_starved && has_no_recent_restart),
         "topic-unconsumed",
         FindingSubject::topic(name),
         summary,

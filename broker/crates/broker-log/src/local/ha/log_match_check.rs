@@ -27,7 +27,6 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// before it has that address.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Our last message differs from the master's message at the same position.
 #[derive(Debug, thiserror::Error)]
 #[error("the master's log diverged from this slave's before {position}: this slave needs an empty store")]
 pub(crate) struct LogsDiverged {
@@ -147,12 +146,10 @@ pub(super) async fn log_range(client: &RemotingClient, master: &str) -> Option<R
     Some(offset("commitLogMinOffset").unwrap_or(0)..offset("commitLogMaxOffset")?)
 }
 
-/// Whether two messages at the same position prove that their logs have diverged.
 pub(super) fn have_diverged(local: &[u8], remote: &[u8]) -> bool {
     compare(local, remote) == RecordComparison::Different
 }
 
-/// The result of comparing two logs' messages at the same position.
 #[derive(Debug, PartialEq, Eq)]
 enum RecordComparison {
     /// The same message, even if one copy is corrupt.
@@ -191,7 +188,7 @@ async fn master_address(address: &watch::Receiver<Option<String>>, has_name_serv
 
 #[cfg(test)]
 mod tests {
-    use protocol::message::{MessageFields, encode_record, patch_record};
+    use protocol::message::{MessageFields, encode_record, set_offsets_and_store_time};
 
     use super::*;
 
@@ -215,7 +212,7 @@ mod tests {
             let mut record = protocol::BytesMut::new();
             let fields = MessageFields::new("T", 0, body.as_bytes(), host, host);
             encode_record(&fields, &mut record).unwrap();
-            patch_record(&mut record, 3, 700, stored_ms);
+            set_offsets_and_store_time(&mut record, 3, 700, stored_ms);
             record
         };
         let local = stored("body", 5);

@@ -17,23 +17,22 @@ pub(crate) enum HaRole {
 #[derive(Debug)]
 pub(crate) struct MasterRole {
     pub(super) slaves: Arc<ConnectedSlaves>,
-    /// The hosts from which slaves have signed requests.
+    /// The hosts admitted to the replication port, because a slave has signed a request from there.
     pub(in crate::local) hosts: Arc<SlaveHosts>,
     /// The most bytes that a slave may lag and still count as in sync.
-    pub(super) gap_max: u64,
+    pub(super) slave_lag_max: u64,
 }
 
 /// What a slave knows of its master.
 #[derive(Debug)]
 pub struct SlaveRole {
-    /// The state of the connection to the master.
     pub(in crate::local) status: Arc<SlaveStatus>,
     /// The master's address for clients, which also serves its metadata.
     address: watch::Sender<Option<String>>,
     /// The master's address for slaves.
     ha_address: watch::Sender<Option<String>>,
     /// Whether `haMasterAddress` sets `ha_address`, instead of the name servers.
-    pub(super) is_configured: bool,
+    pub(super) has_configured_ha_address: bool,
 }
 
 impl HaRole {
@@ -44,7 +43,7 @@ impl HaRole {
             Self::Master(MasterRole {
                 slaves: Arc::default(),
                 hosts: Arc::default(),
-                gap_max: config.store.gap_max(),
+                slave_lag_max: config.store.slave_lag_max(),
             })
         }
     }
@@ -52,12 +51,12 @@ impl HaRole {
 
 impl SlaveRole {
     fn new(configured: &str) -> Self {
-        let is_configured = !configured.is_empty();
+        let has_configured_ha_address = !configured.is_empty();
         Self {
             status: Arc::default(),
             address: watch::Sender::new(None),
-            ha_address: watch::Sender::new(is_configured.then(|| configured.to_owned())),
-            is_configured,
+            ha_address: watch::Sender::new(has_configured_ha_address.then(|| configured.to_owned())),
+            has_configured_ha_address,
         }
     }
 
@@ -65,7 +64,7 @@ impl SlaveRole {
     /// consumer notices.
     pub fn set_master_addresses(&self, address: &str, ha_address: &str) {
         set_if_not_empty(&self.address, address);
-        if !self.is_configured {
+        if !self.has_configured_ha_address {
             set_if_not_empty(&self.ha_address, ha_address);
         }
     }
@@ -86,15 +85,14 @@ impl SlaveRole {
     }
 
     /// Why a metadata table cannot be copied from the connected master.
-    pub fn table_error(&self) -> Option<String> {
-        self.status.table_error.lock().clone().filter(|_| self.status.is_connected())
+    pub fn metadata_copy_error(&self) -> Option<String> {
+        self.status.metadata_copy_error.lock().clone().filter(|_| self.status.is_connected())
     }
 
     pub(in crate::local) fn address(&self) -> watch::Receiver<Option<String>> {
         self.address.subscribe()
     }
 
-    /// The master's address for slaves.
     pub(in crate::local) fn ha_address(&self) -> watch::Receiver<Option<String>> {
         self.ha_address.subscribe()
     }

@@ -9,7 +9,7 @@ use config::{BrokerRole, Config};
 use daemon::Tasks;
 use net::{Listener, Network};
 use remoting::{DiscardingHandler, RemotingClient};
-use runtime::TickGrid;
+use runtime::AlignedTimer;
 use store::MessageStore;
 
 use super::admission::SlaveAdmission;
@@ -58,7 +58,6 @@ pub(crate) fn bind(
 pub(in crate::local) struct HaService;
 
 impl HaService {
-    /// Starts to serve slaves, or to follow a master.
     pub(in crate::local) fn start(tasks: &Tasks, log: &Arc<LocalLog>, listener: Option<Listener>) {
         let ha_log = || Arc::new(StoreLog::new(Arc::clone(&log.store))) as Arc<dyn HaLog>;
         match (&log.role, listener) {
@@ -78,11 +77,12 @@ fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: List
             // `inSyncReplicas` counts the master too.
             let needed = (store_keys.in_sync_replicas.max(2) - 1) as usize;
             let (store, awaited_slaves) = (Arc::clone(&local.store), Arc::clone(&slaves));
-            let watermark = Arc::new(SyncMasterWatermark::new(store, awaited_slaves, role.gap_max, needed));
+            let watermark =
+                Arc::new(SyncMasterWatermark::new(store, awaited_slaves, role.slave_lag_max, needed));
             let watch = refresh_watermark_periodically(
                 Arc::clone(&watermark),
                 Arc::clone(&local.store),
-                local.runtime.grid(),
+                local.runtime.aligned_timer(),
             );
             tasks.spawn_until_stopped("slaves in sync", watch);
             Arc::new(move || watermark.refresh())
@@ -114,12 +114,12 @@ fn serve(tasks: &Tasks, local: &Arc<LocalLog>, role: &MasterRole, listener: List
 async fn refresh_watermark_periodically(
     watermark: Arc<SyncMasterWatermark>,
     store: Arc<MessageStore>,
-    grid: TickGrid,
+    aligned_timer: AlignedTimer,
 ) {
     let mut end = None;
     loop {
         let has_grown = end.replace(store.commit_log_max()) != end;
-        grid.sleep(if has_grown { GAP_CHECK_INTERVAL } else { SECOND }).await;
+        aligned_timer.sleep(if has_grown { GAP_CHECK_INTERVAL } else { SECOND }).await;
         watermark.refresh();
     }
 }
@@ -135,7 +135,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
     tasks.spawn_periodic("master transfer rate", SECOND, move || sampled.sample());
     let owner = Arc::clone(&local.owner);
     // Register with the name servers again: their response has the master's current address.
-    let on_disconnected = Arc::new(move || owner.topics_changed());
+    let on_disconnected = Arc::new(move || owner.request_name_server_registration());
     let log_match = LogMatchCheck::new(
         &local.store,
         role.address(),
@@ -152,7 +152,7 @@ fn follow(tasks: &Tasks, local: &Arc<LocalLog>, role: &SlaveRole, log: Arc<dyn H
         config: ha,
         status: Arc::clone(&role.status),
         log_match,
-        checks_same_master: !role.is_configured,
+        checks_same_master: !role.has_configured_ha_address,
         is_wrong_broker: false.into(),
         on_disconnected,
         credentials: config.auth.credentials(),

@@ -27,7 +27,7 @@ use crate::state::{TableFile, TableId};
 
 /// Source: RocketMQ 4.9.7 `BrokerController.handleSlaveSynchronize`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay after an incomplete round.
+/// The delay after a table could not be copied.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a slave checks whether its log has reached the position that a table needs.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,7 +50,6 @@ impl Handler for RejectAllHandler {
     }
 }
 
-/// Fetched tables that wait for this slave's log to catch up.
 struct PendingTables {
     master: String,
     /// The tables refer only to messages before this position.
@@ -58,7 +57,6 @@ struct PendingTables {
     tables: Vec<(SyncedTable, Bytes)>,
 }
 
-/// The master does not return a table that it should have.
 struct TableUnavailable;
 
 pub(super) struct StateSync {
@@ -70,7 +68,6 @@ pub(super) struct StateSync {
 }
 
 impl StateSync {
-    /// Fetches from this slave's master, until the tasks are stopped.
     pub(super) fn start(tasks: &Tasks, log: &Arc<LocalLog>, role: &SlaveRole) {
         let address = role.address();
         let status = Arc::clone(&role.status);
@@ -106,7 +103,7 @@ impl StateSync {
                 _ = address.changed() => {}
                 () = tokio::time::sleep(delay) => {}
                 () = self.wait_for_local_changes() => {}
-                () = self.adopt_when_reached(&mut fetched) => {}
+                () = self.install_when_caught_up(&mut fetched) => {}
             }
         }
     }
@@ -139,7 +136,7 @@ impl StateSync {
             );
         }
         let (mut is_complete, mut tables) = (true, Vec::new());
-        for table in self.log.files.synced_tables() {
+        for table in self.log.files.tables_copied_by_slaves() {
             is_complete &= self.push_local_changes(master, table, has_lost_messages, fetched).await.is_ok();
             // A master that returns with an empty disk must not wipe the only copy of its tables. Users and ACLs
             // are copied anyway, so that revocations apply.
@@ -149,13 +146,13 @@ impl StateSync {
             }
             match self.fetch(master, table, should_log).await {
                 Ok(Some(text)) if table.depends_on_log => tables.push((table, text)),
-                Ok(Some(text)) => is_complete &= self.adopt(table, text).await,
+                Ok(Some(text)) => is_complete &= self.install_from_master(table, text).await,
                 Ok(None) => {}
                 Err(TableUnavailable) => is_complete = false,
             }
         }
         if !tables.is_empty() {
-            // The log end is fetched after the tables, so they cannot refer beyond it. If it is unavailable, adopt them
+            // The log end is fetched after the tables, so they cannot refer beyond it. If it is unavailable, install them
             // at once.
             let until = log_range(&self.client, master).await.map_or(0, |log| log.end);
             debug_assert!(
@@ -165,7 +162,7 @@ impl StateSync {
             *fetched = Some(PendingTables { master: master.to_owned(), until, tables });
         }
         if is_complete {
-            *self.status.table_error.lock() = None;
+            *self.status.metadata_copy_error.lock() = None;
             queue_ends.sync(&self.client, master).await;
         }
         is_complete
@@ -173,10 +170,10 @@ impl StateSync {
 
     /// Records an error for `mqadmin doctor`.
     fn record_error(&self, error: String) {
-        *self.status.table_error.lock() = Some(error);
+        *self.status.metadata_copy_error.lock() = Some(error);
     }
 
-    /// Returns soon after a client has changed a table here.
+    /// Returns soon after a consumer has committed an offset at this slave.
     async fn wait_for_local_changes(&self) {
         loop {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -244,14 +241,14 @@ impl StateSync {
         })
     }
 
-    /// Adopts the tables that refer to the log, once this slave's log has reached their position. Never returns.
-    async fn adopt_when_reached(&self, fetched: &mut Option<PendingTables>) {
+    /// Installs the tables that refer to the log, once this slave's log has reached their position. Never returns.
+    async fn install_when_caught_up(&self, fetched: &mut Option<PendingTables>) {
         let Some(PendingTables { until, .. }) = fetched else { return std::future::pending().await };
         while self.log.store.commit_log_max() < *until {
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
         for (table, text) in fetched.take().into_iter().flat_map(|fetched| fetched.tables) {
-            self.adopt(table, text).await;
+            self.install_from_master(table, text).await;
         }
         std::future::pending().await
     }
@@ -315,9 +312,9 @@ impl StateSync {
         }
     }
 
-    async fn adopt(&self, SyncedTable { id, code, .. }: SyncedTable, text: Bytes) -> bool {
+    async fn install_from_master(&self, SyncedTable { id, code, .. }: SyncedTable, text: Bytes) -> bool {
         let log = Arc::clone(&self.log);
-        match self.log.runtime.run_blocking(move || log.files.adopt(id, &text)).await {
+        match self.log.runtime.run_blocking(move || log.files.install_from_master(id, &text)).await {
             Ok(differs) => {
                 self.log
                     .files
@@ -325,7 +322,7 @@ impl StateSync {
                     .filter(|(file_id, _)| *file_id == id)
                     .for_each(|(_, file)| file.on_synced_from_master());
                 if differs && code == RequestCode::GetAllTopicConfig {
-                    self.log.owner.topics_changed();
+                    self.log.owner.request_name_server_registration();
                 }
                 true
             }

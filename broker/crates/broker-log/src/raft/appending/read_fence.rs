@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use raft_rules::Quorum;
-use store::AdmissionClass;
+use store::DiskAdmissionClass;
 
 use crate::raft::RaftReplica;
 use crate::raft::members::member_request::MemberRequest;
@@ -24,7 +24,8 @@ const PENDING_MAX: usize = 10_000;
 impl RaftReplica {
     /// Calls `done` when this replica is known to lead, and has applied everything that was acknowledged before this call.
     pub fn fence_read(&self, done: OnApplied) {
-        if self.follower_without_space(AdmissionClass::Move).is_none() {
+        // `Move` is the class of append that is refused last as a disk fills up.
+        if self.follower_without_space(DiskAdmissionClass::Move).is_none() {
             return self.fence(done);
         }
         if self.append_state.unconfirmed_reads.lock().len() >= PENDING_MAX {
@@ -35,7 +36,6 @@ impl RaftReplica {
     }
 }
 
-/// Confirms leadership for each batch of waiting reads.
 pub(in crate::raft) async fn confirm_reads(replica: Arc<RaftReplica>) {
     loop {
         replica.append_state.read_arrived.notified().await;

@@ -4,7 +4,7 @@
 //! log. Queues that are ahead, or whose files are lost, are rebuilt. Invariant: every replica applies a given entry to
 //! exactly the same state.
 
-use disk::{Bug, Rare, Segments, planted, record_branch};
+use disk::{Bug, RareBranch, Segments, planted, record_coverage};
 use raft_log::{RecoveredLog, SinkError, SnapshotRestore};
 use store::{MessageStore, QueueEndsPolicy};
 
@@ -15,7 +15,7 @@ use crate::state::ShadowedTables;
 /// The position up to which this replica has applied the log, or has saved its tables.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::raft) struct AppliedPoint {
-    /// `None` while the tables are a converted master's, and no entry has been applied.
+    /// `None` while the tables are still those of the *classic store* (a master's) from which the group started.
     pub(in crate::raft) index: Option<u64>,
     pub(in crate::raft) position: u64,
 }
@@ -26,7 +26,6 @@ impl From<&SavedState> for AppliedPoint {
     }
 }
 
-/// Everything that a replica derives from its log.
 pub(in crate::raft) struct DerivedState<'a> {
     pub(in crate::raft) store: &'a MessageStore,
     pub(in crate::raft) segments: &'a Segments,
@@ -42,6 +41,7 @@ impl DerivedState<'_> {
         log: Option<&RecoveredLog>,
     ) -> Result<Option<AppliedPoint>, SinkError> {
         let (store, log_start) = (self.store, self.segments.start());
+        // `planted` injects a bug for the tests; it is false in a release.
         let snapshot = log.and_then(RecoveredLog::snapshot).filter(|_| !planted(Bug::MetadataOutlivesLog));
         let classic_store_end = log.and_then(RecoveredLog::classic_store_end);
         // The saved tables can lie outside the log during a snapshot install, or after the log lost its tail. Without a
@@ -56,7 +56,7 @@ impl DerivedState<'_> {
         // Queues cannot be rolled back to the saved tables, so those that are ahead are rebuilt.
         let is_ahead = store.applied() > position && log.is_some() && !planted(Bug::SnapshotAhead);
         if is_ahead {
-            record_branch(Rare::QueuesAheadOfTables);
+            record_coverage(RareBranch::QueuesAheadOfTables);
             let queues = store.applied();
             tracing::warn!(
                 queues,
@@ -67,7 +67,7 @@ impl DerivedState<'_> {
         match snapshot.filter(|_| is_ahead || point.is_none() || store.applied() <= log_start) {
             // The saved tables are missing or older than the snapshot.
             Some(snapshot) if point.is_none() || position < snapshot.next_position => {
-                record_branch(Rare::StartFromSnapshot);
+                record_coverage(RareBranch::StartFromSnapshot);
                 return self.install(&snapshot, log).map(Some);
             }
             // The saved tables are usable; only the queues start again from the snapshot.
@@ -79,7 +79,7 @@ impl DerivedState<'_> {
         }
         loaded.map_or(Ok(()), |loaded| loaded.restore(self.tables))?;
         if store.applied() < position {
-            record_branch(Rare::QueuesBehindTables);
+            record_coverage(RareBranch::QueuesBehindTables);
             let from = store.applied().max(log_start);
             self.apply_log(from, position, log)?;
             if classic_store_end.is_some() || log.is_none() {
@@ -93,7 +93,6 @@ impl DerivedState<'_> {
         Ok(point)
     }
 
-    /// Replaces tables and queues by those of a snapshot. Returns its position.
     pub(in crate::raft) fn install(
         &self,
         snapshot: &SnapshotRestore<'_>,

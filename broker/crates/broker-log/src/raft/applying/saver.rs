@@ -19,7 +19,7 @@ const TABLE_BYTES_PER_DELAY_SECOND: f64 = 2e6;
 pub(in crate::raft) async fn run_saver(replica: Arc<RaftReplica>) {
     let (mut due, mut saved_at) = (replica.runtime.now(), None);
     loop {
-        replica.runtime.grid().sleep(SAVE_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(SAVE_INTERVAL).await;
         let (applier, started_at) = (Arc::clone(&replica.applier), replica.runtime.now());
         let is_due = due <= started_at && applier.integrity.is_safe_to_persist();
         let position = replica.store.applied();
@@ -28,7 +28,7 @@ pub(in crate::raft) async fn run_saver(replica: Arc<RaftReplica>) {
         }
         let saved = replica
             .runtime
-            .run_blocking(move || if is_due { applier.save() } else { applier.catch_up_copies() })
+            .run_blocking(move || if is_due { applier.save() } else { applier.catch_up_shadow_copies() })
             .await;
         saved_at = (is_due && saved.is_ok()).then_some(position);
         if let Err(error) = saved {

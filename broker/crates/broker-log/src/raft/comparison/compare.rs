@@ -1,7 +1,7 @@
 //! The tasks that compare this replica's queue ends and metadata with those of the other voters.
 //!
 //! All replicas take a digest at the same *points*: a term's first entry, and each entry that announces a replica's
-//! address. The leader adds a point by announcing its address again, which earlier releases can read too.
+//! address. The leader adds a point by announcing its address again: earlier releases can read such an entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +42,14 @@ pub(in crate::raft) fn start(tasks: &Tasks, replica: &Arc<RaftReplica>) {
 
 async fn run_point_proposer(replica: Arc<RaftReplica>) {
     loop {
-        let _ = tokio::time::timeout(COMPARE_INTERVAL, replica.applier.integrity.point_requested.notified())
-            .await;
+        let _ = tokio::time::timeout(
+            COMPARE_INTERVAL,
+            replica.applier.integrity.digest_point_requested.notified(),
+        )
+        .await;
         if replica.log.status().borrow().ready {
             if let Err(error) =
-                commit_changes(&*replica, &[replica.announcement(replica.group_identity())]).await
+                commit_changes(&*replica, &[replica.address_announcement(replica.group_identity())]).await
             {
                 tracing::debug!(%error, "failed to start a comparison of digests");
             }
@@ -55,7 +58,7 @@ async fn run_point_proposer(replica: Arc<RaftReplica>) {
     }
 }
 
-/// Requests a comparison early while this replica is unchecked or disputed.
+/// Requests a comparison early while this replica is unchecked (not yet compared) or disputed (differs, without a majority).
 async fn run_point_requester(replica: Arc<RaftReplica>) {
     let integrity = &replica.applier.integrity;
     let mut state = integrity.subscribe();
@@ -68,8 +71,10 @@ async fn run_point_requester(replica: Arc<RaftReplica>) {
         tokio::time::sleep(RETRY_DELAY).await;
         let leader = replica.log.status().borrow().leader;
         match leader.filter(|_| is_waiting(&state.borrow())) {
-            Some(leader) if leader == replica.node_id => integrity.point_requested.notify_one(),
-            Some(leader) if replica.log.is_near_leader() => request_digest_point(&replica.log, leader).await,
+            Some(leader) if leader == replica.node_id => integrity.digest_point_requested.notify_one(),
+            Some(leader) if replica.log.is_nearly_caught_up() => {
+                request_digest_point(&replica.log, leader).await
+            }
             Some(_) | None => continue,
         }
         tokio::time::sleep(POINT_REQUEST_INTERVAL).await;
@@ -81,14 +86,14 @@ async fn run_digest_comparison(replica: Arc<RaftReplica>) {
     let mut state = integrity.subscribe();
     let (mut compared, mut backoff) = (None, Duration::ZERO);
     loop {
-        let latest = |state: &IntegrityInner| state.points.back().map(|point| point.index);
+        let latest = |state: &IntegrityInner| state.digest_points.back().map(|point| point.index);
         let has_work = |state: &IntegrityInner, compared: Option<u64>| {
             state.status.state == IntegrityState::Diverged || latest(state) > compared
         };
         let Ok((integrity_state, point)) = state
             .wait_for(|state| has_work(state, compared))
             .await
-            .map(|state| (state.status.state, state.points.back().cloned()))
+            .map(|state| (state.status.state, state.digest_points.back().cloned()))
         else {
             return;
         };
@@ -111,7 +116,6 @@ async fn run_digest_comparison(replica: Arc<RaftReplica>) {
     }
 }
 
-/// Compares the state at one point, and acts on the result.
 async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
     let (integrity, index, hashed) = (&replica.applier.integrity, point.index, Arc::clone(point));
     let own = match replica.runtime.run_blocking(move || hashed.report()).await {
@@ -122,7 +126,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
         }
     };
     match poll_voters(replica, index, &own).await {
-        Some(ComparisonResult::Differs { node, differences: parts }) if integrity.has_point(point) => {
+        Some(ComparisonResult::Differs { node, differences: parts }) if integrity.descends_from(point) => {
             tracing::error!(
                 index,
                 differs = parts.join(", "),
@@ -131,7 +135,7 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
             );
             replica.stop_serving();
         }
-        Some(ComparisonResult::Outranked { node, differences: parts }) if integrity.has_point(point) => {
+        Some(ComparisonResult::Outranked { node, differences: parts }) if integrity.descends_from(point) => {
             tracing::error!(
                 index,
                 differs = parts.join(", "),
@@ -151,7 +155,6 @@ async fn compare(replica: &RaftReplica, point: &Arc<DigestPoint>) {
     }
 }
 
-/// Polls the other voters until their responses allow a decision, or never will.
 async fn poll_voters(replica: &RaftReplica, index: u64, own: &DigestReport) -> Option<ComparisonResult> {
     let deadline = tokio::time::Instant::now() + VOTER_TIMEOUT;
     loop {

@@ -1,4 +1,5 @@
-//! Tracks whether a replica's consume queues and metadata match its group's, and retains its latest [`DigestPoint`]s.
+//! Tracks whether a replica's consume queues and metadata match its group's, and retains its latest [`DigestPoint`]s:
+//! its state at the entries where all replicas take a digest.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ pub(in crate::raft) struct IntegrityInner {
     pub(in crate::raft) status: IntegrityStatus,
     /// The template of this replica's reports, without the digests.
     base_report: DigestReport,
-    pub(in crate::raft) points: VecDeque<Arc<DigestPoint>>,
+    pub(in crate::raft) digest_points: VecDeque<Arc<DigestPoint>>,
     pub(in crate::raft) is_comparing: bool,
 }
 
@@ -66,13 +67,13 @@ pub(in crate::raft) struct IntegrityTracker {
     /// Read on each pull of a follower.
     is_readable: AtomicBool,
     /// Makes a leader append an entry at which all replicas take a digest.
-    pub(in crate::raft) point_requested: Notify,
+    pub(in crate::raft) digest_point_requested: Notify,
 }
 
 impl Default for IntegrityTracker {
     fn default() -> Self {
         let inner = watch::Sender::new(IntegrityInner::default());
-        Self { inner, is_readable: AtomicBool::new(true), point_requested: Notify::new() }
+        Self { inner, is_readable: AtomicBool::new(true), digest_point_requested: Notify::new() }
     }
 }
 
@@ -96,15 +97,14 @@ impl IntegrityTracker {
         self.inner.subscribe()
     }
 
-    /// Captures the state after the entry `index`.
     pub(in crate::raft) fn capture(&self, index: u64, tables: &ShadowedTables, store: &MessageStore) {
         let base_report = self.inner.borrow().base_report.clone();
         let point = Arc::new(DigestPoint::capture(index, base_report, tables, store));
         self.update(|inner| {
-            if inner.points.len() == POINTS_MAX {
-                inner.points.pop_front();
+            if inner.digest_points.len() == POINTS_MAX {
+                inner.digest_points.pop_front();
             }
-            inner.points.push_back(point);
+            inner.digest_points.push_back(point);
         });
     }
 
@@ -123,7 +123,8 @@ impl IntegrityTracker {
         self.update(|inner| inner.is_comparing = is_comparing);
     }
 
-    /// Records a passed comparison at `point`, unless the state was replaced or put in doubt since.
+    /// Records a passed comparison at `point`, unless the state was replaced or put in doubt since. `is_confirmed` is false
+    /// if it passed only because no replica contradicted it.
     pub(in crate::raft) fn record_pass(
         &self,
         point: &Arc<DigestPoint>,
@@ -132,7 +133,7 @@ impl IntegrityTracker {
         now_ms: i64,
     ) {
         self.update(|inner| {
-            if inner.has_point(point) && inner.base_report.mismatch_index == report.mismatch_index {
+            if inner.descends_from(point) && inner.base_report.mismatch_index == report.mismatch_index {
                 inner.base_report.is_in_doubt = false;
                 inner.base_report.has_agreed |= is_confirmed;
                 inner.status.state = IntegrityState::Consistent;
@@ -144,12 +145,11 @@ impl IntegrityTracker {
         });
     }
 
-    /// Whether the current state descends from `point`.
-    pub(in crate::raft) fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
-        self.inner.borrow().has_point(point)
+    pub(in crate::raft) fn descends_from(&self, point: &Arc<DigestPoint>) -> bool {
+        self.inner.borrow().descends_from(point)
     }
 
-    /// Records that another replica's state outranks this one's.
+    /// Records that, without a majority, another replica's state wins the tie-break.
     pub(in crate::raft) fn mark_disputed(&self) {
         self.update(|inner| {
             if inner.status.state != IntegrityState::Diverged {
@@ -162,22 +162,21 @@ impl IntegrityTracker {
         self.update(|inner| {
             inner.status.divergences += u64::from(inner.status.state != IntegrityState::Diverged);
             inner.status.state = IntegrityState::Diverged;
-            inner.points.clear();
+            inner.digest_points.clear();
         });
     }
 
-    /// Forces a rebuild without counting a divergence: the log has gained earlier segments.
+    /// Forces a rebuild without counting a divergence: earlier segments were backfilled.
     pub(in crate::raft) fn mark_for_rebuild(&self) {
         self.update(|inner| inner.status.state = IntegrityState::Diverged);
     }
 
-    /// Records that another replica's state has replaced this one's.
     pub(in crate::raft) fn mark_replaced(&self) {
         self.update(|inner| {
             inner.status.rebuilds += u64::from(inner.status.state == IntegrityState::Diverged);
             inner.status.state = IntegrityState::Unchecked;
             inner.base_report = DigestReport::default();
-            inner.points.clear();
+            inner.digest_points.clear();
         });
     }
 
@@ -192,8 +191,8 @@ impl IntegrityTracker {
 }
 
 impl IntegrityInner {
-    fn has_point(&self, point: &Arc<DigestPoint>) -> bool {
+    fn descends_from(&self, point: &Arc<DigestPoint>) -> bool {
         self.status.state != IntegrityState::Diverged
-            && self.points.iter().any(|retained| Arc::ptr_eq(retained, point))
+            && self.digest_points.iter().any(|retained| Arc::ptr_eq(retained, point))
     }
 }

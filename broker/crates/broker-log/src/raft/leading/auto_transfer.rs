@@ -18,14 +18,15 @@ pub(in crate::raft) async fn run_auto_transfer(replica: Arc<RaftReplica>) {
     let mut preference = LeaderPreference::new(replica.preferred_leaders());
     let mut logged = None;
     loop {
-        let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
+        let due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
         let _ = tokio::time::timeout_at(due.into(), replica.succession.transfer_requested.notified()).await;
-        let cause = replica.review_obstacles();
+        let cause = replica.refresh_leader_obstacles();
         let status = replica.log.status().borrow().clone();
         let preferred =
             preference.target(replica.node_id, |node| lag_entries(&status, node), replica.runtime.now());
         let Some(obstacle) = cause else {
             logged = None;
+            // A send that hits a full disk pauses the leader while it searches for a successor with free space.
             replica.succession.space_search.finish(SpaceSearchState::Idle);
             if let Some(target) = preferred {
                 replica.transfer_to_preferred(target, &mut preference).await;
@@ -54,7 +55,7 @@ pub(in crate::raft) async fn run_auto_transfer(replica: Arc<RaftReplica>) {
     }
 }
 
-/// How many entries a voter lags; `None` unless this replica is a ready leader.
+/// How many entries a voter lags; `None` unless this replica leads, and has applied its term's first entry (`ready`).
 fn lag_entries(status: &Status, node: u64) -> Option<u64> {
     let is_leader = status.role == Role::Leader && status.ready;
     let peer = status.peers.iter().find(|peer| is_leader && peer.node == node && peer.is_voter)?;

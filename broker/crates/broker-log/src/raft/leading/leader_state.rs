@@ -42,7 +42,7 @@ pub(in crate::raft) struct LeaderState {
 #[derive(Debug, Default)]
 struct Pauses {
     count: usize,
-    /// Counts leadership changes. Pauses from before a change have ended.
+    /// Counts leadership changes. A `PauseGuard` with an earlier count has no effect.
     leadership: u64,
 }
 
@@ -111,7 +111,6 @@ impl LeaderState {
         }
     }
 
-    /// Whether requests are served here.
     pub(in crate::raft) fn is_serving(&self) -> bool {
         self.is_leader.load(Ordering::SeqCst) && !self.is_paused.load(Ordering::SeqCst)
     }
@@ -134,7 +133,6 @@ impl LeaderState {
         self.change(leadership, false, now)
     }
 
-    /// Like `set`, for a leader that starts paused.
     pub(super) fn set_paused(&self, leadership: Leadership, now: Instant) -> bool {
         self.change(leadership, true, now)
     }
@@ -168,14 +166,14 @@ impl LeaderState {
     }
 
     /// Admits a request. A transfer waits for the guard, so the result of `is_serving` stays valid until it is dropped.
-    pub(in crate::raft) fn admit_request(&self) -> RequestGuard<'_> {
+    pub(in crate::raft) fn delay_leader_transfer(&self) -> RequestGuard<'_> {
         self.activity.signal();
         let count = &self.admitted[self.epoch.load(Ordering::SeqCst) & 1];
         count.fetch_add(1, Ordering::SeqCst);
         RequestGuard { count }
     }
 
-    /// Like `admit_request`, for work that outlives the call.
+    /// Like `delay_leader_transfer`, for work that outlives the call.
     pub(in crate::raft) fn defer_leader_transfer(self: &Arc<Self>) -> TransferGuard {
         self.activity.signal();
         let epoch = self.epoch.load(Ordering::SeqCst) & 1;
@@ -275,7 +273,7 @@ mod tests {
     #[tokio::test]
     async fn a_transfer_waits_for_running_requests_and_not_for_later_ones() {
         let state = leader();
-        let early = state.admit_request();
+        let early = state.delay_leader_transfer();
         let _pause = state.pause();
         let drained = async {
             state.drain_requests().await;
@@ -283,7 +281,7 @@ mod tests {
         };
         let released = async {
             tokio::task::yield_now().await;
-            let late = state.admit_request();
+            let late = state.delay_leader_transfer();
             assert!(!state.is_serving(), "who comes later is not served");
             drop(early);
             late

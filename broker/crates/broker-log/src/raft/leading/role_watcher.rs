@@ -38,21 +38,22 @@ impl RoleWatcher {
         let mut log_start = self.replica.log_start.changed.subscribe();
         let mut clock = self.replica.clock.is_compared.subscribe();
         let (mut exclusion, mut was_lease_expired, mut progress) = (None, false, None);
+        // A standby is a permanent learner, which is in no route.
         let mut is_standby = false;
         loop {
             drop(integrity.borrow_and_update());
             let current = status.borrow_and_update().clone();
             self.on_status(&current);
-            self.replica.clear_settled_loss().await;
+            self.replica.clear_handled_data_loss().await;
             if current.exclusion != exclusion {
                 exclusion = current.exclusion;
-                // Register again: a replica that a later generation of its group has superseded leaves the routes.
-                self.replica.owner.topics_changed();
+                // A replica that is excluded from its group, as after `--beginNewGroup` elsewhere, leaves the routes.
+                self.replica.owner.request_name_server_registration();
             }
             if current.is_standby(self.replica.node_id) != is_standby {
                 is_standby = !is_standby;
                 tracing::info!("this replica is {} standby", if is_standby { "a" } else { "no longer a" });
-                self.replica.owner.topics_changed();
+                self.replica.owner.request_name_server_registration();
             }
             let is_lease_expired = current.ready && !self.replica.log.has_lease();
             match (std::mem::replace(&mut was_lease_expired, is_lease_expired), is_lease_expired) {
@@ -76,11 +77,11 @@ impl RoleWatcher {
                 changed = status.changed() => if changed.is_err() { return },
                 _ = integrity.changed() => {}
                 () = self.replica.addresses.announced.notified() => {}
-                () = self.replica.name_state.wait_for_view_change() => {}
+                () = self.replica.name_ownership.wait_for_view_change() => {}
                 _ = stalled.changed() => {}
                 _ = log_start.changed() => {}
                 _ = clock.changed() => {}
-                () = self.replica.runtime.grid().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
+                () = self.replica.runtime.aligned_timer().sleep(if is_idle { IDLE_TICK } else { TICK }) => {}
             }
         }
     }
@@ -100,6 +101,7 @@ impl RoleWatcher {
         let before = replica.leader_state.current();
         let newer = self.newer_leader(status);
         let is_deposed = newer.is_some();
+        // Obstacles are reasons not to lead, such as a full disk.
         let obstacles = replica.obstacles(status);
         let may_serve = !obstacles.clone().any(LeaderObstacle::stops_service);
         let after = newer.unwrap_or_else(|| role::leadership(status, may_serve, address));
@@ -139,7 +141,7 @@ impl RoleWatcher {
             log_leadership(&after);
         }
         if actions.contains(&RoleAction::Register) {
-            replica.owner.topics_changed();
+            replica.owner.request_name_server_registration();
         }
         if is_deposed {
             // This replica's stalled log cannot determine the outcome of these puts.

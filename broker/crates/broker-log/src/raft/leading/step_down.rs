@@ -103,14 +103,14 @@ impl RaftReplica {
         }
     }
 
-    /// Queries the voter's broker as well as its log, which keeps running while the network threads hang.
+    /// Queries the voter's broker (`Fitness`) as well as its Raft log, which alone keeps running if the broker hangs.
     async fn fetch_rank(&self, other: TransferCandidate, time_limit: Duration) -> TransferCandidate {
         let (fitness, is_healthy) = tokio::join!(
             biased;
             self.query_member::<LeaderFitness>(other.node, MemberRequest::Fitness, time_limit),
             timeout(time_limit, self.log.is_healthy(other.node)),
         );
-        let is_deposed = *self.succession.deposed.lock() == Some(other.node);
+        let is_deposed = *self.succession.deposed_leader.lock() == Some(other.node);
         TransferCandidate {
             fitness: fitness.filter(|_| !is_deposed),
             is_healthy: is_healthy == Ok(true),

@@ -1,7 +1,8 @@
 //! A leader's work in its term.
 //!
-//! Invariant: a leader neither serves nor appears in routes before the log has the Raft group's identity, and the
-//! metadata corrections after a data loss. Unless its disk is full, it also waits for the system topics and consumer groups.
+//! Invariant: a leader neither serves nor appears in routes before the log has the Raft group's identity (its id and
+//! generation), and the metadata corrections after a data loss. Unless its disk is full, it also waits for the system topics
+//! and consumer groups.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -30,11 +31,12 @@ pub(in crate::raft) async fn run_term(replica: Arc<RaftReplica>, term: u64) -> I
         replica.leader_state.set_paused(Leadership::Leader { term }, replica.runtime.now());
         starting.await;
         replica.leader_state.end_term_start_pause(term);
-        replica.owner.topics_changed();
+        replica.owner.request_name_server_registration();
     }
     loop {
-        let due = replica.runtime.grid().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
-        let _ = tokio::time::timeout_at(due.into(), replica.name_state.wait_for_view_change_in_term()).await;
+        let due = replica.runtime.aligned_timer().deadline_after(replica.runtime.now(), CHECK_INTERVAL);
+        let _ =
+            tokio::time::timeout_at(due.into(), replica.name_ownership.wait_for_view_change_in_term()).await;
         if let Err(error) = replica.start_loss_epoch_for_broker_name(term).await {
             tracing::warn!(%error, "failed to prepare the group for its broker name; will retry");
         }
@@ -59,13 +61,14 @@ async fn try_start_term(
     term: u64,
     has_recorded_loss: &mut bool,
 ) -> Result<(), LogError> {
+    // If another Raft group has owned the broker name, this invalidates the offsets that its consumers still hold.
     replica.start_loss_epoch_for_broker_name(term).await?;
     if !*has_recorded_loss {
         *has_recorded_loss = replica.commit_loss_corrections().await?;
     }
     announce(replica, term).await?;
     if *has_recorded_loss {
-        replica.clear_loss().await;
+        replica.clear_data_loss().await;
     }
     Ok(())
 }
@@ -76,7 +79,7 @@ async fn announce(replica: &RaftReplica, term: u64) -> Result<(), LogError> {
     let identity = replica.group_identity();
     let stamp =
         ChangeStamp { at_ms: replica.runtime.unix_ms(), term: i64::try_from(term).unwrap_or(i64::MAX) };
-    let mut changes = vec![replica.announcement(identity)];
+    let mut changes = vec![replica.address_announcement(identity)];
     changes.extend(replica.owner.bootstrap_changes(stamp));
     if replica.addresses.is_empty() {
         changes.extend(replica.owner.initial_settings(replica.node_name()));

@@ -67,7 +67,7 @@ impl RaftReplica {
 
     /// The configured peers that are not members, if this replica leads.
     fn missing_peers(&self, status: &Status) -> BTreeMap<u64, String> {
-        if status.role != Role::Leader || !status.ready || !self.log.is_replicable() {
+        if status.role != Role::Leader || !status.ready || !self.log.can_be_replicated_in_full() {
             return BTreeMap::new();
         }
         let mut missing = self.peer_addresses();
@@ -81,7 +81,7 @@ impl RaftReplica {
         let (mut added, mut occupied) = (BTreeSet::new(), BTreeSet::new());
         for (number, response) in responses {
             match response {
-                // An operator may have added it meanwhile, as a standby.
+                // An operator may have added it meanwhile, as a permanent learner.
                 NodeAtAddress::Empty if self.log.member_store_id(number).is_some() => {}
                 NodeAtAddress::Empty => {
                     self.add_compatible_member(number, &missing[&number]).await?;
@@ -107,13 +107,13 @@ fn is_settled(status: &Status) -> bool {
 pub(in crate::raft) async fn run_peer_admission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeSet::new();
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let missing = replica.missing_peers(&replica.log.status().borrow());
         if missing.is_empty() {
             continue;
         }
         match replica.add_empty_peers(missing).await {
-            // Until this log is verified after a take-over, the peers' stores may be needed for repairs.
+            // Until this log is verified after `--beginNewGroup`, the peers' stores may be needed for repairs.
             Ok(_) if replica.log.unchecked_bytes().is_some() => {}
             Ok(occupied) if occupied != logged => {
                 if !occupied.is_empty() {

@@ -1,6 +1,7 @@
 //! The leader readmits members that return with a different store (docs/design/membership.md#who-owns-a-broker-name).
 //!
-//! Invariant: only a serving leader does so, because a leader that a name server rejects may lead a superseded group.
+//! Invariant: only a serving leader does so, because one that a name server rejects may lead a group that
+//! `--beginNewGroup` has superseded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::raft) async fn run_readmission(replica: Arc<RaftReplica>) {
     let mut logged = BTreeMap::new();
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         if !replica.leader_state.is_serving() || !replica.log.has_lease() {
             continue;
         }

@@ -18,7 +18,7 @@ use crate::state::{Change, Digest, Effect, StateError, Table, TableId, decode, e
 
 const TABLE: TableId = TableId::ReplicaAddresses;
 
-/// The version that a first leader of release 0.9.0 or earlier announces until every member has reported its version.
+/// The format version that a first leader of release 0.9.0 or earlier announces until every member has reported its own.
 const UNDECIDED: GroupVersion = GroupVersion(0);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub(in crate::raft) enum AddressChange {
         /// The version that the group started with, or [`UNDECIDED`]. Only releases up to 0.9.0 write it here.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         version: Option<GroupVersion>,
-        /// The identity of the group, from a leader.
+        /// The group's id and generation, from a leader.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<GroupIdentity>,
         /// The provisional log start during an upgrade to version 8; 0 clears it.
@@ -42,7 +42,11 @@ pub(in crate::raft) enum AddressChange {
 }
 
 impl AddressChange {
-    pub(in crate::raft) fn announcement(node: u64, address: String, identity: Option<GroupIdentity>) -> Self {
+    pub(in crate::raft) fn address_announcement(
+        node: u64,
+        address: String,
+        identity: Option<GroupIdentity>,
+    ) -> Self {
         Self::Announced { node, address, version: None, identity, presumed_start: None }
     }
 }
@@ -82,7 +86,6 @@ impl ReplicaAddresses {
         Self { log_start, ..Self::default() }
     }
 
-    /// The address for a node's clients, if it was ever announced.
     pub(in crate::raft) fn get(&self, node: u64) -> Option<String> {
         self.state.read().addresses.get(&node).cloned()
     }
@@ -107,7 +110,6 @@ impl ReplicaAddresses {
         self.state.read().version
     }
 
-    /// The latest identity that a leader has announced.
     pub(in crate::raft) fn identity(&self) -> GroupIdentity {
         self.state.read().identity.unwrap_or_default()
     }
@@ -131,12 +133,13 @@ impl Table for ReplicaAddresses {
                 let announced = state.version.into_iter().chain(version.map(check_readable).transpose()?);
                 state.version = announced.min_by_key(|version| (*version == UNDECIDED, *version));
                 state.presumed_start = presumed_start.or(state.presumed_start).filter(|start| *start > 0);
-                self.log_start.presume(state.presumed_start.unwrap_or(0));
+                self.log_start.set_presumed_start(state.presumed_start.unwrap_or(0));
                 state.addresses.insert(node, address);
                 self.announced.notify_one();
             }
             AddressChange::Inherited => state.has_inherited = true,
         }
+        // An announcement doubles as the entry at which the replicas compare their state.
         Ok(vec![Effect::DigestDue])
     }
 
@@ -152,7 +155,7 @@ impl Table for ReplicaAddresses {
     fn restore(&self, snapshot: &[u8]) -> Result<(), StateError> {
         let state: AddressesState = decode(TABLE, snapshot)?;
         state.version.map(check_readable).transpose()?;
-        self.log_start.presume(state.presumed_start.unwrap_or(0));
+        self.log_start.set_presumed_start(state.presumed_start.unwrap_or(0));
         *self.state.write() = state;
         self.announced.notify_one();
         Ok(())

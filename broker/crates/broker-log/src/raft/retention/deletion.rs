@@ -9,14 +9,14 @@ use super::position_file::PositionFile;
 use crate::raft::RaftReplica;
 use crate::{OperationError, ReplicaError};
 
-/// The disk reserve holds this many snapshots' worth: the saved metadata, the next snapshot, and their growth.
+/// The space set aside for a full disk holds this many snapshots: the saved metadata, the next snapshot, and their growth.
 const RESERVED_SNAPSHOTS: u64 = 3;
 
 /// The file for a log start that is not committed yet, but up to which this replica has deleted.
 const START_FILE: &str = "deleted";
 
 /// Restores an uncommitted log start after a restart. Otherwise the group would wait for the deleted segments.
-pub(super) async fn restore_start(replica: &RaftReplica) {
+pub(super) async fn restore_log_start(replica: &RaftReplica) {
     let file = PositionFile::new(replica, START_FILE);
     let start = replica.runtime.run_blocking(move || file.read()).await;
     replica.log_start.advance(start.min(replica.segments.start()));
@@ -32,6 +32,7 @@ pub(super) async fn delete(replica: &RaftReplica) -> Result<usize, OperationErro
 /// Like `delete`, up to any position, and without reporting it to other members as expired.
 pub(super) async fn delete_up_to(replica: &RaftReplica, position: u64) -> Result<usize, OperationError> {
     let _deleting = replica.retention.deleting.lock().await;
+    // Keep what tiered storage has uploaded until this broker has read it back.
     let position = position.min(replica.store.first_unverified_upload());
     let deleted =
         if position > replica.segments.start() { delete_before(replica, position).await } else { Ok(0) };
@@ -47,7 +48,7 @@ async fn delete_before(replica: &RaftReplica, position: u64) -> Result<usize, Op
     // on a full disk first delete the segments that the last save covers.
     let second_segment = replica.segments.start() + replica.segments.segment_bytes();
     let (start, file) = (replica.log_start.get(), PositionFile::new(replica, START_FILE));
-    let is_unrecorded = start > replica.log_start.recorded();
+    let is_unrecorded = start > replica.log_start.applied_start();
     let save = move || {
         let (expired_before, is_full) = (store.expired_before(position), reserve.release_if_disk_full());
         if is_unrecorded {

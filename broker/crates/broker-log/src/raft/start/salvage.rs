@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use disk::{Disk, Segments};
 use raft_log::{CopyCheck, LogError, LostRange, Salvage};
-use raft_rules::TakeOverRefused;
+use raft_rules::TakeOverRefusalReason;
 use store::StoredRecord;
 
 use super::log_starter::{LogStarter, is_intact_record};
@@ -22,13 +22,13 @@ pub fn start_copy_check(disk: &dyn Disk, directory: &Path, segments: Segments) -
 }
 
 /// Checks the whole log. Corruption is an error, unless there is a `report` for what is discarded. Nothing is discarded
-/// if the member `survivor` may have an intact copy. `is_copy_checked` is the result of a just finished [`CopyCheck`].
+/// if the member `survivor` may have an intact copy. `is_copy_checked`: a [`CopyCheck`] has just found the log intact.
 pub(in crate::raft) fn salvage(
     parts: &LogStarter<'_>,
     survivor: Option<u64>,
     is_copy_checked: bool,
     report: Option<&mut dyn FnMut(&str)>,
-) -> Result<Result<(), TakeOverRefused>, OperationError> {
+) -> Result<Result<(), TakeOverRefusalReason>, OperationError> {
     let config = parts.repair_config();
     if let Some((position, _)) = raft_log::find_corruption(&config, &parts.disk, &parts.segments)? {
         parts.accept_missing_first_segments(&config, position);
@@ -43,7 +43,7 @@ pub(in crate::raft) fn salvage(
         let position = first.positions.start;
         if let Some(node) = survivor {
             salvage.leave_to_repair()?;
-            return Ok(Err(TakeOverRefused::Corrupt { node, position }));
+            return Ok(Err(TakeOverRefusalReason::Corrupt { node, position }));
         }
         let Some(report) = report else {
             return Err(LogError::LastCopyCorrupt { position }.into());
@@ -64,7 +64,7 @@ pub(in crate::raft) fn salvage(
                 );
             }
         }
-        if !salvage.needs_saved_state()? {
+        if !salvage.needs_broker_state_file()? {
             StateFile::new(Arc::clone(&parts.disk), parts.config).remove()?;
         }
     }
@@ -80,7 +80,8 @@ fn list_messages(
     let (mut at, mut count) = (positions.start.max(segments.start()), 0);
     while at < positions.end.min(segments.end()) {
         let end = positions.end.min(segments.segment_start(at) + segments.segment_bytes());
-        let bytes = segments.salvage(at, (end - at) as usize)?;
+        // Reads past I/O errors: unreadable bytes become 0xFF.
+        let bytes = segments.read_best_effort(at, (end - at) as usize)?;
         for (from, position) in (0..bytes.len()).zip(at..) {
             if let Some(record) =
                 StoredRecord::parse(&bytes[from..]).filter(|record| record.physical_offset == position)

@@ -18,8 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that finds a leader within this time was only starting, or in an election.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
-/// The part of a replica's diagnostic report that comes from its configuration.
-pub(in crate::raft) fn configured_facts(config: &Config, identity: &Identity) -> ReplicaFacts {
+pub(in crate::raft) fn diagnostics_from_config(config: &Config, identity: &Identity) -> ReplicaFacts {
     let [root, log] =
         [config.root_dir(), config.commit_log_dir()].map(|path| std::path::absolute(&path).unwrap_or(path));
     let directories = [Some(&root), Some(&log).filter(|log| !log.starts_with(&root))];
@@ -38,7 +37,7 @@ pub(in crate::raft) fn configured_facts(config: &Config, identity: &Identity) ->
 }
 
 impl RaftReplica {
-    /// This replica's current facts, and its peers' last responses while it was waiting.
+    /// This replica's diagnostic report (its *facts*), and its peers' last reports while it was waiting.
     pub fn view(&self) -> GroupView {
         let unhealthy = match self.missing_bytes() {
             0 => self.integrity().state.differs().then_some(UnfitReason::Diverged),
@@ -48,8 +47,8 @@ impl RaftReplica {
             identity: self.group_identity(),
             activity: self.activity(),
             unfit: unhealthy,
-            objection: self.own_objection(),
-            ..configured_facts(&self.config.get(), &self.identity)
+            objection: self.relevant_name_server_objection(),
+            ..diagnostics_from_config(&self.config.get(), &self.identity)
         });
         let earlier = self.monitor.wait_diagnostics.view().filter(|_| self.is_waiting()).unwrap_or_default();
         own.waited_ms = earlier.own.waited_ms;
@@ -61,7 +60,6 @@ impl RaftReplica {
         GroupView { own, others: earlier.others }
     }
 
-    /// What an operator has to do.
     pub(in crate::raft) fn required_action(&self) -> Option<String> {
         let is_excluded = self.log.status().borrow().exclusion.is_some();
         let has_responses = self.monitor.wait_diagnostics.view().is_some_and(|view| !self.is_outdated(&view));
@@ -77,12 +75,12 @@ impl RaftReplica {
         let has_first_commit = view.own.is_bootstrapping && self.log.status().borrow().committed.is_some();
         let knows_of_bootstrap = view.own.membership == MembershipStatus::Empty
             && view.own.objection.is_none()
-            && self.own_objection().is_some();
+            && self.relevant_name_server_objection().is_some();
         has_first_entry || has_first_commit || knows_of_bootstrap
     }
 
-    /// A name server's objection to this replica. Irrelevant while it follows a leader.
-    fn own_objection(&self) -> Option<(String, ClaimObjection)> {
+    /// A name server that disputes this replica's broker name or log, and why. Irrelevant while it follows a leader.
+    fn relevant_name_server_objection(&self) -> Option<(String, ClaimObjection)> {
         self.objection().filter(|_| self.activity() != ReplicaActivity::Follows)
     }
 
@@ -117,7 +115,7 @@ impl RaftReplica {
 pub(in crate::raft) async fn run_diagnosis(replica: Arc<RaftReplica>) {
     let mut since = None;
     loop {
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         let now = replica.runtime.now();
         since = replica.is_waiting().then(|| since.unwrap_or(now));
         let Some(waited) = since.map(|since| now - since).filter(|waited| *waited >= REPORT_DELAY) else {

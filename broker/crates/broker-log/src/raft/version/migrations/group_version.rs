@@ -1,4 +1,4 @@
-//! Raises a Raft group to version 8, below which it does not serve (docs/design/replication.md#the-group-version).
+//! Raises a Raft group to format version 8, below which it does not serve (docs/design/replication.md#the-group-version).
 //!
 //! Below version 5 a group has not recorded its log start, and its replicas may have deleted different segments. The log starts
 //! at the first segment that any member still has. That start is only *presumed* (provisional) until every member has reported.
@@ -25,14 +25,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The changes that raise the group to version 8. Tiered storage migrates its own state, before it changes the bucket.
 pub(in crate::raft) async fn raise_version(replica: &RaftReplica) -> Result<Vec<Change>, OperationError> {
-    let mut changes = vec![VersionTable::raise(GroupVersion::V8)];
+    let mut changes = vec![VersionTable::change_to(GroupVersion::V8)];
     if replica.group_version() < LOG_START_VERSION {
         let reports = collect_reports(replica, ExpiryScope::OneBatch).await?;
         if !reports.has_quorum() {
             let responding = reports.voter_reports.len();
             return Err(ReplicaError::NoMajorityToUpgrade { responding, voters: reports.voters }.into());
         }
-        changes.push(presume(replica, reports.first_written_position()));
+        changes.push(presumed_start_change(replica, reports.first_written_position()));
     }
     Ok(changes)
 }
@@ -43,7 +43,7 @@ pub(in crate::raft) async fn finalize_log_start(replica: Arc<RaftReplica>) {
     loop {
         let before = presumed_start(&replica);
         let applied = replica.retained().end;
-        replica.runtime.grid().sleep(CHECK_INTERVAL).await;
+        replica.runtime.aligned_timer().sleep(CHECK_INTERVAL).await;
         if before.is_none() || !replica.log.status().borrow().ready {
             continue;
         }
@@ -53,9 +53,9 @@ pub(in crate::raft) async fn finalize_log_start(replica: Arc<RaftReplica>) {
         let Some(presumed) = presumed_start(&replica) else { continue };
         let start = reports.first_written_position().min(presumed);
         let changes = if reports.all_members_reported() {
-            vec![LogStart::record(start), presume(&replica, 0)]
+            vec![LogStart::change_to(start), presumed_start_change(&replica, 0)]
         } else if start < presumed {
-            vec![presume(&replica, start)]
+            vec![presumed_start_change(&replica, start)]
         } else {
             continue;
         };
@@ -74,8 +74,8 @@ fn presumed_start(replica: &RaftReplica) -> Option<u64> {
     Some(replica.log_start.presumed.load(Ordering::Acquire)).filter(|start| *start > replica.log_start.get())
 }
 
-/// The change that sets the presumed start; 0 clears it.
-fn presume(replica: &RaftReplica, start: u64) -> Change {
+/// A start of 0 clears it. It travels in an announcement of the leader's address.
+fn presumed_start_change(replica: &RaftReplica, start: u64) -> Change {
     let address = replica.address().to_string();
     AddressChange::Announced {
         node: replica.node_id,
