@@ -21,7 +21,7 @@ pub(crate) const BROKERS: [(&str, Flavour); 4] = [
     ("classic", Flavour::Java("4.9.7")),
     ("DLedger", Flavour::Java("5.3.3")),
     ("controller", Flavour::Java("5.3.3")),
-    ("RocksDB", Flavour::Java("5.5.0")),
+    ("RocksDB", Flavour::Java("5.5.1")),
 ];
 
 /// The keys that [`TestEnv`] sets for every broker, and that have no effect in Trireme.
@@ -32,7 +32,7 @@ const IGNORED: [&str; 4] =
 pub(crate) fn rows() -> Vec<MatrixRow> {
     vec![MatrixRow::new(
         "check: checkMigration, a broker of RocketMQ in each mode",
-        "5.5.0",
+        "5.5.1",
         RowPlan::CheckMigration,
     )]
 }

@@ -21,7 +21,7 @@ pub(crate) const NODE: &str = "for Node.js 1.0.8";
 /// RocketMQ's client for Rust. `rust/Cargo.toml` names its package.
 pub(crate) const RUST: &str = "for Rust 5.0.0";
 /// RocketMQ's client for Java.
-pub(crate) const JAVA: &str = "5.2.0";
+pub(crate) const JAVA: &str = "5.2.2";
 /// The oldest Java client tested; it has no message priorities.
 const OLD_JAVA: &str = "5.0.7";
 

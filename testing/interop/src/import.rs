@@ -44,10 +44,10 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     vec![
         row("a pair with accounts,", SourceMode::Pair, "4.9.7", "4.9.8"),
         row("DLedger", SourceMode::DLedger, "4.9.7", "4.9.8"),
-        row("DLedger", SourceMode::DLedger, "5.3.3", "5.5.0"),
-        row("DLedger after a crash,", SourceMode::CrashedDLedger, "5.3.3", "5.5.0"),
-        row("controller mode", SourceMode::Controller, "5.3.3", "5.5.0"),
-        row("RocksDB", SourceMode::RocksDb, "5.5.0", "5.5.0"),
+        row("DLedger", SourceMode::DLedger, "5.3.3", "5.5.1"),
+        row("DLedger after a crash,", SourceMode::CrashedDLedger, "5.3.3", "5.5.1"),
+        row("controller mode", SourceMode::Controller, "5.3.3", "5.5.1"),
+        row("RocksDB", SourceMode::RocksDb, "5.5.1", "5.5.1"),
     ]
 }
 

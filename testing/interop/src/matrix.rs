@@ -186,8 +186,8 @@ impl MatrixRow {
                 (TRIREME, vec![TRIREME])
             }
             RowPlan::Group { flavour, .. } => (flavour.clone(), vec![flavour.clone()]),
-            RowPlan::Tools { .. } => (TRIREME, vec![TRIREME, JAVA_5]),
-            RowPlan::Fields => (NEUTRAL_NAMESRV, vec![TRIREME, FIELDS_REFERENCE]),
+            RowPlan::Tools { .. } => (TRIREME, vec![TRIREME, OUTPUT_REFERENCE]),
+            RowPlan::Fields => (NEUTRAL_NAMESRV, vec![TRIREME, OUTPUT_REFERENCE]),
             RowPlan::Acl { version, .. } => (NEUTRAL_NAMESRV, vec![TRIREME, Flavour::Java(version)]),
             RowPlan::Signed { .. } | RowPlan::Suite { .. } | RowPlan::Proxy { .. } | RowPlan::Grpc { .. } => {
                 (TRIREME, vec![TRIREME])
@@ -208,10 +208,10 @@ impl MatrixRow {
 
 /// The name server of rows that are about brokers only.
 pub(crate) const NEUTRAL_NAMESRV: Flavour = JAVA_5;
-/// The broker with whose messages ours are compared.
-pub(crate) const FIELDS_REFERENCE: Flavour = JAVA_5;
+/// The release that our broker reports as its version, and whose message fields, tool output and metrics it reproduces.
+pub(crate) const OUTPUT_REFERENCE: Flavour = Flavour::Java("5.3.3");
 const JAVA_4: Flavour = Flavour::Java("4.9.7");
-const JAVA_5: Flavour = Flavour::Java("5.3.3");
+const JAVA_5: Flavour = Flavour::Java("5.5.1");
 const TRIREME: Flavour = Flavour::Trireme;
 
 /// Builds the rows of one kind.
@@ -310,14 +310,14 @@ fn quick_rows() -> Vec<MatrixRow> {
     };
     vec![
         MatrixRow::new("serve: ours, client 4.9.8", "4.9.8", short(QUICK)),
-        MatrixRow::new("serve: ours, client 5.5.0", "5.5.0", short(NOT_IN_SUITE)),
+        MatrixRow::new("serve: ours, client 5.5.1", "5.5.1", short(NOT_IN_SUITE)),
         MatrixRow::new("serve: ours, client 4.9.8", "4.9.8", mixed(TRIREME, TRIREME)).tls(),
         go_row(),
-        MatrixRow::new("serve: ours, client 5.5.0", "5.5.0", short_binary).binary(),
-        MatrixRow::new("meet: our broker, name server 5.3.3", "5.5.0", mixed(JAVA_5, TRIREME)),
+        MatrixRow::new("serve: ours, client 5.5.1", "5.5.1", short_binary).binary(),
+        MatrixRow::new("meet: our broker, name server 5.5.1", "5.5.1", mixed(JAVA_5, TRIREME)),
         MatrixRow::new("meet: broker 4.9.7, our name server", "4.9.8", mixed(TRIREME, JAVA_4)),
         hand_over([JAVA_5, TRIREME, JAVA_5], StopMode::Kill),
-        fields_row("5.5.0"),
+        fields_row("5.5.1"),
         filter_row(4_000),
         cluster::quick_row(),
         rust_row(TRIREME, BrokerTopology::Group),
@@ -327,16 +327,16 @@ fn quick_rows() -> Vec<MatrixRow> {
 fn classic_rows() -> Vec<MatrixRow> {
     vec![
         MatrixRow::new("serve: ours, client 4.9.8", "4.9.8", serve(TRIREME, TRIREME, true)),
-        MatrixRow::new("serve: ours, client 5.5.0", "5.5.0", serve(TRIREME, TRIREME, true)),
+        MatrixRow::new("serve: ours, client 5.5.1", "5.5.1", serve(TRIREME, TRIREME, true)),
         go_row(),
         MatrixRow::new("serve: ours, client 4.9.8", "4.9.8", serve(TRIREME, TRIREME, true)).binary(),
-        MatrixRow::new("serve: ours, client 5.5.0", "5.5.0", serve(TRIREME, TRIREME, true)).binary(),
+        MatrixRow::new("serve: ours, client 5.5.1", "5.5.1", serve(TRIREME, TRIREME, true)).binary(),
         MatrixRow::new("serve: ours, client 4.9.8", "4.9.8", serve(TRIREME, TRIREME, false)).tls(),
-        MatrixRow::new("serve: ours, client 5.5.0", "5.5.0", serve(TRIREME, TRIREME, false)).tls(),
+        MatrixRow::new("serve: ours, client 5.5.1", "5.5.1", serve(TRIREME, TRIREME, false)).tls(),
         MatrixRow::new("meet: our broker, name server 4.9.7", "4.9.8", serve(JAVA_4, TRIREME, false)),
-        MatrixRow::new("meet: our broker, name server 5.3.3", "5.5.0", serve(JAVA_5, TRIREME, false)),
+        MatrixRow::new("meet: our broker, name server 5.5.1", "5.5.1", serve(JAVA_5, TRIREME, false)),
         MatrixRow::new("meet: broker 4.9.7, our name server", "4.9.8", serve(TRIREME, JAVA_4, false)),
-        MatrixRow::new("meet: broker 5.3.3, our name server", "5.5.0", serve(TRIREME, JAVA_5, false)),
+        MatrixRow::new("meet: broker 5.5.1, our name server", "5.5.1", serve(TRIREME, JAVA_5, false)),
         hand_over([JAVA_4, TRIREME, JAVA_4], StopMode::Stop),
         hand_over([JAVA_5, TRIREME, JAVA_5], StopMode::Stop),
         hand_over([TRIREME, JAVA_4, TRIREME], StopMode::Stop),
@@ -345,7 +345,7 @@ fn classic_rows() -> Vec<MatrixRow> {
         hand_over([JAVA_5, TRIREME, JAVA_5], StopMode::Kill),
         hand_over([TRIREME, JAVA_5, TRIREME], StopMode::Kill),
         fields_row("4.9.8"),
-        fields_row("5.5.0"),
+        fields_row("5.5.1"),
         filter_row(100_000),
         rust_row(TRIREME, BrokerTopology::Single),
         rust_row(TRIREME, BrokerTopology::Group),
@@ -357,11 +357,11 @@ fn rust_row(broker: Flavour, mode: BrokerTopology) -> MatrixRow {
     let brokers = if mode == BrokerTopology::Group { "a group" } else { "two masters" };
     let name = format!("rust: our client, {brokers}, {}", flavour_label(&broker));
     // The version only chooses the servers of `--reference`.
-    MatrixRow::new(name, "5.5.0", RowPlan::RustClient { broker, mode })
+    MatrixRow::new(name, "5.5.1", RowPlan::RustClient { broker, mode })
 }
 
 fn filter_row(cases: u32) -> MatrixRow {
-    MatrixRow::new("filter: ours and 5.3.3 decide alike", "5.5.0", RowPlan::Filter { cases })
+    MatrixRow::new("filter: ours and 5.5.1 decide alike", "5.5.1", RowPlan::Filter { cases })
 }
 
 fn fields_row(client: &'static str) -> MatrixRow {
@@ -378,7 +378,7 @@ fn hand_over(brokers: [Flavour; 3], end: StopMode) -> MatrixRow {
     let path: Vec<&str> = brokers.iter().map(flavour_label).collect();
     let name = format!("store: {}, {}", path.join(" → "), end.word());
     // A 5.x client sends requests that a 4.9 broker does not know.
-    let client = if brokers.contains(&JAVA_4) { "4.9.8" } else { "5.5.0" };
+    let client = if brokers.contains(&JAVA_4) { "4.9.8" } else { "5.5.1" };
     MatrixRow::new(name, client, RowPlan::HandOver { brokers, end })
 }
 
@@ -392,7 +392,7 @@ fn flavour_label(flavour: &Flavour) -> &'static str {
 fn replica_rows() -> Vec<MatrixRow> {
     let pair = |master: Flavour, slave: Flavour| {
         let name = format!("replica: {} follows {}", flavour_label(&slave), flavour_label(&master));
-        let client = if master == JAVA_4 || slave == JAVA_4 { "4.9.8" } else { "5.5.0" };
+        let client = if master == JAVA_4 || slave == JAVA_4 { "4.9.8" } else { "5.5.1" };
         MatrixRow::new(name, client, RowPlan::Replica { master, slave })
     };
     vec![
@@ -410,7 +410,7 @@ fn replica_rows() -> Vec<MatrixRow> {
 fn migrate_rows() -> Vec<MatrixRow> {
     vec![
         MatrixRow::new("migrate: 4.9.7 → ours → a group", "4.9.8", RowPlan::Migrate { from: JAVA_4 }),
-        MatrixRow::new("migrate: 5.3.3 → ours → a group", "5.5.0", RowPlan::Migrate { from: JAVA_5 }),
+        MatrixRow::new("migrate: 5.5.1 → ours → a group", "5.5.1", RowPlan::Migrate { from: JAVA_5 }),
     ]
 }
 
@@ -424,13 +424,13 @@ fn masters_rows() -> Vec<MatrixRow> {
         )
     };
     vec![
-        row(SampleSource::Trireme, "2m-2s-sync", "5.5.0"),
+        row(SampleSource::Trireme, "2m-2s-sync", "5.5.1"),
         row(SampleSource::RocketMq, "2m-2s-sync", "4.9.8"),
         row(SampleSource::Trireme, "2m-2s-async", "4.9.8"),
-        row(SampleSource::RocketMq, "2m-2s-async", "5.5.0"),
-        row(SampleSource::Trireme, "2m-noslave", "5.5.0"),
+        row(SampleSource::RocketMq, "2m-2s-async", "5.5.1"),
+        row(SampleSource::Trireme, "2m-noslave", "5.5.1"),
         row(SampleSource::RocketMq, "2m-noslave", "4.9.8"),
-        pair_row("5.5.0", KINDS_IN_A_PAIR),
+        pair_row("5.5.1", KINDS_IN_A_PAIR),
         pair_row("4.9.8", KINDS_IN_A_PAIR),
         pair_row(GO, GO_KINDS_IN_A_PAIR),
     ]
@@ -452,17 +452,17 @@ fn group_rows() -> Vec<MatrixRow> {
         )
     };
     vec![
-        kills("5.5.0", true),
+        kills("5.5.1", true),
         kills("4.9.8", true),
-        kills("5.5.0", false),
+        kills("5.5.1", false),
         kills("4.9.8", false),
-        MatrixRow::new("group: leaders killed, client 5.5.0", "5.5.0", plan(&["leader-kill"])),
-        MatrixRow::new("group: leaders paused, client 5.5.0", "5.5.0", plan(&["leader-pause"])),
-        MatrixRow::new("group: leaders restarted, client 5.5.0", "5.5.0", plan(&["leader-restart"])),
+        MatrixRow::new("group: leaders killed, client 5.5.1", "5.5.1", plan(&["leader-kill"])),
+        MatrixRow::new("group: leaders paused, client 5.5.1", "5.5.1", plan(&["leader-pause"])),
+        MatrixRow::new("group: leaders restarted, client 5.5.1", "5.5.1", plan(&["leader-restart"])),
         MatrixRow::new("group: leaders killed, client 4.9.8", "4.9.8", plan(&["leader-kill"])),
         MatrixRow::new(
-            "group: transactions, client 5.5.0",
-            "5.5.0",
+            "group: transactions, client 5.5.1",
+            "5.5.1",
             plan(&["transactions,sql", "transactions-leader-kill"]),
         ),
         MatrixRow::new(
@@ -471,8 +471,8 @@ fn group_rows() -> Vec<MatrixRow> {
             plan(&["transactions,sql", "transactions-leader-kill"]),
         ),
         MatrixRow::new(
-            "group: timers and a killed leader, client 5.5.0",
-            "5.5.0",
+            "group: timers and a killed leader, client 5.5.1",
+            "5.5.1",
             plan(&["timer", "timer-leader-kill"]),
         ),
         MatrixRow::new(
@@ -480,9 +480,9 @@ fn group_rows() -> Vec<MatrixRow> {
             "4.9.8",
             plan(&["timer", "timer-leader-kill"]),
         ),
-        MatrixRow::new("group: leaders killed, client 5.5.0", "5.5.0", plan(&["leader-kill"])).tls(),
+        MatrixRow::new("group: leaders killed, client 5.5.1", "5.5.1", plan(&["leader-kill"])).tls(),
         MatrixRow::new("group: leaders killed, client 4.9.8", "4.9.8", plan(&["leader-kill"])).tls(),
-        MatrixRow::new("group: rolling restart, client 5.5.0", "5.5.0", plan(&["rolling-restart"])),
+        MatrixRow::new("group: rolling restart, client 5.5.1", "5.5.1", plan(&["rolling-restart"])),
         MatrixRow::new("group: rolling restart, client 4.9.8", "4.9.8", plan(&["rolling-restart"])),
         MatrixRow::new("group: everything, and a rolling restart, Go client", GO, plan(GO_IN_A_GROUP)),
     ]
@@ -497,12 +497,12 @@ fn acl_rows() -> Vec<MatrixRow> {
         MatrixRow::new(format!("acl: signed, {name}, client {client}"), client, RowPlan::Signed { mode })
     };
     vec![
-        decide("5.5.0", "5.5.0"),
+        decide("5.5.1", "5.5.1"),
         decide("4.9.7", "4.9.8"),
-        signed("single", BrokerTopology::Single, "5.5.0"),
+        signed("single", BrokerTopology::Single, "5.5.1"),
         signed("single", BrokerTopology::Single, "4.9.8"),
-        signed("pair", BrokerTopology::Pair, "5.5.0"),
-        signed("group", BrokerTopology::Group, "5.5.0"),
+        signed("pair", BrokerTopology::Pair, "5.5.1"),
+        signed("group", BrokerTopology::Group, "5.5.1"),
         signed("group", BrokerTopology::Group, "4.9.8"),
     ]
 }

@@ -16,7 +16,7 @@ use crate::test_env::TestEnv;
 use crate::{RunContext, ports, prepare, wire};
 
 /// The version of the proxy.
-pub(crate) const VERSION: &str = "5.3.3";
+pub(crate) const VERSION: &str = "5.5.1";
 /// The version of the client.
 pub(crate) const CLIENT: &str = "5.0.7";
 

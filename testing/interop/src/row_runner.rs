@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::driver::{self, DriverTask};
 use crate::fields::FieldTable;
-use crate::matrix::{FIELDS_REFERENCE, MatrixRow, NEUTRAL_NAMESRV, RowPlan, SampleSource, StopMode};
+use crate::matrix::{MatrixRow, NEUTRAL_NAMESRV, OUTPUT_REFERENCE, RowPlan, SampleSource, StopMode};
 use crate::report::{self, CheckResult, RowResult};
 use crate::server::{Flavour, Server};
 use crate::test_env::{BROKER_NAME, TestEnv, metrics_port};
@@ -380,9 +380,9 @@ fn run_fields(
     checks: &mut Vec<CheckResult>,
 ) -> anyhow::Result<()> {
     let mut other = TestEnv::new(run)?;
-    let under_test = if run.reference { FIELDS_REFERENCE } else { Flavour::Trireme };
+    let under_test = if run.reference { OUTPUT_REFERENCE } else { Flavour::Trireme };
     let trireme = collect_fields(run, row, env, checks, under_test)?;
-    let rocketmq = collect_fields(run, row, &mut other, checks, FIELDS_REFERENCE)?;
+    let rocketmq = collect_fields(run, row, &mut other, checks, OUTPUT_REFERENCE)?;
     let compared = trireme.compare(&rocketmq);
     let details = format!("{} fields compared\n{}", compared.fields, compared.explained);
     let name = "every field".to_owned();

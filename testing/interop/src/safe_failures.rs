@@ -14,7 +14,7 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
     };
     vec![
         row("4.9.8", &["failed-requests"][..]),
-        row("5.5.0", &["failed-requests"]),
+        row("5.5.1", &["failed-requests"]),
         row(GO, &["go-failed-back", "go-failed-members"]),
     ]
 }

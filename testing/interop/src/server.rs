@@ -17,14 +17,14 @@ const WAIT_MAX: Duration = Duration::from_secs(360);
 pub(crate) enum Flavour {
     /// `mqnamesrv` and `mqbroker` of this workspace.
     Trireme,
-    /// RocketMQ of this version. Maven Central has complete artifacts for 4.9.7 and 5.3.3.
+    /// RocketMQ of this version, from Maven Central.
     Java(&'static str),
 }
 
 impl Flavour {
     /// The RocketMQ servers with this client's major version.
     pub(crate) fn reference(client: &str) -> Self {
-        Self::Java(if client.starts_with('4') { "4.9.7" } else { "5.3.3" })
+        Self::Java(if client.starts_with('4') { "4.9.7" } else { "5.5.1" })
     }
 }
 

@@ -129,7 +129,7 @@ fn evaluate_in_java(run: &RunContext, env: &TestEnv<'_>, cases: &[Case]) -> anyh
     std::fs::write(&input_file, lines)?;
     let output = prepare::java(env.path(), env.path(), "512m")
         .arg("-cp")
-        .arg(prepare::class_path(&run.root, "server-5.3.3"))
+        .arg(prepare::class_path(&run.root, "server-5.5.1"))
         .arg(run.root.join("testing/interop/java/filter/Decide.java"))
         .stdin(File::open(&input_file)?)
         .output()

@@ -10,7 +10,7 @@ use crate::{RunContext, ports, prepare};
 
 /// The version of the library.
 pub(crate) const VERSION: &str = "1.1.1";
-const JAVA: Flavour = Flavour::Java("5.5.0");
+const JAVA: Flavour = Flavour::Java("5.5.1");
 
 /// The brokers of a row. With several broker names, the ids of logical and physical queues differ.
 #[derive(Debug, Clone)]
@@ -40,8 +40,8 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
         row("a master", StreamsSetup::Master),
         row("a group", StreamsSetup::Groups(&["broker-a"])),
         row("two groups", StreamsSetup::Groups(&["broker-a", "broker-b"])),
-        row("ours takes over from 5.5.0", StreamsSetup::Replaced { from: JAVA, by: Flavour::Trireme }),
-        row("5.5.0 takes over from ours", StreamsSetup::Replaced { from: Flavour::Trireme, by: JAVA }),
+        row("ours takes over from 5.5.1", StreamsSetup::Replaced { from: JAVA, by: Flavour::Trireme }),
+        row("5.5.1 takes over from ours", StreamsSetup::Replaced { from: Flavour::Trireme, by: JAVA }),
     ]
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 
-use crate::matrix::{BrokerTopology, MatrixRow, NEUTRAL_NAMESRV, RowPlan};
+use crate::matrix::{BrokerTopology, MatrixRow, OUTPUT_REFERENCE, RowPlan};
 use crate::report::{self, CheckResult};
 use crate::row_runner::{drive, metrics_settings, replicas};
 use crate::server::Flavour;
@@ -42,9 +42,9 @@ pub(crate) fn run_row(
     mode: BrokerTopology,
 ) -> anyhow::Result<()> {
     let mut reference = TestEnv::new(run)?;
-    reference.start_namesrv(NEUTRAL_NAMESRV)?;
+    reference.start_namesrv(OUTPUT_REFERENCE)?;
     let reference_mode = if mode == BrokerTopology::Group { BrokerTopology::Single } else { mode };
-    start_brokers(&mut reference, &NEUTRAL_NAMESRV, reference_mode)?;
+    start_brokers(&mut reference, &OUTPUT_REFERENCE, reference_mode)?;
     let trireme = row.effective_flavour(&Flavour::Trireme, run.reference);
     env.start_namesrv(trireme.clone())?;
     start_brokers(env, &trireme, mode)?;

@@ -28,8 +28,6 @@ use crate::{RunContext, prepare};
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(100);
 /// The client for Python reopens its telemetry stream, on which checks arrive, only every five minutes.
 const PYTHON_TELEMETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// The client for Java with both kinds of lite consumers.
-const LITE_JAVA: &str = "5.2.2";
 /// The most violations that a check prints.
 const SHOWN_MAX: usize = 12;
 
@@ -68,7 +66,7 @@ pub(crate) fn rows() -> Vec<MatrixRow> {
         JAVA,
         ClusterSetup {
             frontend: None,
-            extra_broker: Some(Flavour::Java("5.3.3")),
+            extra_broker: Some(Flavour::Java("5.5.1")),
             kills_machine: false,
             is_lite: false,
         },
@@ -81,7 +79,7 @@ pub(crate) fn lite_rows() -> Vec<MatrixRow> {
     let lite = |(client, frontend)| {
         row(client, ClusterSetup { frontend, extra_broker: None, kills_machine: true, is_lite: true })
     };
-    [(PYTHON, None), (LITE_JAVA, Some(Frontend::Nginx)), (NODE, Some(Frontend::MqProxy))].map(lite).into()
+    [(PYTHON, None), (JAVA, Some(Frontend::Nginx)), (NODE, Some(Frontend::MqProxy))].map(lite).into()
 }
 
 /// The row of `--quick`. It kills no machine, because recovery may take a minute.

@@ -26,7 +26,7 @@ use crate::server::Flavour;
 use crate::test_env::{BROKER_NAME, TestEnv, retrying};
 use crate::{RunContext, ports, wire};
 
-pub(crate) const REFERENCE: Flavour = Flavour::Java("5.5.0");
+pub(crate) const REFERENCE: Flavour = Flavour::Java("5.5.1");
 const TRIREME_SIDES: [&str; 2] = ["master", "group"];
 /// The request mixes of `steps.txt`. Each runs its episodes on its own thread.
 const THEMES: [&str; 7] = ["pull", "admin", "pop", "fifo", "members", "retry", "names"];
@@ -40,7 +40,7 @@ const REPLAY_PREFIX: &str = "replay_";
 
 /// The rows of `--with twin`.
 pub(crate) fn rows() -> Vec<MatrixRow> {
-    vec![MatrixRow::new("twin: a master, a group and 5.5.0 respond alike", "5.5.0", RowPlan::Twin)]
+    vec![MatrixRow::new("twin: a master, a group and 5.5.1 respond alike", "5.5.1", RowPlan::Twin)]
 }
 
 /// What the episodes of a run share.
