@@ -108,6 +108,11 @@ impl Tasks {
         name: impl Into<String>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
+        // Boxed here, so that the `select!` is compiled once, and not per task.
+        self.spawn_boxed_until_stopped(name.into(), Box::pin(work));
+    }
+
+    fn spawn_boxed_until_stopped(&self, name: String, work: BoxFuture<'static, ()>) {
         self.spawn(name, |shutdown| async move {
             tokio::select! {
                 biased;

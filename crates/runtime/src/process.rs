@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
-use pin_project_lite::pin_project;
 use tokio::task::JoinHandle;
 
 thread_local! {
@@ -175,51 +174,48 @@ enum PollDecision {
 }
 
 /// Ties a task to the caller's simulated process, so that it ends with that process. Wrap every task that a server spawns.
-pub fn inherit_simulated_process<F: Future>(work: F) -> ProcessTask<F> {
-    ProcessTask { process: SimulatedProcess::current(), number: None, work: Some(work) }
+pub fn inherit_simulated_process<T>(work: impl Future<Output = T> + Send + 'static) -> ProcessTask<T> {
+    ProcessTask { process: SimulatedProcess::current(), number: None, work: Some(Box::pin(work)) }
 }
 
-pin_project! {
-    /// A task that ends with its process.
-    pub struct ProcessTask<F> {
-        process: Option<SimulatedProcess>,
-        // The task's number in its process, assigned at the first poll.
-        number: Option<u64>,
-        #[pin]
-        work: Option<F>,
-    }
+/// A task that ends with its process.
+pub struct ProcessTask<T> {
+    process: Option<SimulatedProcess>,
+    /// The task's number in its process, assigned at the first poll.
+    number: Option<u64>,
+    /// Boxed, so that tokio's task harness is compiled once per output type, and not once per task.
+    work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+}
 
-    impl<F> PinnedDrop for ProcessTask<F> {
-        fn drop(this: Pin<&mut Self>) {
-            let mut this = this.project();
-            if let Some(process) = this.process.take() {
-                process.enter(|| this.work.set(None));
-                if let Some(number) = this.number {
-                    process.0.lock().tasks.remove(number);
-                }
+impl<T> Drop for ProcessTask<T> {
+    fn drop(&mut self) {
+        if let Some(process) = self.process.take() {
+            process.enter(|| self.work = None);
+            if let Some(number) = &self.number {
+                process.0.lock().tasks.remove(number);
             }
         }
     }
 }
 
-impl<F: Future> Future for ProcessTask<F> {
-    type Output = F::Output;
+impl<T> Future for ProcessTask<T> {
+    type Output = T;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let mut this = self.project();
-        let Some(process) = this.process else {
-            return this.work.as_pin_mut().expect("polled after completion").poll(cx);
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let Self { process, number, work } = self.get_mut();
+        let Some(process) = process else {
+            return work.as_mut().expect("polled after completion").as_mut().poll(cx);
         };
-        match process.decide_poll(this.number, cx.waker()) {
+        match process.decide_poll(number, cx.waker()) {
             PollDecision::Now => {}
             PollDecision::Later => return Poll::Pending,
             PollDecision::Never => {
-                process.enter(|| this.work.set(None));
+                process.enter(|| *work = None);
                 // Unwind, because the task has no result to return.
                 resume_unwind(Box::new(ProcessEnded));
             }
         }
-        process.enter(|| this.work.as_mut().as_pin_mut().expect("polled after completion").poll(cx))
+        process.enter(|| work.as_mut().expect("polled after completion").as_mut().poll(cx))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The handle through which all code gets its time, its threads and its random numbers.
 
+use std::any::Any;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -138,14 +139,8 @@ impl Runtime {
         if self.is_simulated() {
             return work();
         }
-        match tokio::task::spawn_blocking(work).await {
-            Ok(result) => result,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                // The tokio runtime is shutting down, and will drop this task.
-                Err(_) => std::future::pending().await,
-            },
-        }
+        let result = spawn_blocking_erased(Box::new(|| Box::new(work()))).await;
+        *result.downcast().expect("the work returns a T")
     }
 
     /// Like [`Self::run_blocking`], for work that syncs a file. A simulation first waits for the delay of [`Self::delay_steps`].
@@ -157,6 +152,18 @@ impl Runtime {
             wait_for_delay(&simulation.step_delay_ms).await;
         }
         self.run_blocking(work).await
+    }
+}
+
+/// Runs `work` in tokio's blocking pool. Without type parameters, tokio's task harness is compiled once, and not per caller.
+async fn spawn_blocking_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            // The tokio runtime is shutting down, and will drop this task.
+            Err(_) => std::future::pending().await,
+        },
     }
 }
 
