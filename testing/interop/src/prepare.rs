@@ -128,7 +128,8 @@ pub(crate) fn has_go() -> bool {
 
 fn maven(pom: &Path, args: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new("mvn");
-    command.args(["-q", "-B", "-f"]).arg(pom).args(args);
+    // The phase `validate` checks the versions of Java and Maven.
+    command.args(["-q", "-B", "-f"]).arg(pom).arg("validate").args(args);
     run_checked(&mut command)
 }
 

@@ -16,8 +16,8 @@ use crate::server::Flavour;
 use crate::test_env::TestEnv;
 use crate::{RunContext, ports, prepare};
 
-/// The version of RocketMQ whose tests run.
-pub(crate) const VERSION: &str = "5.5.1";
+/// The version of RocketMQ whose tests run: the latest for which Maven Central has `rocketmq-test`.
+pub(crate) const VERSION: &str = "5.5.0";
 
 /// RocketMQ's own delay levels: its tests wait for them.
 const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
