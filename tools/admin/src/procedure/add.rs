@@ -48,7 +48,7 @@ pub(crate) const COMMAND: Command = Command {
 /// RocketMQ's consumers refresh their routes every 30 s, and rebalance every 20 s.
 const BROADCAST_WAIT_SECONDS: u32 = 55;
 /// The permission of a broker name that is closed until it has been added. The bit INHERIT has no effect on a broker. It
-/// tells a new name from a drained one, which `--ifNew` must not open.
+/// tells a new name from a drained one, which `--ifNew` must not open, so `drainBroker` clears it.
 pub(crate) const AWAITS_ADDITION: i32 = perm::READ | perm::INHERIT;
 
 #[derive(Clone, Copy)]
@@ -92,7 +92,8 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
     let first = build_plan(session, &broker, options).await.with_context(refused)?;
     let AddBrokerPlan { target, broker_kind, permission, missing, slave_steps, others, .. } = &first;
     let closed = (permission | perm::READ) & !perm::WRITE;
-    let open = if *permission == AWAITS_ADDITION { perm::READ } else { closed } | perm::WRITE;
+    // With `--ifNew`, the bit INHERIT was only a marker.
+    let open = if args.has("ifNew") { perm::READ } else { closed } | perm::WRITE;
     // If the operator named the old broker by mistake, the new one's defaults would overwrite its configuration.
     ensure!(
         *permission != open || from.is_some() || missing.overwritten.is_empty(),

@@ -99,7 +99,9 @@ async fn run(ctx: CommandContext<'_>) -> anyhow::Result<()> {
         revoked_permission: None,
     };
     let DrainCount { broker_kind, undelivered, remaining, consumers } = drain.count(&broker).await?;
-    let (name, closed) = (&broker.broker_name, undelivered.permission & !perm::WRITE);
+    let name = &broker.broker_name;
+    // Clear INHERIT too, or `addBroker --ifNew` would take the name for a new one and open it.
+    let closed = undelivered.permission & !(perm::WRITE | perm::INHERIT);
     let is_open = perm::is_writable(undelivered.permission);
     if !is_open && !consumers.go_groups.is_empty() {
         print_line(out, format!("Note: {}", go_consumers::loss_warning(name, &consumers.go_groups)))?;

@@ -47,9 +47,20 @@ pub fn commit_in(cli: &CliFixture, broker: usize, group: &str, topic: &str, offs
     call(cli, broker, RequestCode::UpdateConsumerOffset, &fields);
 }
 
-fn is_writable(cli: &CliFixture, broker: usize) -> bool {
+fn permission(cli: &CliFixture, broker: usize) -> char {
     let settings = cli.succeed(&format!("getBrokerConfig -b {}", cli.brokers[broker].local_addr()), b"");
-    settings.lines().find(|line| line.starts_with("brokerPermission")).unwrap().trim_end().ends_with('6')
+    settings
+        .lines()
+        .find(|line| line.starts_with("brokerPermission"))
+        .unwrap()
+        .trim_end()
+        .chars()
+        .last()
+        .unwrap()
+}
+
+fn is_writable(cli: &CliFixture, broker: usize) -> bool {
+    permission(cli, broker) == '6'
 }
 
 #[test]
@@ -279,6 +290,17 @@ fn a_repeated_addition_finishes_a_waiting_broker_name_and_leaves_an_open_or_drai
     cli.succeed("updateTopic -b a -t later", b"");
     assert!(cli.succeed("addBroker b --ifNew", b"").contains("nothing was changed"));
     assert!(!has_topic("later"));
+}
+
+#[test]
+fn a_name_with_the_inherit_bit_is_not_new_after_a_drain_and_keeps_the_bit_when_added_by_hand() {
+    let cli = CliFixture::start(&["a", "b"], &[]);
+    cli.succeed("updateBrokerConfig -b b -k brokerPermission -v 5", b"");
+    cli.succeed("addBroker b", b"");
+    assert_eq!(permission(&cli, 1), '7');
+    cli.succeed("drainBroker b --quietTime 0 -t 300", b"");
+    assert!(cli.succeed("addBroker b --ifNew", b"").contains("nothing was changed"));
+    assert_eq!(permission(&cli, 1), '4');
 }
 
 #[test]

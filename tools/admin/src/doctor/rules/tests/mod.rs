@@ -8,8 +8,8 @@ mod tiered_storage;
 mod unknown_settings;
 
 use diagnostics::{
-    DepartedBroker, Diagnostics, MessageFacts, QueueLag, Refusal, RefusalKind, Throughput, TieredFacts,
-    TopicActivity, UnreachableLeader, UnreadMessages,
+    DepartedBroker, Diagnostics, MessageFacts, OverriddenSetting, QueueLag, Refusal, RefusalKind, Throughput,
+    TieredFacts, TopicActivity, UnreachableLeader, UnreadMessages,
 };
 use protocol::body::{RaftPeerStatus, RaftStatusBody, SubscriptionGroupConfig, TopicConfig};
 use raft_rules::{GroupView, MembershipStatus, PeerFacts, ReplicaActivity, ReplicaFacts};
@@ -141,6 +141,19 @@ fn a_lite_group_that_holds_the_log_is_advised_to_let_lite_topics_expire() {
     });
     let commands = &found.iter().find(|finding| finding.rule == "log-held").unwrap().commands;
     assert!(matches!(&commands[..], [command] if command.contains("lite.topic.expiration")), "{commands:?}");
+}
+
+#[test]
+fn the_permission_with_which_a_name_awaited_its_addition_is_not_reported_as_overridden() {
+    for (key, given, is_reported) in
+        [("brokerPermission", "5", false), ("brokerPermission", "4", true), ("fileReservedTime", "5", true)]
+    {
+        let found = fired_rules(|broker| {
+            let values = OverriddenSetting { given: given.to_owned(), shared: "6".to_owned() };
+            diagnostics(broker).overridden_settings.insert(key.to_owned(), values);
+        });
+        assert_eq!(found.contains(&(Note, "setting-overridden")), is_reported, "{key}={given}");
+    }
 }
 
 #[test]
