@@ -42,6 +42,7 @@ mod printable;
 mod procedure;
 mod produce;
 mod queue_lock;
+pub mod random;
 pub mod reset;
 pub mod resources;
 mod running_info;

@@ -3,10 +3,11 @@
 //! Invariant: a generated password stays the same across restarts, so that an application's settings stay valid.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use admin::random::random_hex;
 use anyhow::Context;
 use daemon::Properties;
 use protocol::Secret;
@@ -31,10 +32,7 @@ impl GeneratedPasswords {
         if let Some(password) = self.by_user.get(user) {
             return Ok(Secret::new(password));
         }
-        let mut bytes = [0; 16];
-        let filled = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut bytes));
-        filled.context("reading /dev/urandom")?;
-        let password = format!("{:032x}", u128::from_be_bytes(bytes));
+        let password = random_hex::<16>()?;
         self.by_user.insert(user, &password);
         Ok(Secret::new(password))
     }

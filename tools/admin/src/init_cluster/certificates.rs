@@ -30,7 +30,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::directory::{ClusterDirectory, PUBLIC_MODE, SECRET_MODE};
 use super::plan::{ClusterPlan, join_with};
-use super::secrets::random_hex;
+use crate::random::random_hex;
 use crate::warn;
 
 pub(super) const CA_PATH: &str = "etc/rocketmq/ca.pem";

@@ -18,6 +18,7 @@ use super::secrets::{self, EXAMPLE_FILE, PASSWORDS_FILE};
 use super::stage::{Installation, MEMBER_KEYS, MERGE_BASES_DIR, OLD_COPY_ADVICE, install_path};
 use super::tasks::{ApplyTask, ApplyTasks};
 use super::users;
+use crate::random::random_hex;
 
 /// Release 0.7.0 kept the steps of a failed run here.
 const POSTPONED_FILE: &str = ".postponed-steps";
@@ -57,7 +58,7 @@ pub(super) fn convert_directory(
     // The oldest directories have no files for the console.
     let passwords = directory.require(PASSWORDS_FILE)?;
     if Properties::parse(&passwords).context(PASSWORDS_FILE)?.get("operator").is_none() {
-        let text = format!("{}\noperator={}\n", passwords.trim_end(), secrets::random_hex::<16>()?);
+        let text = format!("{}\noperator={}\n", passwords.trim_end(), random_hex::<16>()?);
         directory.add(PASSWORDS_FILE, text, SECRET_MODE);
     }
     // Releases up to 0.8.0 wrote the password of `example` only into `env`, which the operator may have edited.

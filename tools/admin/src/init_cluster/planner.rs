@@ -9,9 +9,9 @@ use super::option_values::{
     parse_data_directory, parse_host, parse_hosts, parse_ip, parse_name, parse_zones,
 };
 use super::plan::{ClientAddress, ClusterPlan, Machine, MachineSet, join_with};
-use super::secrets::random_hex;
 use super::tasks::ApplyTasks;
 use crate::options::ParsedArgs;
+use crate::random::random_hex;
 
 pub(super) const DEFAULT_CLUSTER: &str = "DefaultCluster";
 const HOST_OPTIONS: [&str; 3] = ["hosts", "group-hosts", "standby-hosts"];

@@ -2,11 +2,10 @@
 
 use anyhow::{Context, ensure};
 use daemon::Properties;
-use data_encoding::HEXLOWER;
-use ring::rand::{SecureRandom, SystemRandom};
 
 use super::directory::{ClusterDirectory, SECRET_MODE};
 use super::users::MACHINE_COPY_PATH;
+use crate::random::random_hex;
 
 pub(super) const PASSWORDS_FILE: &str = "secrets/passwords.properties";
 /// A copy of the password line of the user `example` in `application/env`. An operator may edit `env`, but not this file.
@@ -59,13 +58,4 @@ pub(super) fn last_generated_passwords(
         }
     }
     written
-}
-
-pub(super) fn random_hex<const BYTES: usize>() -> anyhow::Result<String> {
-    let mut bytes = [0; BYTES];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .ok()
-        .context("the operating system's random number generator failed")?;
-    Ok(HEXLOWER.encode(&bytes))
 }

@@ -7,13 +7,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use admin::console_users::{ConsoleAccounts, ConsoleRole};
+use admin::random::random_hex;
 use parking_lot::Mutex;
 
 use crate::error::ConsoleError;
@@ -73,7 +74,7 @@ impl Users {
         if path.exists() {
             return Ok(None);
         }
-        let password = random_token().map_err(failed)?;
+        let password = random_hex::<16>().map_err(failed)?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let written = file.and_then(|mut file| file.write_all(format!("admin={password},1\n").as_bytes()));
         written.map_err(failed)?;
@@ -104,7 +105,7 @@ impl Users {
     pub fn sign_in(&self, name: &str, password: &str, now: Instant) -> Result<String, ConsoleError> {
         let mut state = self.state.lock();
         state.check_password(name, password, now)?;
-        let token = random_token().map_err(ConsoleError::Threads)?;
+        let token = random_hex::<16>().map_err(ConsoleError::Threads)?;
         let sessions = &mut state.sessions;
         sessions.retain(|_, (_, since)| now.duration_since(*since) < SESSION_TTL);
         if sessions.len() >= SESSIONS_MAX {
@@ -186,12 +187,6 @@ impl Inner {
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differences = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     differences == 0 && one.len() == other.len()
-}
-
-fn random_token() -> std::io::Result<String> {
-    let mut bytes = [0; 16];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
 #[cfg(test)]
