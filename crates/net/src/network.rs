@@ -139,6 +139,15 @@ impl Network {
         Self::Tls { under, tls, members }
     }
 
+    /// Returns this network with outgoing TLS connections that request `protocol` through ALPN. Source: RFC 7301.
+    pub fn with_alpn(&self, protocol: &'static str) -> Self {
+        let mut network = self.clone();
+        if let Self::Tls { tls, .. } = &mut network {
+            tls.client = tls.client.take().map(|client| client.with_alpn(protocol));
+        }
+        network
+    }
+
     /// Returns this network with the TLS settings for connections between the servers of a cluster.
     pub fn among_members(&self) -> Self {
         match self {

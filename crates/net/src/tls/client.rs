@@ -16,14 +16,18 @@ use super::stream::TlsStream;
 use super::trust::{Trust, TrustVerifier};
 use crate::stream::Stream;
 
-/// The TLS configuration for outgoing connections. Clones share it.
+/// The TLS configuration for outgoing connections. Clones share its certificates.
 #[derive(Debug, Clone)]
-pub struct ClientTls(Arc<RwLock<Arc<ClientConfig>>>);
+pub struct ClientTls {
+    config: Arc<RwLock<Arc<ClientConfig>>>,
+    /// The ALPN protocol.
+    alpn: Option<&'static str>,
+}
 
 impl ClientTls {
     /// Verifies servers against `trust`, and presents `identity` when they request a client certificate.
     pub fn new(trust: Trust, identity: Option<&Identity>) -> Self {
-        Self(Arc::new(RwLock::new(config(trust, identity))))
+        Self { config: Arc::new(RwLock::new(config(trust, identity))), alpn: None }
     }
 
     /// Accepts every server and presents no certificate, as RocketMQ's clients do by default.
@@ -33,18 +37,20 @@ impl ClientTls {
 
     /// Replaces the certificates for all later connections.
     pub fn replace(&self, trust: Trust, identity: Option<&Identity>) {
-        *self.0.write() = config(trust, identity);
+        *self.config.write() = config(trust, identity);
     }
 
-    #[cfg(test)]
-    pub(crate) fn with_alpn(self, protocol: &str) -> Self {
-        Arc::make_mut(&mut self.0.write()).alpn_protocols = vec![protocol.into()];
-        self
+    /// Requests `protocol` through ALPN.
+    pub(crate) fn with_alpn(self, protocol: &'static str) -> Self {
+        Self { alpn: Some(protocol), ..self }
     }
 
     /// Completes the TLS handshake on a new connection.
     pub(crate) async fn connect(&self, stream: Stream) -> io::Result<Stream> {
-        let config = Arc::clone(&self.0.read());
+        let mut config = Arc::clone(&self.config.read());
+        if let Some(protocol) = self.alpn {
+            Arc::make_mut(&mut config).alpn_protocols = vec![protocol.into()];
+        }
         // An IP address is not sent as SNI, which neither Trireme's servers nor Java's require.
         let name = ServerName::IpAddress(stream.peer().ip().into());
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;

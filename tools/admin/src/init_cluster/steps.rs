@@ -209,20 +209,8 @@ impl<'a> ScriptBuilder<'a> {
         let name_servers = self.hosts_with_changed_files(&["etc/trireme/namesrv.conf", TLS_FILE]);
         self.script.add("restart-name-server", &name_servers);
         // A new Raft group never had the console's former password, and would report it as a failed login.
-        if !self.changes_probe_address() {
-            self.restart_consoles();
-        }
-        self.script.add("restart", &self.hosts_with_task(ApplyTask::Regroup));
-    }
-
-    fn restart_consoles(&mut self) {
         self.script.add("restart-console", &self.hosts_with_changed_files(&["console/", TLS_FILE]));
-    }
-
-    /// Whether a console that runs gets a new gRPC address to probe.
-    fn changes_probe_address(&self) -> bool {
-        let applied = &self.tasks.applied;
-        applied.sets.iter().any(|set| applied.probe_grpc_address(set) != self.plan.probe_grpc_address(set))
+        self.script.add("restart", &self.hosts_with_task(ApplyTask::Regroup));
     }
 
     /// Updates the settings that name other machines.
@@ -284,10 +272,6 @@ impl<'a> ScriptBuilder<'a> {
             }
         }
         self.script.add("keepalived", &self.hosts_with_changed_files(&["etc/keepalived/"]));
-        // A console that probed the new address before it serves would record an outage.
-        if self.changes_probe_address() {
-            self.restart_consoles();
-        }
         self.update_key("publish-address", "raftGroupAddress", &replicas, |(set, group, host)| {
             files.setting(host, group, "raftGroupAddress").unwrap_or_else(|| set.group_address(group))
         });

@@ -109,7 +109,7 @@ fn a_change_of_an_edited_key_fails_every_run_until_it_is_merged() {
 }
 
 #[test]
-fn consoles_probe_the_grpc_address_of_their_site_once_it_serves() {
+fn consoles_probe_the_grpc_address_of_their_site() {
     let workstation = Workstation::with_cluster(HOSTS);
     let assert_probes = |host: &str, address| {
         workstation
@@ -118,7 +118,7 @@ fn consoles_probe_the_grpc_address_of_their_site_once_it_serves() {
     assert_probes("mq0", "");
     workstation.mark_steps_done();
     let steps = workstation.init("--virtual-ip 10.0.0.9").stdout;
-    assert_in_order(&steps, &["give keepalived", "restart the console"]);
+    assert!(steps.contains("restart the console"), "{steps}");
     workstation.mark_steps_done();
     workstation.init(SECOND_SITE);
     assert_probes("mq1", "10.0.0.9:8081");

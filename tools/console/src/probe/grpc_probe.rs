@@ -5,6 +5,7 @@
 //! has no lag and no unacknowledged deliveries, and consoles do not take each other's messages.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use auth::SigningKey;
@@ -14,13 +15,14 @@ use grpc::messages::{
     PullMessageResponse, QueryRouteRequest, QueryRouteResponse, Resource, SendMessageRequest,
     SendMessageResponse, Status, SystemProperties,
 };
-use grpc::{Client, GrpcError};
+use grpc::{Client, GrpcError, HTTP2};
 use net::Network;
 use parking_lot::Mutex;
 use protocol::topic::{PROBE, PROBE_GROUP};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::results::ProbeOutcome;
 use crate::config::ConsoleKeys;
 
 /// How long a connection is kept without a successful round trip. RocketMQ's gRPC clients keep an unresponsive one for
@@ -37,6 +39,8 @@ pub(super) struct GrpcProbe {
     user: String,
     key: SigningKey,
     connection: Mutex<Arc<Connection>>,
+    /// Whether an attempt has succeeded since the console started.
+    has_succeeded: AtomicBool,
 }
 
 struct Connection {
@@ -50,13 +54,29 @@ impl GrpcProbe {
     pub(super) fn new(keys: &ConsoleKeys, network: &Network, client_id: &str) -> Option<Self> {
         let address = keys.probe_grpc_address.trim();
         (!address.is_empty()).then(|| Self {
-            network: network.clone(),
+            // A load balancer that terminates TLS speaks HTTP/2 only to clients that request it.
+            network: network.with_alpn(HTTP2),
             address: address.to_owned(),
             client_id: client_id.to_owned(),
             user: keys.access_key.clone(),
             key: SigningKey::new(keys.secret_key.text()),
             connection: Mutex::new(Connection::new()),
+            has_succeeded: AtomicBool::new(false),
         })
+    }
+
+    /// Turns a failure into a denial until an attempt has succeeded. An address that has never served this console is no
+    /// outage: the brokers may have gRPC turned off, or the load balancer may not forward its port.
+    pub(super) fn ignore_failures_before_first_success(&self, outcome: ProbeOutcome) -> ProbeOutcome {
+        if matches!(outcome, ProbeOutcome::Success(_)) {
+            self.has_succeeded.store(true, Ordering::Relaxed);
+        }
+        match outcome {
+            ProbeOutcome::Failure(problem) if !self.has_succeeded.load(Ordering::Relaxed) => {
+                ProbeOutcome::Denied(format!("probeGrpcAddress has not served this console yet: {problem}"))
+            }
+            outcome => outcome,
+        }
     }
 
     /// Sends `body` to a broker name, and returns the body of the message at the acknowledged offset. Retries through a
@@ -192,17 +212,54 @@ async fn pull(client: &Client, broker: &str, offset: i64, deadline: Instant) -> 
 mod tests {
     use std::net::Ipv4Addr;
 
-    use net::MemoryNetwork;
+    use net::{ClientTls, MemoryNetwork, Tls};
+    use tokio::io::AsyncReadExt;
 
     use super::*;
 
+    const ADDRESS: &str = "10.0.0.1:8081";
+
+    fn memory_network() -> Network {
+        Network::Memory { network: MemoryNetwork::new(7), host: Ipv4Addr::new(10, 0, 0, 1).into() }
+    }
+
+    fn probe_on(network: &Network) -> GrpcProbe {
+        let keys = ConsoleKeys { probe_grpc_address: ADDRESS.to_owned(), ..ConsoleKeys::default() };
+        GrpcProbe::new(&keys, network, "console").unwrap()
+    }
+
+    #[test]
+    fn a_failure_is_an_outage_only_after_the_first_success() {
+        let probe = probe_on(&memory_network());
+        let failure = || ProbeOutcome::Failure("refused".to_owned());
+        assert!(matches!(probe.ignore_failures_before_first_success(failure()), ProbeOutcome::Denied(_)));
+        probe.ignore_failures_before_first_success(ProbeOutcome::Success(Duration::ZERO));
+        assert_eq!(probe.ignore_failures_before_first_success(failure()), failure());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_tls_handshake_requests_http2() {
+        let network = memory_network();
+        let listener = network.bind(ADDRESS.parse().unwrap()).unwrap();
+        let tls = Tls { server: None, client: Some(ClientTls::trusting_everybody()) };
+        let probe = probe_on(&network.with_tls(tls, Tls::default()));
+        let read_client_hello = async {
+            let (mut reader, _writer) = listener.accept().await.unwrap().into_split();
+            // A TLS record has a type, a version and a length. Source: RFC 8446, 5.1.
+            reader.read_exact(&mut [0; 3]).await.unwrap();
+            let mut hello = vec![0; usize::from(reader.read_u16().await.unwrap())];
+            reader.read_exact(&mut hello).await.unwrap();
+            hello
+        };
+        let (_, hello) = tokio::join!(probe.connect(), read_client_hello);
+        assert!(hello.windows(5).any(|bytes| bytes == b"\x00\x03\x02h2"), "{hello:?}");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_unresponsive_connection_is_kept_long_enough_to_alert_and_then_replaced() {
-        let network =
-            Network::Memory { network: MemoryNetwork::new(7), host: Ipv4Addr::new(10, 0, 0, 1).into() };
-        let keys = ConsoleKeys { probe_grpc_address: "10.0.0.1:8081".to_owned(), ..ConsoleKeys::default() };
-        let listener = network.bind(keys.probe_grpc_address.parse().unwrap()).unwrap();
-        let probe = GrpcProbe::new(&keys, &network, "console").unwrap();
+        let network = memory_network();
+        let listener = network.bind(ADDRESS.parse().unwrap()).unwrap();
+        let probe = probe_on(&network);
         let (started, mut accepted) = (Instant::now(), Vec::new());
         let attempts = async {
             for _ in 0..45 {

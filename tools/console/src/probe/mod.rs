@@ -104,14 +104,14 @@ async fn attempt(probes: &Probes, cluster: &str, broker: &str, body: &str) -> Pr
     let remoting = measure(probes.remoting.round_trip(cluster, broker, body), body, deadline, |error| {
         ProbeOutcome::from_error(error.to_string(), error.is_denial())
     });
-    let Some(grpc) = &probes.grpc else { return remoting.await };
+    let Some(probe) = &probes.grpc else { return remoting.await };
     let body = format!("{body} gRPC");
-    let grpc = measure(grpc.round_trip(broker, &body, deadline), &body, deadline, |status| {
+    let grpc = measure(probe.round_trip(broker, &body, deadline), &body, deadline, |status| {
         let is_denial = grpc_probe::is_denial(&status);
         ProbeOutcome::from_error(status.message, is_denial)
     });
     let (remoting, grpc) = Box::pin(join(remoting, grpc)).await;
-    remoting.with_grpc(grpc)
+    remoting.with_grpc(probe.ignore_failures_before_first_success(grpc))
 }
 
 /// Times a round trip, which must return `body` by `deadline`.

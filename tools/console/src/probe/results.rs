@@ -5,6 +5,7 @@
 //! `mqadmin doctor`'s rules) report it as down.
 
 use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
 use protocol::perm;
@@ -26,7 +27,7 @@ const FAILURES_AFTER_DENIAL: u32 = 5;
 pub(super) enum ProbeOutcome {
     /// The message came back after this time.
     Success(Duration),
-    /// The message came back over remoting after this time, and the gRPC endpoint denied the probe for this reason.
+    /// The message came back over remoting after this time, and gRPC is not measured for this reason.
     RemotingOnly(Duration, String),
     Failure(String),
     /// The broker denied the console's user, as during a password rotation. This says nothing about availability.
@@ -53,6 +54,8 @@ pub(crate) struct BrokerProbeStats {
     listed_at_ms: i64,
     /// Why the last attempt failed or was denied.
     problem: Option<String>,
+    /// The variant of the last attempt's outcome. Each change is logged, so a lasting problem hides no outage.
+    last_kind: Discriminant<ProbeOutcome>,
     /// The consecutive failures since a denial. The first few are ignored: no attempt can succeed while denied, so one
     /// timeout would look like a total outage.
     failures_since_denial: Option<u32>,
@@ -191,12 +194,14 @@ impl BrokerProbeStats {
             is_open,
             listed_at_ms: 0,
             problem: None,
+            last_kind: discriminant(&ProbeOutcome::Success(Duration::ZERO)),
             failures_since_denial: None,
         }
     }
 
     fn record(&mut self, broker: &str, outcome: ProbeOutcome) {
         self.failures_since_denial = matches!(outcome, ProbeOutcome::Denied(_)).then_some(0);
+        let kind = discriminant(&outcome);
         let problem = match outcome {
             ProbeOutcome::Success(elapsed) => {
                 self.attempts += 1;
@@ -215,11 +220,12 @@ impl BrokerProbeStats {
             }
             ProbeOutcome::Denied(problem) => Some(problem),
         };
-        match (&self.problem, &problem) {
-            (None, Some(problem)) => tracing::warn!(broker, %problem, "the probe fails"),
-            (Some(_), None) => tracing::info!(broker, "the probe succeeds again"),
-            _ => {}
+        match &problem {
+            _ if kind == self.last_kind => {}
+            Some(problem) => tracing::warn!(broker, %problem, "the probe fails"),
+            None => tracing::info!(broker, "the probe succeeds again"),
         }
+        self.last_kind = kind;
         self.problem = problem;
     }
 }

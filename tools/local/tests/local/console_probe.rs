@@ -47,6 +47,17 @@ fn wait_for_increase(port: u16, metric: &str, broker: &str, by: u64) {
     wait_until(&format!("{metric} of {broker} is {target}"), || count(port, metric, broker) >= Some(target));
 }
 
+/// Waits until a console that has counted a success has no problem with either broker name, so gRPC is measured too.
+fn wait_until_both_protocols_succeed(servers: &TestServers, console: &str) {
+    for broker in ["broker-a", "broker-b"] {
+        wait_until(&format!("the probe of {broker} has no problem"), || {
+            let log = servers.log(console);
+            let last = log.lines().rfind(|line| line.contains("the probe ") && line.contains(broker));
+            last.is_none_or(|line| line.contains("succeeds again"))
+        });
+    }
+}
+
 fn run_mqadmin(servers: &TestServers, line: &str) -> String {
     let (succeeded, output) = servers.mqadmin(line);
     assert!(succeeded, "{line}: {output}");
@@ -136,7 +147,7 @@ fn several_consoles_probe_at_once_and_disturb_no_tool() {
         wait_for_increase(port, SUCCESSES, "broker-a", 2);
         wait_for_increase(port, SUCCESSES, "broker-b", 2);
     }
-    assert!(!servers.log("one").contains("gRPC is not measured"), "{}", servers.log("one"));
+    wait_until_both_protocols_succeed(&servers, "one");
     assert_eq!(run_mqadmin(&servers, "exportResources -c DefaultCluster"), exported);
     let file = servers.directory.path().join("resources.yaml");
     std::fs::write(&file, exported).unwrap();
@@ -157,7 +168,7 @@ fn several_consoles_probe_at_once_and_disturb_no_tool() {
 }
 
 #[test]
-fn an_outage_of_grpc_alone_is_counted_and_named_and_the_probe_recovers() {
+fn an_outage_of_grpc_alone_is_counted_and_named_once_the_address_has_served() {
     let mut servers = TestServers::start();
     let with_users = format!("{SECURED}\ntls.server.mode=permissive");
     servers.broker("broker-a", &with_users);
@@ -167,7 +178,6 @@ fn an_outage_of_grpc_alone_is_counted_and_named_and_the_probe_recovers() {
     let credentials = SECURED.lines().find(|line| line.starts_with("innerClient")).unwrap();
     let secured =
         format!("tls.server.mode=enforcing\ntls.enable=true\nauthenticationEnabled=true\n{credentials}");
-    servers.proxy("proxy", grpc_port, &secured);
     let user = "tls.enable=true\naccessKey=probe\nsecretKey=probe-secret";
     let probe = format!("{user}\nprobeEnable=true\nprobeGrpcAddress=127.0.0.1:{grpc_port}");
     let port = console(&mut servers, "console", &probe);
@@ -176,7 +186,9 @@ fn an_outage_of_grpc_alone_is_counted_and_named_and_the_probe_recovers() {
         wait_for_increase(port, metric, "broker-b", 1);
     };
     wait_for_both(SUCCESSES);
-    assert!(!servers.log("console").contains("gRPC is not measured"), "{}", servers.log("console"));
+    assert!(servers.log("console").contains("gRPC is not measured"), "{}", servers.log("console"));
+    servers.proxy("proxy", grpc_port, &secured);
+    wait_until_both_protocols_succeed(&servers, "console");
 
     servers.signal_and_wait("proxy", Signal::KILL);
     wait_for_both(FAILURES);
