@@ -46,6 +46,9 @@ struct Arguments {
     /// Check whether the console with this configuration is responding, and exit. For container health checks.
     #[arg(long)]
     health: bool,
+    /// Print usersFile with its passwords, and exit. For containers without a shell.
+    #[arg(long = "printUsers")]
+    print_users: bool,
 }
 
 /// Runs the command; `arguments` begin with the program's name.
@@ -67,7 +70,14 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
     if arguments.health {
         return check_health(&config);
     }
-    if let Some(password) = config.create_users_file()? {
+    let users_file = config.console.users_file.trim();
+    if arguments.print_users {
+        return print_users(users_file);
+    }
+    if let Some(mut password) = config.create_users_file()? {
+        if !config.console.print_generated_password {
+            password = format!("shown by: mqconsole --printUsers --set usersFile={users_file}");
+        }
         print_line(&format!("The user of this console is admin, and the password is {password}"));
     }
     let policy = config.access_policy()?;
@@ -97,6 +107,15 @@ fn serve(arguments: &Arguments) -> Result<(), ConsoleError> {
         console.stop().await;
         Ok(())
     })
+}
+
+fn print_users(path: &str) -> Result<(), ConsoleError> {
+    let text = std::fs::read_to_string(path).map_err(|error| ConsoleError::UsersFile {
+        path: format!("usersFile={path}"),
+        reason: format!("cannot be read: {error}"),
+    })?;
+    print_line(text.trim_end());
+    Ok(())
 }
 
 /// Checks that a local console responds at the configured address.

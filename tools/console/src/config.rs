@@ -33,9 +33,10 @@ daemon::settings! {
         /// `name=password,1` per user who may make changes, `name=password,observer` per user who sees no messages.
         /// A change needs no restart. If empty, no sign-in is required.
         users_file: String = String::new(), "usersFile", important, path;
-        /// Whether a missing usersFile is created, with the user `admin` and a generated password that is printed to
-        /// stdout.
+        /// Whether a missing usersFile is created, with the user `admin` and a generated password.
         make_users_file: bool = false, "makeUsersFile";
+        /// Whether the password that makeUsersFile generates is printed to stdout. `mqconsole --printUsers` shows it later.
+        print_generated_password: bool = true, "printGeneratedPassword";
         /// HTTP header in which a sign-on proxy names the user, such as `X-Forwarded-User`. Requires usersFile and trustedProxies.
         user_header: String = String::new(), "userHeader";
         /// Addresses of the sign-on proxies. From any other address, userHeader is ignored.
@@ -49,7 +50,7 @@ daemon::settings! {
         host_names: String = String::new(), "hostNames", semicolons;
         /// Whether the console measures availability: once a second, it sends a message to each broker name and reads it back.
         probe: bool = false, "probeEnable", important;
-        /// The `host:port` at which applications use gRPC. If set, the probe also sends and reads a message there.
+        /// The `host:port` at which applications use gRPC. If set, the probe also sends and reads a message there. Failures count after the first success.
         probe_grpc_address: String = String::new(), "probeGrpcAddress", important;
         /// `PROM` serves the findings of `mqadmin doctor` and the results of the probe as Prometheus metrics over HTTP; `DISABLE` turns the endpoint off.
         metrics_exporter: MetricsExporter = MetricsExporter::Disable, "metricsExporterType";

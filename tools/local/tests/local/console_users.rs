@@ -1,5 +1,8 @@
 //! The console in a browser, for brokers with users: its pages for them, its own credentials, and its sign-in.
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -30,6 +33,24 @@ pub fn submit(browser: &mut Browser) {
 pub fn confirm(browser: &mut Browser) {
     browser.wait_for("document.querySelector('dialog [name=is_confirmed]').click() === undefined");
     submit(browser);
+}
+
+#[test]
+fn a_generated_password_is_printed_unless_that_is_turned_off_and_a_command_shows_it() {
+    let mut servers = TestServers::start();
+    for (name, setting, is_printed) in
+        [("default", "", true), ("quiet", "printGeneratedPassword=false", false)]
+    {
+        let file = format!("usersFile={}", servers.directory.path().join(name).display());
+        servers.console(name, &format!("{file}\nmakeUsersFile=true\n{setting}"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
+        command.arg0("mqconsole").args(["--printUsers", "--set", &file, "-n", &servers.name_server]);
+        let users = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let password = users.strip_prefix("admin=").and_then(|rest| rest.strip_suffix(",1\n")).unwrap();
+        let log = servers.log(name);
+        assert_eq!(log.contains(password), is_printed, "{log}");
+        assert_eq!(log.contains("mqconsole --printUsers"), !is_printed, "{log}");
+    }
 }
 
 #[test]
