@@ -223,6 +223,8 @@ impl ConsumeQueue {
 
     /// Handles a duplicate offset so that the numbering matches RocketMQ's: the messages after the last hole shift down by one.
     fn close_hole(&self, offset: u64) {
+        // A write-out drops as many units from the tail as it has copied. After a shift it would drop an unwritten one.
+        let _writing = self.writing.lock();
         let mut filter_bitmaps = self.filter_bitmaps();
         let mut tail = self.tail.write();
         if !std::mem::replace(&mut tail.has_logged_duplicate, true) {
@@ -265,5 +267,41 @@ impl ConsumeQueue {
             }
             ignore_disk_full(self.write_out(), "consume queue entries")?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::{Duration, Instant};
+
+    use doubles::MemDisk;
+
+    use super::*;
+    use crate::consume_queue::open_files::OpenFiles;
+
+    #[test]
+    fn no_write_out_runs_while_a_duplicate_offset_closes_a_hole() {
+        let (disk, open_files) = (Arc::new(MemDisk::new()), Arc::new(OpenFiles::new(1, u64::MAX)));
+        let queue = ConsumeQueue::new(disk, "/T/0".into(), 400, open_files, Arc::from("T"), 0);
+        let unit = |physical_offset| ConsumeQueueUnit { physical_offset, bytes: 100, tags_code: 0 };
+        queue.extend(0, unit(0), OffsetSource::LogScan).unwrap();
+        queue.extend(2, unit(100), OffsetSource::LogScan).unwrap();
+        assert_eq!(queue.unit(1).unwrap(), Some(ConsumeQueueUnit::HOLE));
+
+        std::thread::scope(|scope| {
+            // This lock stops the other thread just before it shifts the units.
+            let _filter_bitmaps = queue.filter_bitmaps();
+            scope.spawn(|| queue.extend(2, unit(200), OffsetSource::LogScan).unwrap());
+            let deadline = Instant::now() + Duration::from_secs(30);
+            while !queue.writing.is_locked() {
+                assert!(Instant::now() < deadline, "the shift does not exclude a write-out");
+                std::thread::yield_now();
+            }
+        });
+
+        queue.write_out().unwrap();
+        let units = [0, 1, 2].map(|offset| queue.unit(offset).unwrap());
+        assert_eq!(units, [Some(unit(0)), Some(unit(100)), Some(unit(200))]);
     }
 }
