@@ -280,12 +280,26 @@ impl ClientInner {
     }
 
     pub(crate) fn add_consumer(&self, consumer: Arc<Consumer>) {
-        self.groups.consumers.lock().insert(consumer.group().to_owned(), consumer);
+        let replaced = self.groups.consumers.lock().insert(consumer.group().to_owned(), consumer);
+        if let Some(replaced) = replaced {
+            tracing::warn!(
+                group = replaced.group(),
+                "this client already has a consumer of the group; brokers now know only the new one. Stop the old one, or give each its own client"
+            );
+        }
         self.heartbeat.wakeup.notify_one();
     }
 
-    pub(crate) fn remove_consumer(&self, group: &str) {
-        self.groups.consumers.lock().remove(group);
+    /// Removes a consumer; `false` if a later consumer of its group has replaced it.
+    pub(crate) fn remove_consumer(&self, consumer: &Consumer) -> bool {
+        let mut consumers = self.groups.consumers.lock();
+        let is_registered = consumers
+            .get(consumer.group())
+            .is_some_and(|current| std::ptr::eq(Arc::as_ptr(current), consumer));
+        if is_registered {
+            consumers.remove(consumer.group());
+        }
+        is_registered
     }
 
     /// Unregisters a producer group or a consumer group of this client at all brokers.

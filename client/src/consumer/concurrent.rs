@@ -1,9 +1,11 @@
 //! Concurrent, unordered consumption. Failed messages are sent back to the broker, which redelivers them later.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use protocol::body::MessageModel;
 use protocol::message::MessageExt;
 use protocol::{properties, topic};
@@ -52,16 +54,18 @@ async fn consume(consumer: &Arc<Consumer>, assigned: &Arc<AssignedQueue>, messag
     }
 }
 
-/// Calls the listener; a timeout counts as a failure.
+/// Calls the listener; a panic or a timeout counts as a failure.
 pub(crate) async fn call_listener(
     consumer: &Consumer,
     listener: &Listener,
     delivery: Delivery,
 ) -> ConsumeOutcome {
     let count = delivery.len() as u64;
-    let outcome = tokio::time::timeout(consumer.config.consume_timeout, listener.call(delivery))
-        .await
-        .unwrap_or(ConsumeOutcome::LATER);
+    let call = AssertUnwindSafe(listener.call(delivery)).catch_unwind();
+    let outcome = match tokio::time::timeout(consumer.config.consume_timeout, call).await {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(_)) | Err(_) => ConsumeOutcome::LATER,
+    };
     let counter = if outcome == ConsumeOutcome::Success { &consumer.consumed } else { &consumer.failed };
     counter.fetch_add(count, Ordering::Relaxed);
     outcome

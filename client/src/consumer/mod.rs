@@ -195,8 +195,9 @@ impl Consumer {
         self.persist(/* await_ack */ true).await;
         // Leave only after the commit, so that the next owners of the queues resume at these offsets.
         self.assignment.lock().clear();
-        self.client.remove_consumer(self.group());
-        self.client.unregister(None, Some(self.group())).await;
+        if self.client.remove_consumer(self) {
+            self.client.unregister(None, Some(self.group())).await;
+        }
     }
 
     /// Aborts all tasks, for a handle that was dropped without `stop`.
@@ -205,7 +206,7 @@ impl Consumer {
         self.loops.lock().abort_all();
         self.workers.lock().abort_all();
         self.ready_queues.close();
-        self.client.remove_consumer(self.group());
+        self.client.remove_consumer(self);
     }
 
     pub(crate) fn group(&self) -> &str {

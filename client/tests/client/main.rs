@@ -1,5 +1,6 @@
 //! Tests of producers and consumers against the mock brokers of `support`, which inject faults.
 
+mod application_faults;
 mod committing;
 mod consuming;
 mod examples;
