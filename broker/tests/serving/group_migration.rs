@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use doubles::sample;
 use protocol::body::{Body, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode};
 use tokio::time::sleep;
@@ -122,7 +123,7 @@ async fn a_group_whose_running_replicas_have_different_passwords_keeps_its_versi
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_any_step_of_the_migration_of_a_group_with_users_loses_nothing() {
     for running in [&[0, 1, 2][..], &[0, 2]] {
-        for steps in 1.. {
+        for steps in sample(5, 1..) {
             let mut cluster = VERSION_7.unpacked().await;
             delay_links(&cluster);
             start(&mut cluster, running).await;
@@ -186,7 +187,7 @@ async fn an_absent_replica_returns_with_an_empty_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_any_step_of_the_migration_loses_no_segment() {
-    for steps in 1.. {
+    for steps in sample(5, 1..) {
         let mut cluster = VERSION_1.unpacked().await;
         delay_links(&cluster);
         start(&mut cluster, &[0, 1, 2]).await;
@@ -203,7 +204,7 @@ async fn a_kill_at_any_step_of_the_migration_loses_no_segment() {
 
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_any_step_of_a_migration_without_one_replica_loses_no_segment() {
-    for steps in 1.. {
+    for steps in sample(5, 1..) {
         let mut cluster = VERSION_1.unpacked().await;
         delay_links(&cluster);
         start(&mut cluster, &[1, 2]).await;
@@ -224,7 +225,7 @@ async fn a_kill_at_any_step_of_a_migration_without_one_replica_loses_no_segment(
 
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_any_step_of_the_migration_keeps_the_retention_of_the_bucket() {
-    for steps in 1.. {
+    for steps in sample(5, 1..) {
         let mut cluster = VERSION_4.unpacked().await;
         // Only the manifest knows that the objects are kept for a year.
         cluster.set_config("tieredStoreFileReservedTime", "0");

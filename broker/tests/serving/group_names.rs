@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use broker::{RecoveryOptions, force_recovery};
 use diagnostics::{KNOWN_GROUPS, LOST_BROKERS};
-use doubles::MemDisk;
 use doubles::MemoryBucket;
+use doubles::{MemDisk, sample};
 use namesrv::NameServer;
 use net::Network;
 use protocol::body::{Body, TopicRouteData};
@@ -130,7 +130,7 @@ async fn start_second_group(cluster: &mut TestCluster) {
 
 #[tokio::test(start_paused = true)]
 async fn empty_members_wait_until_the_messages_are_given_up_and_running_consumers_skip_nothing() {
-    for (members, restarts_name_server) in [(3, true), (3, false), (1, true), (1, false)] {
+    for (members, restarts_name_server) in sample(3, [(3, true), (3, false), (1, true), (1, false)]) {
         let disk = MemDisk::new();
         let (mut cluster, mut names) = known_group(members, &disk).await;
         for _ in 0..2 {

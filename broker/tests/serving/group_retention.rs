@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use disk::{Disk, OpenMode};
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use protocol::body::{Body, RaftStatusBody};
 use protocol::header::RaftTransferLeaderRequestHeader;
 use protocol::{RemotingCommand, RequestCode};
@@ -394,7 +394,7 @@ async fn an_incomplete_replica_without_space_says_so_and_is_refused_the_leadersh
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_stops_in_order_whenever_its_disk_fills_up_during_the_stop() {
-    for step in 0.. {
+    for step in sample(5, 0..) {
         let mut cluster = TestCluster::start(&[("flushDiskType", "ASYNC_FLUSH")]).await;
         let leader = cluster.leader().await;
         cluster.client(leader).send("TopicA", 0, "first", "").await;
@@ -446,7 +446,7 @@ async fn a_full_leader_that_stops_does_not_get_the_leadership_back() {
 
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_leader_transfers_leadership_to_a_complete_replica_although_its_disk_is_full() {
-    for (incomplete, full) in [(1, 2), (2, 1)] {
+    for (incomplete, full) in sample(2, [(1, 2), (2, 1)]) {
         let mut cluster = with_followers(incomplete, full).await;
         let term = status(&cluster, full).await.term;
         // A stop would choose the complete replica at once. The election after a crash may not.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use doubles::sample;
 use protocol::body::{Body, RaftStatusBody};
 use protocol::{RemotingCommand, RequestCode};
 
@@ -35,7 +36,7 @@ async fn a_new_group_has_the_latest_version_before_it_stores_a_message() {
 async fn a_new_group_gets_its_system_topics_although_its_first_leader_loses_the_lease() {
     let delay = Duration::from_millis(5);
     // The network stalls at each step between the election and the leader's first changes.
-    for step in 0..16 {
+    for step in sample(6, 0..16) {
         let mut cluster = TestCluster::unstarted(&[]);
         for (from, to) in [(0, 1), (1, 0)] {
             let link = net::LinkDelay { delay_min: delay, delay_max: delay };

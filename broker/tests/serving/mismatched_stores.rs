@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use disk::{Disk, OpenMode, read_file};
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use tokio::time::sleep;
 
 use crate::simulated::{SimWorld, copy_dir};
@@ -115,7 +115,7 @@ async fn a_root_directory_that_was_never_used_is_refused_with_a_log_with_message
 async fn no_flipped_bit_in_the_last_message_passes_for_another_log() {
     let world = SimWorld::new();
     store_messages(&world, 1, 10).await;
-    for position in 0..100 {
+    for position in sample(7, 0..100) {
         let disk = std::sync::Arc::new(MemDisk::new());
         copy_dir(&*world.disk, &*disk, Path::new("/store"));
         disk.corrupt(&Path::new(LOG).join(format!("{:020}", 0)), position);

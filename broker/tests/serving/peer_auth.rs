@@ -14,7 +14,7 @@ use crate::auth::{AUTH_KEYS, create_user};
 use crate::simulated::{CLIENT, MASTER, SimWorld};
 use crate::slave_metadata::start_real_master as start_on;
 use crate::support::{Client, stop, wait_until};
-use crate::test_cluster::TestCluster;
+use crate::test_cluster::{SLOW_HEARTBEATS, TestCluster};
 
 pub const CREDENTIALS_KEY: &str = AUTH_KEYS[3].0;
 pub const RIGHT_CREDENTIALS: &str = AUTH_KEYS[3].1;
@@ -112,6 +112,7 @@ async fn a_member_gets_the_log_only_while_it_has_the_password_also_after_it_was_
 #[tokio::test(start_paused = true)]
 async fn replicas_follow_each_other_through_every_step_that_turns_users_on_or_replaces_the_password() {
     let mut cluster = secured_group();
+    SLOW_HEARTBEATS.into_iter().for_each(|(key, value)| cluster.set_config(key, value));
     cluster.set_config("authenticationEnabled", "false");
     cluster.set_config(CREDENTIALS_KEY, "");
     let mut cluster = cluster.start_all().await;

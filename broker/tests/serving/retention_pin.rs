@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use broker::Broker;
 use disk::{Disk, Segments};
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use protocol::message_id::OffsetMessageId;
 use protocol::{RemotingCommand, RequestCode, topic};
 use store::{KeyQuery, MessageStore, PinnedSegments};
@@ -399,7 +399,7 @@ async fn check_recovery_from_full_disk(
 async fn a_small_disk_full_of_delayed_messages_delivers_them_and_recovers() {
     let mut stuck = Vec::new();
     // The space reserve takes one segment.
-    for quarters in [16, 19, 22, 25, 32, 43, 60] {
+    for quarters in sample(4, [16, 19, 22, 25, 32, 43, 60]) {
         for delay in DELAYS {
             let world = world_with_disk_of(quarters);
             let broker = world.start(&[&RETENTION_KEYS[..], &DISK_LIMITS, &SMALL_SEGMENTS].concat()).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use doubles::sample;
 use protocol::message::{MessageFields, MessageView, encode_record};
 use protocol::{BytesMut, RequestCode};
 use store::{MessageStore, Put};
@@ -108,7 +109,7 @@ async fn what_was_in_flight_at_rocketmq_is_redelivered_after_its_invisible_time_
 
 #[tokio::test(start_paused = true)]
 async fn a_kill_at_any_time_loses_nothing_that_was_in_flight_at_rocketmq() {
-    for killed_ms in (57_000..75_000).step_by(700) {
+    for killed_ms in sample(5, (57_000..75_000).step_by(700)) {
         // The consumer offsets reach the disk before the deliveries do.
         let keys = [("flushConsumerOffsetInterval", "1000")];
         let (mut world, broker, client) = SimWorld::start_serving(&keys).await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bucket::Bucket;
 use disk::Disk;
-use doubles::MemDisk;
 use doubles::MemoryBucket;
+use doubles::{MemDisk, sample};
 use protocol::RequestCode;
 use protocol::header::{EndTransactionRequestHeader, QueryMessageRequestHeader};
 use protocol::sys_flag::TRANSACTION_COMMIT;
@@ -304,7 +304,7 @@ async fn a_group_of_version_4_with_objects_in_a_bucket_opens_intact() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_of_version_4_opens_intact_without_any_one_of_its_replicas() {
-    for absent in 0..3 {
+    for absent in sample(3, 0..3) {
         assert_opens_intact_without(&VERSION_4, absent).await;
     }
 }
@@ -316,7 +316,7 @@ async fn a_group_of_version_7_with_users_opens_intact() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_of_version_7_with_users_opens_intact_without_any_one_of_its_replicas() {
-    for absent in 0..3 {
+    for absent in sample(3, 0..3) {
         assert_opens_intact_without(&VERSION_7, absent).await;
     }
 }

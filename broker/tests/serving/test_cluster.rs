@@ -48,6 +48,10 @@ pub fn free_port() -> u16 {
 pub const SMALL_FILES: [(&str, &str); 2] =
     [("mappedFileSizeCommitLog", "6291456"), ("mappedFileSizeConsumeQueue", "60000")];
 
+/// For tests that span many minutes. A fifth of the usual heartbeat rate saves most of an idle group's work.
+pub const SLOW_HEARTBEATS: [(&str, &str); 3] =
+    [("raftHeartbeatInterval", "250"), ("raftElectionTimeoutMin", "750"), ("raftElectionTimeoutMax", "1500")];
+
 /// Where the replicas run.
 enum Environment {
     /// Simulated machines, each with its own address.
@@ -83,15 +87,9 @@ impl TestCluster {
         Self::unstarted(extra).start_all().await
     }
 
-    /// Like `start`, for tests that span many minutes. A fifth of the usual heartbeat rate saves most of an idle
-    /// group's work.
+    /// Like `start`, with `SLOW_HEARTBEATS`.
     pub async fn start_with_slow_heartbeats(extra: &[(&'static str, &'static str)]) -> Self {
-        let slow_heartbeats = [
-            ("raftHeartbeatInterval", "250"),
-            ("raftElectionTimeoutMin", "750"),
-            ("raftElectionTimeoutMax", "1500"),
-        ];
-        Self::start(&[&slow_heartbeats[..], extra].concat()).await
+        Self::start(&[&SLOW_HEARTBEATS[..], extra].concat()).await
     }
 
     /// Starts a group on real time and sockets, for tests that need real threads or ports.

@@ -11,7 +11,7 @@ use broker::{
 use bucket::Bucket;
 use daemon::Properties;
 use disk::{Disk, RealDisk};
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use protocol::header::EndTransactionRequestHeader;
 use protocol::{RemotingCommand, RequestCode, sys_flag};
 use tempfile::TempDir;
@@ -333,8 +333,9 @@ async fn after_a_power_cut_at_any_step_a_store_is_intact_or_refused_and_can_be_r
             Broker::start_all_with(vec![(params_for(disk), Some(Arc::clone(&fixture.bucket)))]).await;
         brokers.map(|mut brokers| brokers.remove(0))
     };
-    let (mut steps, mut refusals) = (0, 0);
+    let (mut cuts, mut refusals) = (sample(3, 0..), 0);
     let disk = loop {
+        let steps = cuts.next().expect("an endless range");
         let disk = MemDisk::new();
         disk.power_off_after(steps);
         let is_finished = restore_store(&params_for(&disk), &fixture.bucket).await.is_ok();
@@ -363,9 +364,8 @@ async fn after_a_power_cut_at_any_step_a_store_is_intact_or_refused_and_can_be_r
         assert_eq!([store.max_offset("TopicA", 0), store.light().len() as u64], [3, 2], "{steps}");
         assert_eq!(broker.parts().metadata.offsets.get("Ahead", "TopicA", 0), Some(3), "{steps}");
         stop(broker).await;
-        steps += 1;
     };
-    assert!(refusals > 20, "{refusals}");
+    assert!(refusals >= sample(3, 0..21).count(), "{refusals}");
     let broker = open(&disk).await.expect("it starts");
     let address = broker.local_addr().to_string();
     let node = TestBroker::new(broker, &directory, address, net::Network::Tcp);

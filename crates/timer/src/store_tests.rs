@@ -1,6 +1,6 @@
 //! Tests of `TimerStore`, also against a model that keeps all timers in a list.
 
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use fastrand::Rng;
 
 use super::*;
@@ -103,7 +103,7 @@ fn the_recalls_of_one_due_time_are_not_read_again_for_each_batch() {
 
 #[test]
 fn a_recall_with_a_fingerprint_cancels_one_earlier_timer_whatever_the_batches_and_files() {
-    for seed in 0..60 {
+    for seed in sample(7, 0..60) {
         let mut random = Rng::with_seed(seed);
         let mut store = open(&MemDisk::new(), random.u64(200..8_000));
         let mut pending = Vec::new();
@@ -218,7 +218,7 @@ impl ModelRunner {
 
 #[test]
 fn replicas_with_the_same_calls_hold_the_same_timers_whatever_their_files_look_like() {
-    for seed in 0..12 {
+    for seed in sample(6, 0..12) {
         let mut random = Rng::with_seed(seed);
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
         let [mut small, mut large, mut lazy] =
@@ -246,7 +246,7 @@ fn replicas_with_the_same_calls_hold_the_same_timers_whatever_their_files_look_l
 
 #[test]
 fn a_power_cut_at_any_write_leaves_what_some_call_since_the_last_sync_had_made() {
-    for seed in 0..2 {
+    for seed in sample(2, 0..2) {
         let calls = calls(&mut Rng::with_seed(seed), 250);
         let mut changes = 0;
         loop {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use doubles::sample;
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use grpc::Client;
@@ -337,7 +338,8 @@ async fn behind_nginx_a_receive_that_its_client_has_replaced_keeps_no_message() 
 
 #[tokio::test(start_paused = true)]
 async fn behind_a_proxy_that_names_connections_a_response_to_an_old_one_hides_nothing() {
-    for (kind, is_nginx) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+    let cases = [false, true].into_iter().flat_map(|is_nginx| KINDS.map(|kind| (kind, is_nginx)));
+    for (kind, is_nginx) in sample(2, cases) {
         for is_late in [false, true] {
             let mut fixture = Fixture::new(kind, 1).await;
             let (proxy, _open) = fixture.connect(is_nginx, false).await;

@@ -19,6 +19,7 @@ use super::cluster::{PROXY, start_cluster, start_proxy};
 use super::sending::{end_request, send_half};
 use super::support::{GROUP, GrpcWorld, code, followers, message, sleep_secs};
 use super::telemetry::{next_command, open_telemetry};
+use crate::test_cluster::SLOW_HEARTBEATS;
 
 const FAST_CHECKS: [(&str, &str); 3] =
     [("transactionTimeOut", "1000"), ("transactionCheckInterval", "2000"), ("transactionCheckMax", "3")];
@@ -49,7 +50,7 @@ async fn consumers(world: &GrpcWorld, replica: u8) -> ConsumerConnection {
 #[tokio::test(start_paused = true)]
 async fn checks_find_a_stream_at_another_replica_for_as_long_as_heartbeats_arrive_anywhere() {
     let world = GrpcWorld::new();
-    let (leader, _replicas) = world.start_group(&FAST_CHECKS).await;
+    let (leader, _replicas) = world.start_group(&[FAST_CHECKS, SLOW_HEARTBEATS].concat()).await;
     world.create_topic(leader, "Deals", "TRANSACTION", 1).await;
     let [streaming, sending] = followers(leader);
     let mut stream = producer_stream(&world, streaming).await;

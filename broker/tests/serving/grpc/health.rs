@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use broker::Broker;
 use daemon::Shutdown;
+use doubles::sample;
 use grpc::messages::{
     Code, HeartbeatRequest, HeartbeatResponse, Publishing, ReceiveMessageRequest, SendMessageRequest,
     SendMessageResponse, settings,
@@ -17,6 +18,7 @@ use super::support::{CLIENT, GrpcTestClient, GrpcWorld, address, bodies, followe
 use super::telemetry::open_telemetry;
 use crate::consumers::members;
 use crate::support::{Client, plaintext_response, pull_header, send_request, wait_until_async};
+use crate::test_cluster::SLOW_HEARTBEATS;
 
 const BALANCER: (&str, &str) = ("raftGroupAddress", "lb:10911");
 
@@ -142,9 +144,8 @@ async fn keep_sending(remoting: &Client, grpc: &GrpcTestClient, seconds: u64) {
 #[tokio::test(start_paused = true)]
 async fn a_connection_is_dropped_only_behind_a_balancer_and_after_ten_seconds_without_a_leader() {
     let cases = [(true, 9, false), (true, 18, true), (false, 30, false)];
-    for (is_leader, (is_watched, seconds, is_dropped)) in
-        cases.into_iter().flat_map(|case| [(false, case), (true, case)])
-    {
+    let cases = [false, true].into_iter().flat_map(|is_leader| cases.map(|case| (is_leader, case)));
+    for (is_leader, (is_watched, seconds, is_dropped)) in sample(2, cases) {
         let world = GrpcWorld::new();
         let (leader, _replicas) = world.start_group(&[BALANCER]).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
@@ -234,7 +235,7 @@ async fn a_dismissed_client_that_would_not_open_its_stream_again_keeps_it() {
         ("RUST", 100, true),
     ] {
         let world = GrpcWorld::new();
-        let (leader, _replicas) = world.start_group(&[BALANCER]).await;
+        let (leader, _replicas) = world.start_group(&[&SLOW_HEARTBEATS[..], &[BALANCER]].concat()).await;
         world.create_topic(leader, "T", "NORMAL", 1).await;
         let client = GrpcTestClient(world.client(leader, "c").await.0.with_header("x-mq-language", language));
         let mut stream = open_telemetry(&client, settings::PubSub::Publishing(Publishing::default())).await;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use disk::Disk;
+use doubles::sample;
 use protocol::message::MessageView;
 use protocol::{light_queue, properties};
 use store::{FlushDiskType, GetStatus, PutResult, TimeBoundary, light_expiry_body};
@@ -218,7 +219,7 @@ fn no_power_cut_gives_an_offset_that_was_read_to_another_message() {
 
 #[test]
 fn the_queues_are_those_of_the_log_after_a_power_cut_at_any_step() {
-    for seed in 0..40 {
+    for seed in sample(7, 0..40) {
         let mut fixture = StoreFixture::new(FlushDiskType::Sync);
         let mut model: BTreeMap<String, Vec<(u64, u64)>> = BTreeMap::new();
         for step in 0..250 {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use doubles::sample;
 use store::{FlushDiskType, GetStatus};
 
 use crate::fixture::{StoreFixture, request};
@@ -40,7 +41,7 @@ fn send(fixture: &StoreFixture, name: &str, count: u64) -> Vec<Vec<u8>> {
 #[test]
 fn a_consumer_that_outlives_a_power_cut_gets_every_later_message() {
     for (retained, lost) in [(10, 10), (0, 1), (0, 700), (3, 1), (40, 3000)] {
-        for new in [1, 5, 30, 2000] {
+        for new in sample(2, [1, 5, 30, 2000]) {
             let mut fixture = StoreFixture::new(FlushDiskType::Async);
             let mut consumer = Consumer::default();
             send(&fixture, "kept", retained);

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use disk::{Disk, OpenMode};
+use doubles::sample;
 use store::FlushDiskType;
 
 use crate::fixture::{StoreFixture, record};
@@ -170,7 +171,7 @@ impl Scenario {
 
 #[test]
 fn whatever_files_lose_everything_else_is_served() {
-    for seed in 0..60 {
+    for seed in sample(7, 0..60) {
         let fixture = StoreFixture::new(FlushDiskType::Sync);
         let mut run = Scenario { fixture, rng: Rng(seed), sent: Vec::new(), trace: Vec::new() };
         for round in 0..5 {

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use disk::{Disk, DiskError, OpenMode};
+use doubles::sample;
 use store::{ConsumeQueueUnit, FlushDiskType, GetStatus, KeyQuery, ReadRequest, StoreError};
 
 use crate::fixture::{RESPONSE_TIMEOUT, StoreFixture, exists, record, request};
@@ -61,7 +62,7 @@ fn a_log_torn_at_any_byte_of_its_last_record_loses_that_record_and_no_other() {
     let properties = "TAGS\u{1}TagA\u{2}KEYS\u{1}k1 k2\u{2}UNIQ_KEY\u{1}0A0B\u{2}";
     for body in [&b"the last body"[..], b""] {
         let last = record("TopicA", 0, body, properties);
-        for keep in 0..=last.len() {
+        for keep in sample(7, (0..=last.len()).rev()) {
             let mut fixture = StoreFixture::new(FlushDiskType::Async);
             for n in 0..3 {
                 fixture.send("TopicA", 0, format!("kept {n}").as_bytes());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, OpenMode, Segments};
+use doubles::sample;
 use raft_log::{BootstrapQuorum, EntryKind, FlushMode, NewGroupOptions, Salvage, start_new_group};
 use tokio::time::{sleep, timeout};
 
@@ -189,7 +190,7 @@ fn a_majority_comes_up_with_torn_last_writes() {
 
 #[test]
 fn a_group_comes_up_by_itself_whatever_a_power_cut_leaves_of_unsynced_writes() {
-    for seed in 0..60 {
+    for seed in sample(7, 0..60) {
         paused_runtime().block_on(async {
             let (mut simulation, entries) = group(seed, 25).await;
             let whole = bytes(&simulation, 1, entries[24].end).unwrap();

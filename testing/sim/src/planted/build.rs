@@ -20,6 +20,8 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
 pub(super) fn cargo_test() -> anyhow::Result<Command> {
     let mut command = cargo("test")?;
     command.args(["-p", "features", "-p", "local"]);
+    // A bug may show with only some of a test's seeds.
+    command.env(doubles::EXHAUSTIVE_VARIABLE, "1");
     // A bug may show as a test that never ends.
     command.args(["--config", "target.'cfg(unix)'.runner = ['timeout', '300']"]);
     Ok(command)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, read_file, replace_file};
+use doubles::sample;
 use protocol::message::MessageView;
 use protocol::properties::TRANSACTION_PREPARED_QUEUE_OFFSET;
 use protocol::{RemotingCommand, RequestCode};
@@ -219,7 +220,7 @@ fn a_classic_broker_starts_with_an_unreadable_block_among_its_open_transactions(
 fn a_rebuild_that_is_killed_at_any_step_is_repeated() {
     with_cluster(ClusterShape::Group(3), &[], async |fixture| {
         fixture.fill_and_expire().await;
-        for changes in (0..120).step_by(3) {
+        for changes in sample(7, (0..120).step_by(3)) {
             fixture.kill(fixture.victim).await;
             fixture.disk().remove_dir_all(&store_path("consumequeue/Kept")).expect("the queue has files");
             fixture.cluster.machine_mut(fixture.victim).start();
@@ -261,7 +262,7 @@ fn a_snapshot_from_a_replay_has_the_queue_ends_of_its_index() {
 
 #[test]
 fn a_snapshot_install_that_is_killed_at_any_step_is_completed() {
-    for first in [0, 2, 4] {
+    for first in sample(3, [0, 2, 4]) {
         with_cluster(ClusterShape::Group(3), &[], async |fixture| {
             assert!(fixture.create("Gone").await);
             fixture.send("Gone", 2, 100).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use broker::BrokerParts;
 use broker_log::raft::{IntegrityState, IntegrityStatus};
 use disk::{read_file, replace_file};
+use doubles::sample;
 use raft_log::{CommitLocation, ProposeError, Ticket};
 use runtime::Runtime;
 use sim::world::{ClusterShape, SimCluster};
@@ -196,7 +197,7 @@ fn a_replica_that_starts_with_other_tables_takes_those_of_the_majority() {
 
 #[test]
 fn no_replica_leads_with_other_tables_after_all_were_stopped() {
-    for divergent in 1..=3 {
+    for divergent in sample(3, 1..=3) {
         with_group(async |group, _| {
             for machine in 1..=3 {
                 group.stop(machine).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use doubles::sample;
 use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
 use sim::run::{Episode, Scenario, run};
@@ -21,7 +22,7 @@ pub(crate) fn assert_no_findings(scenario: &Scenario) {
 
 /// Runs an episode on a cluster that had no other faults.
 fn run_episode(episode: Episode, shape: ClusterShape, seeds: u64) {
-    for seed in 1..=seeds {
+    for seed in sample(8, 1..=seeds) {
         assert_no_findings(&Scenario {
             shape,
             workload: WorkloadKind::Log,

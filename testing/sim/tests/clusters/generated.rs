@@ -1,5 +1,6 @@
 //! Clusters with the settings that `mqadmin initCluster` writes.
 
+use doubles::sample;
 use sim::run::{Liveness, MinorityFault, NameServerFault, RejoinDisk, Scenario};
 use sim::world::ClusterShape;
 use workloads::workload::WorkloadKind;
@@ -37,7 +38,7 @@ fn a_third_of_the_seeds_have_the_generated_settings() {
 
 #[test]
 fn a_first_start_with_late_host_names_gives_three_voters_and_blames_no_volume() {
-    for seed in 1..=6 {
+    for seed in sample(6, 1..=6) {
         assert_no_findings(&Scenario { has_late_names: true, ..generated(seed) });
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, Segments};
+use doubles::sample;
 use grpc::messages::receive_message_response::Content;
 use grpc::messages::{Broker, Code, MessageQueue, ReceiveMessageRequest, ReceiveMessageResponse, Resource};
 use runtime::Runtime;
@@ -102,7 +103,7 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
 #[test]
 fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spin() {
     // A delivery waits for some seconds, fails, and is tried again after a pause.
-    for stop_after_ms in (1_000..5_000).step_by(500) {
+    for stop_after_ms in sample(3, (1_000..5_000).step_by(500)) {
         with_group(async |cluster, client, leader| {
             let delayed = MessageDelay { delay_level: 1, ..MessageDelay::default() };
             assert!(matches!(client.send(member(leader), 0, 1, 100, delayed).await, Completion::Ok(_)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use doubles::sample;
 use runtime::Runtime;
 use sim::world::{ClusterShape, SimCluster, address};
 use workloads::history::Completion;
@@ -68,7 +69,7 @@ fn a_dedup_window_stores_each_key_once_while_leaders_die() {
 }
 
 fn send_while_leaders_die(attributes: &str, producer: fn(BrokerClient) -> BrokerClient) {
-    for seed in 0..SEEDS {
+    for seed in sample(3, 0..SEEDS) {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         tokio.expect("a runtime").block_on(async {
             let runtime = Runtime::simulated(seed, 0);

@@ -3,6 +3,8 @@
 
 use std::fs;
 
+use doubles::sample;
+
 use super::{HOSTS, Workstation, assert_in_order};
 
 const USERS: &str = "secrets/console-users.properties";
@@ -116,9 +118,9 @@ fn users_that_were_added_on_machines_reach_the_others_and_outlast_a_replacement(
 
 #[test]
 fn a_user_that_is_removed_from_any_copy_stays_removed_in_all() {
-    for path in
-        [USERS.to_owned(), users_copy_path("mq1"), installed_users_path("mq1"), installed_users_path("mq0")]
-    {
+    let paths =
+        [USERS.to_owned(), users_copy_path("mq1"), installed_users_path("mq1"), installed_users_path("mq0")];
+    for path in sample(2, paths) {
         let workstation = Workstation::rolled_out();
         workstation.append(&installed_users_path("mq0"), "ann=pw");
         workstation.roll_out().unwrap();

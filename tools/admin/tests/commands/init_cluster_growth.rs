@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use doubles::sample;
+
 use super::{BROKER_A, HOSTS, Workstation, assert_in_order};
 
 const SECOND_SITE: &str = "--standby-hosts s0,s1,s2 --virtual-ip 10.1.0.9";
@@ -15,12 +17,15 @@ impl Workstation {
 
 #[test]
 fn a_directory_of_an_earlier_release_gets_todays_files_and_grows_with_the_same_secrets() {
-    for (release, directory) in ["0.6.0", "0.7.0", "0.8.0"]
+    let directories = ["0.6.0", "0.7.0", "0.8.0"]
         .into_iter()
         .flat_map(|release| [(release, "virtual-ip"), (release, "load-balancer")])
-        .chain(["0.9.0", "0.10.0", "0.11.0"].map(|release| (release, "virtual-ip")))
-    {
-        for options in ["", "--groups 3", "--load-balancer lb2", SECOND_SITE] {
+        .chain(["0.9.0", "0.10.0", "0.11.0"].map(|release| (release, "virtual-ip")));
+    for (number, (release, directory)) in directories.enumerate() {
+        // Rotate the changes, so that the sample has every directory and every change.
+        let mut changes = ["", "--groups 3", "--load-balancer lb2", SECOND_SITE];
+        changes.rotate_left(number % 4);
+        for options in sample(4, changes) {
             let workstation = Workstation::from_release(release, directory);
             let before = workstation.files();
             workstation.init(options);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use config::LiveConfig;
-use doubles::MemDisk;
+use doubles::{MemDisk, sample};
 use futures_util::FutureExt;
 use protocol::message::{MessageFields, encode_record};
 use store::{FlushDiskType, NoopListener, Put, StoreConfig, StoreHooks};
@@ -357,7 +357,7 @@ fn the_file_of_a_large_table_follows_its_changes_when_it_is_due_and_at_a_stop() 
 
 #[test]
 fn a_large_table_keeps_every_acknowledged_change_across_power_cuts() {
-    for seed in 0..120 {
+    for seed in sample(11, 0..120) {
         let disk = Arc::new(MemDisk::new());
         let mut fixture = open_large(&disk);
         let mut acknowledged = BTreeMap::new();

@@ -12,6 +12,7 @@ mod unhealthy_leader;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doubles::sample;
 use net::LinkDelay;
 use protocol::{RemotingCommand, RequestCode};
 use runtime::Runtime;
@@ -29,7 +30,7 @@ const LEASE: Duration = Duration::from_millis(300);
 
 /// Runs a test with a group of three that has had a leader for a while.
 fn with_group(test: impl AsyncFn(&mut SimCluster, u8)) {
-    for seed in 0..10 {
+    for seed in sample(10, 0..10) {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         tokio.expect("a runtime").block_on(async {
             let keys = TIMEOUTS.map(|(key, value)| (key, value.to_owned())).to_vec();

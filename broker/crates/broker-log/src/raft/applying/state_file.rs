@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_power_cut_leaves_a_file_and_all_later_saves_at_least_up_to_the_last_finished_one() {
-        for seed in 0..100 {
+        for seed in doubles::sample(7, 0..100) {
             let disk = MemDisk::new();
             let (mut file, mut finished) = (file_on(&disk), None);
             disk.power_off_after(seed % 50);
