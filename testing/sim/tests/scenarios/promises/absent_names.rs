@@ -7,8 +7,8 @@ use protocol::RequestCode;
 use crate::fixture::*;
 
 everywhere!(
-    a_name_that_stays_down_after_a_power_cut_is_absent_until_it_is_forgotten,
-    a_retired_name_is_not_absent_after_a_power_cut,
+    a_name_that_stays_down_after_a_power_cut_is_absent_until_it_is_forgotten in raft_pull,
+    a_retired_name_is_not_absent_after_a_power_cut in master_pop,
 );
 
 /// `Orders` is on two broker names, and `Local` on the first only.

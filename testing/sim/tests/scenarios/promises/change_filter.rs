@@ -5,18 +5,18 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::fixture::*;
 
 everywhere!(
-    a_deployment_that_adds_a_tag_skips_nothing,
-    a_deployment_that_widens_a_condition_skips_nothing,
-    the_wait_holds_through_restarts_and_failovers,
-    a_limit_ends_the_wait_and_a_reset_brings_the_skipped_messages_back,
-    the_filter_of_a_busy_member_counts,
-    a_limit_of_zero_skips_at_once_until_it_is_taken_away,
-    a_group_skips_a_tag_while_no_member_wants_it_and_that_is_reported,
-    the_filter_of_a_killed_consumer_counts_for_a_minute,
-    a_service_moves_to_a_clone_of_the_group_without_a_loss,
-    a_retry_waits_for_a_member_with_its_topic,
-    a_member_gets_its_retries_beside_a_second_service,
-    a_retry_whose_topic_no_member_has_holds_up_no_other,
+    a_deployment_that_adds_a_tag_skips_nothing in pair_grpc,
+    a_deployment_that_widens_a_condition_skips_nothing in master_pull,
+    the_wait_holds_through_restarts_and_failovers in raft_pop,
+    a_limit_ends_the_wait_and_a_reset_brings_the_skipped_messages_back in pair_pop,
+    the_filter_of_a_busy_member_counts in raft_grpc,
+    a_limit_of_zero_skips_at_once_until_it_is_taken_away in pair_pull,
+    a_group_skips_a_tag_while_no_member_wants_it_and_that_is_reported in raft_pop,
+    the_filter_of_a_killed_consumer_counts_for_a_minute in master_grpc,
+    a_service_moves_to_a_clone_of_the_group_without_a_loss in raft_pull,
+    a_retry_waits_for_a_member_with_its_topic in master_pop,
+    a_member_gets_its_retries_beside_a_second_service in pair_grpc,
+    a_retry_whose_topic_no_member_has_holds_up_no_other in master_pull,
 );
 
 const OLD: ConsumerSpec = ConsumerSpec::with_filter("paid");

@@ -8,10 +8,10 @@ use super::full_disk::{TIERED, has_first_object};
 use crate::fixture::*;
 
 everywhere!(
-    a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone,
-    a_resent_dead_letter_that_fails_again_can_be_resent_again,
-    a_resent_dead_letter_stays_until_its_group_reads_it,
-    a_resent_dead_letter_stops_no_send_with_tiered_storage,
+    a_dead_letter_that_has_outlived_its_original_is_resent_to_its_group_alone in pair_pop,
+    a_resent_dead_letter_that_fails_again_can_be_resent_again in raft_grpc,
+    a_resent_dead_letter_stays_until_its_group_reads_it in pair_pull,
+    a_resent_dead_letter_stops_no_send_with_tiered_storage in raft_pop,
 );
 
 const AUDIT: &str = "audit";

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 
-everywhere!(a_promotion_can_be_undone_before_the_first_send);
+everywhere!(a_promotion_can_be_undone_before_the_first_send in pair_pop);
 
 async fn a_promotion_can_be_undone_before_the_first_send(cell: MatrixCell) {
     let reason = "If the master is gone for good, stop the slave";

@@ -10,18 +10,18 @@ use super::guarantees::send_ordered;
 use crate::fixture::*;
 
 everywhere!(
-    a_failing_ordered_message_blocks_its_queue_while_it_is_retried,
-    ordered_keys_stay_in_their_queues_while_a_broker_name_is_down,
-    a_failing_message_is_retried_and_then_a_dead_letter,
-    delayed_messages_arrive_in_time_unless_they_are_recalled,
-    one_setting_raises_the_longest_delay,
-    an_undecided_sender_is_checked_after_six_seconds_and_then_every_thirty,
-    undecided_transactions_do_not_delay_the_checks_of_others,
-    another_producer_decides_when_the_sender_is_gone,
-    another_producer_decides_when_the_sender_does_not,
-    an_undecided_transaction_is_parked_and_can_still_be_committed,
-    a_filter_selects_by_tags_or_by_a_condition,
-    a_requester_gets_the_consumers_reply,
+    a_failing_ordered_message_blocks_its_queue_while_it_is_retried in master_grpc,
+    ordered_keys_stay_in_their_queues_while_a_broker_name_is_down in raft_pull,
+    a_failing_message_is_retried_and_then_a_dead_letter in master_pop,
+    delayed_messages_arrive_in_time_unless_they_are_recalled in pair_grpc,
+    one_setting_raises_the_longest_delay in master_pull,
+    an_undecided_sender_is_checked_after_six_seconds_and_then_every_thirty in pair_pop,
+    undecided_transactions_do_not_delay_the_checks_of_others in raft_grpc,
+    another_producer_decides_when_the_sender_is_gone in pair_pull,
+    another_producer_decides_when_the_sender_does_not in raft_pop,
+    an_undecided_transaction_is_parked_and_can_still_be_committed in master_grpc,
+    a_filter_selects_by_tags_or_by_a_condition in raft_pull,
+    a_requester_gets_the_consumers_reply in raft_pull,
 );
 
 const PAYMENTS_CONSUMER: ConsumerSpec =

@@ -6,18 +6,18 @@ use protocol::{RemotingCommand, RequestCode};
 use crate::fixture::*;
 
 everywhere!(
-    a_deployment_that_adds_an_old_topic_gets_all_later_messages,
-    a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name,
-    a_group_that_started_without_a_broker_name_skips_nothing_there,
-    a_group_skips_nothing_while_the_name_on_which_it_started_is_down,
-    a_group_skips_nothing_after_two_outages_and_restarts_of_all_servers,
-    a_name_that_returns_goes_back_only_to_the_end_of_its_outage,
-    a_new_group_gets_no_history_while_a_broker_name_is_stopped,
-    a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stopped_before,
-    a_new_group_gets_no_history_days_after_only_one_name_has_returned,
-    a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other,
-    a_new_group_gets_no_history_while_no_name_server_responds,
-    a_change_that_adds_no_queue_copies_nothing_from_other_broker_names,
+    a_deployment_that_adds_an_old_topic_gets_all_later_messages in master_pop,
+    a_deployment_that_adds_an_old_topic_gets_them_on_every_broker_name in pair_grpc,
+    a_group_that_started_without_a_broker_name_skips_nothing_there in master_pull,
+    a_group_skips_nothing_while_the_name_on_which_it_started_is_down in pair_pop,
+    a_group_skips_nothing_after_two_outages_and_restarts_of_all_servers in raft_grpc,
+    a_name_that_returns_goes_back_only_to_the_end_of_its_outage in pair_pull,
+    a_new_group_gets_no_history_while_a_broker_name_is_stopped in raft_pop,
+    a_new_group_gets_no_history_after_a_restart_beside_a_name_that_had_stopped_before in master_grpc,
+    a_new_group_gets_no_history_days_after_only_one_name_has_returned in raft_pull,
+    a_new_group_gets_no_history_while_the_brokers_cannot_reach_each_other in master_pop,
+    a_new_group_gets_no_history_while_no_name_server_responds in pair_grpc,
+    a_change_that_adds_no_queue_copies_nothing_from_other_broker_names in master_pull,
 );
 
 const REFUNDS: &str = "Refunds";

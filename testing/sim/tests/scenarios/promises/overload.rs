@@ -7,7 +7,10 @@ use protocol::ResponseCode;
 
 use crate::fixture::*;
 
-everywhere!(a_stall_of_two_seconds_refuses_no_send, a_send_that_waits_too_long_is_refused_and_not_stored);
+everywhere!(
+    a_stall_of_two_seconds_refuses_no_send in pair_pop,
+    a_send_that_waits_too_long_is_refused_and_not_stored in raft_grpc,
+);
 
 /// Three times what a broker has in flight at first.
 const SENDS: u64 = 48;

@@ -11,14 +11,14 @@ use super::full_disk::TIERED;
 use crate::fixture::*;
 
 everywhere!(
-    a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided,
-    the_sender_commits_a_parked_transaction_once_after_it_has_moved,
-    an_id_from_before_the_move_resumes_no_second_transaction,
-    a_dismissed_transaction_stays_so_after_a_crash,
-    a_parked_transaction_ends_with_its_topic,
-    a_parked_transaction_stops_no_send_with_tiered_storage,
-    a_resumed_transaction_survives_a_restart,
-    a_promoted_slave_has_the_parked_transactions,
+    a_parked_transaction_pins_no_segment_and_stays_until_it_is_decided in pair_pull,
+    the_sender_commits_a_parked_transaction_once_after_it_has_moved in raft_pop,
+    an_id_from_before_the_move_resumes_no_second_transaction in master_grpc,
+    a_dismissed_transaction_stays_so_after_a_crash in raft_pull,
+    a_parked_transaction_ends_with_its_topic in master_pop,
+    a_parked_transaction_stops_no_send_with_tiered_storage in pair_grpc,
+    a_resumed_transaction_survives_a_restart in master_pull,
+    a_promoted_slave_has_the_parked_transactions in pair_pull,
 );
 
 const PAYMENTS_CONSUMER: ConsumerSpec =

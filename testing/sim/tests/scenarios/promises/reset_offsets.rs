@@ -7,8 +7,8 @@ use sim::world::Machine;
 use crate::fixture::*;
 
 everywhere!(
-    a_dropped_topic_keeps_no_segment_once_its_offsets_are_deleted,
-    a_group_that_returns_to_a_topic_without_offsets_starts_anew,
+    a_dropped_topic_keeps_no_segment_once_its_offsets_are_deleted in pair_pop,
+    a_group_that_returns_to_a_topic_without_offsets_starts_anew in raft_grpc,
 );
 
 const CLICKS: &str = "Clicks";

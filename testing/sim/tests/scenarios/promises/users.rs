@@ -5,7 +5,7 @@ use protocol::{RemotingCommand, RequestCode, Secret};
 
 use crate::fixture::*;
 
-everywhere!(sub_is_enough_to_start_on_an_old_topic);
+everywhere!(sub_is_enough_to_start_on_an_old_topic in pair_pull);
 
 /// Creates the user `shop` with the password `secret`. It has only `Sub`, on `Orders` and `billing`.
 async fn create_subscriber(cluster: &TestCluster) {

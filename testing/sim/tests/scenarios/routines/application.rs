@@ -8,12 +8,12 @@ use futures_util::stream::FuturesUnordered;
 use crate::fixture::*;
 
 everywhere!(
-    runs_for_some_seconds_each_night,
-    keeps_its_own_offsets,
-    broadcasts,
-    never_commits,
-    #[ignore = "takes a minute or two; .ci/run has it"]
-    sends_a_burst
+    runs_for_some_seconds_each_night in raft_pop,
+    keeps_its_own_offsets in master_pull,
+    broadcasts in raft_pull,
+    never_commits in master_grpc,
+    // Takes a minute or two, so all of its cells are ignored.
+    sends_a_burst,
 );
 
 async fn runs_for_some_seconds_each_night(cell: MatrixCell) {

@@ -5,10 +5,10 @@ use protocol::body::SubscriptionGroupConfig;
 use crate::fixture::*;
 
 everywhere!(
-    replaces_its_members,
-    adds_and_then_drops_a_topic,
-    adds_a_tag_and_is_rolled_back,
-    runs_its_setup_script_again,
+    replaces_its_members in raft_pull,
+    adds_and_then_drops_a_topic in master_pop,
+    adds_a_tag_and_is_rolled_back in pair_grpc,
+    runs_its_setup_script_again in master_pull,
 );
 
 /// Replaces the members one at a time. At each step a message with each of the tags is sent to each topic. Returns the new members,

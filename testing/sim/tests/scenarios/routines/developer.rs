@@ -10,16 +10,16 @@ use tokio::time::Instant;
 use crate::fixture::*;
 
 everywhere!(
-    deletes_the_store,
-    deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend,
-    changes_the_path_of_the_store,
-    changes_the_path_of_the_store_and_back,
-    changes_the_path_before_the_first_message,
-    creates_a_container_again_with_its_volume,
-    creates_a_container_again_without_a_volume,
-    creates_a_container_again_without_a_volume_or_a_name,
-    kills_a_consumer_and_starts_it_with_another_tag,
-    uses_a_laptop_whose_disk_is_four_fifths_full,
+    deletes_the_store in pair_pop,
+    deletes_the_store_beside_a_consumer_that_is_away_for_a_weekend in raft_grpc,
+    changes_the_path_of_the_store in pair_pull,
+    changes_the_path_of_the_store_and_back in raft_pop,
+    changes_the_path_before_the_first_message in master_grpc,
+    creates_a_container_again_with_its_volume in raft_pull,
+    creates_a_container_again_without_a_volume in master_pop,
+    creates_a_container_again_without_a_volume_or_a_name in pair_grpc,
+    kills_a_consumer_and_starts_it_with_another_tag in master_pull,
+    uses_a_laptop_whose_disk_is_four_fifths_full in pair_pop,
 );
 
 /// A cluster whose running consumer has received some messages.

@@ -12,11 +12,11 @@ use workloads::view::User;
 use crate::fixture::*;
 
 everywhere!(
-    restarts_all_machines_in_turn,
-    retires_a_broker_name,
-    promotes_a_slave,
-    rotates_a_password,
-    lets_a_password_expire
+    restarts_all_machines_in_turn in raft_pop,
+    retires_a_broker_name in raft_grpc,
+    promotes_a_slave in pair_grpc,
+    rotates_a_password in pair_pull,
+    lets_a_password_expire in raft_pop,
 );
 
 async fn restarts_all_machines_in_turn(cell: MatrixCell) {
