@@ -36,7 +36,7 @@ jobs:
       # Brokers delete messages when their disk is 75 % full, and the runner's nearly is.
       - name: Free disk space
         run: find /unused -mindepth 2 -delete
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # Some checks build earlier releases.
@@ -48,21 +48,21 @@ jobs:
           shared-key: checks
           cache-directories: /root/.m2/repository
           save-if: ${{ github.event_name == 'push' && github.ref == 'refs/heads/main' }}
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 25
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.15"
-      - uses: actions/setup-node@v5
+          python-version-file: .python-version
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -78,7 +78,7 @@ jobs:
         run: .ci/nightly "$STEP"
       # What a seed or the job's log cannot bring back.
       - if: ${{ failure() }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: failed-${{ inputs.nightly-step || 'checks' }}
           path: |
@@ -88,7 +88,7 @@ jobs:
             target/fuzz/*-timeout-*
           if-no-files-found: ignore
 
-  # Not in a container, because kind needs the runner's Docker and /lib/modules. The runner also has Podman, Helm, Maven and Go.
+  # Not in a container, because kind needs the runner's Docker and /lib/modules. The runner also has Podman and Helm.
   chart:
     if: ${{ inputs.nightly-step == 'chart' }}
     runs-on: ubuntu-24.04
@@ -96,19 +96,30 @@ jobs:
     steps:
       - name: Free disk space
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The trial upgrades from earlier releases.
           fetch-depth: 0
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 25
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - run: .ci/install-maven
       - run: .ci/nightly chart
 
   # For development only, so a release does not wait for it.
@@ -117,7 +128,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: Swatinem/rust-cache@v2

@@ -26,7 +26,7 @@ jobs:
       # podman mounts file systems.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # The checkout belongs to the runner's user, and git refuses it to the container's root.
@@ -38,14 +38,17 @@ jobs:
             echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version. Tag the commit as v$version." >&2
             exit 1
           fi
-      - uses: actions/setup-java@v5
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 25
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.15"
-      - uses: mamba-org/setup-micromamba@v2
+          python-version-file: .python-version
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -57,7 +60,7 @@ jobs:
           rustup component add llvm-tools
           .ci/install-tools
       - run: deploy/release target/packages
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/packages
@@ -71,10 +74,10 @@ jobs:
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: packages
           path: target/packages
@@ -89,7 +92,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: packages
       - name: Draft the release
