@@ -191,7 +191,7 @@ metrics:
 console:
   enabled: true
   # A secret with a key `users.properties`. Without it the chart generates the user `admin`, in the Secret RELEASE-console. Argo CD
-  # and `helm template` cannot keep that Secret, so there each new pod generates a password and logs it.
+  # and `helm template` cannot keep that Secret, so there each new pod generates a password. Its log says how to read it.
   usersSecret: ""
   # A secret with a key `console.conf`, a configuration file: for `accessKey` and `secretKey`, where brokers ask for a user.
   configSecret: ""
@@ -200,6 +200,8 @@ console:
   readOnly: false
   # Whether the console measures availability, with one message a second to each broker name over remoting and gRPC.
   probe: false
+  # false measures only remoting, for a cluster whose applications use no gRPC.
+  probeGrpc: true
   resources:
     # The console needs about 200 MiB at 10,000 topics.
     requests: { cpu: 20m, memory: 256Mi }

@@ -3,7 +3,3 @@ release: mq
 
 # More DNS names for the certificate, such as that of a load balancer. It always has the names of the Services.
 hostNames: []
-
-# Letters and digits. Empty: the present password stays, and the first one is random. The brokers need a new password first: see
-# "Change the administrator's password" in docs/kubernetes.md.
-adminPassword: ""

@@ -64,11 +64,14 @@ spec:
             {{- else }}
             - --set=usersFile=/data/users.properties
             - --set=makeUsersFile=true
+            - --set=printGeneratedPassword=false
             {{- end }}
             - --set=readOnly={{ .Values.console.readOnly }}
             {{- if .Values.console.probe }}
             - --set=probeEnable=true
-            {{- if or (.Values.proxy).enabled (ne (dig "grpcServerPort" 8081 (.Values.broker.config | default dict) | toString) "0") }}
+            {{- $hasGrpc := or (.Values.proxy).enabled (ne (dig "grpcServerPort" 8081 (.Values.broker.config | default dict) | toString) "0") }}
+            {{- /* On unless it is false: `helm upgrade --reuse-values` has no default for it. */}}
+            {{- if and $hasGrpc (ne (toString .Values.console.probeGrpc) "false") }}
             - --set=probeGrpcAddress={{ include "trireme.name" . }}-grpc.{{ .Release.Namespace }}.svc:8081
             {{- end }}
             {{- end }}

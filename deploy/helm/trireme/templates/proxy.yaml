@@ -1,8 +1,11 @@
 {{- if (.Values.proxy).enabled }}
 {{- /* The proxy takes the place of the brokers' gRPC endpoints, so it has their settings for that. */}}
-{{- $shared := list "authenticationEnabled" "authenticationWhitelist" "connectionsMax" "defaultTopicMessageType" "enableTopicMessageTypeCheck" "maxDelayTimeMills" "maxMessageSize" "openToAll" "proxyProtocolTrustedPeers" }}
+{{- $shared := list "authenticationEnabled" "authenticationWhitelist" "connectionsMax" "defaultTopicMessageType" "enableTopicMessageTypeCheck" "innerClientAuthenticationCredentials" "maxDelayTimeMills" "maxMessageSize" "openToAll" "proxyProtocolTrustedPeers" }}
 {{- $config := deepCopy (.Values.proxy.config | default dict) }}
-{{- range $key, $value := .Values.broker.config }}
+{{- $ofBrokers := deepCopy (.Values.broker.config | default dict) }}
+{{- /* The brokers check a client's signature for the proxy, so it has one key for both kinds of users. */}}
+{{- if eq (toString $ofBrokers.aclEnable) "true" }}{{ $_ := set $ofBrokers "authenticationEnabled" true }}{{ end }}
+{{- range $key, $value := $ofBrokers }}
 {{- if and (or (has $key $shared) (hasPrefix "tls." $key)) (not (hasKey $config $key)) }}{{ $_ := set $config $key $value }}{{ end }}
 {{- end }}
 {{- $proxy := merge (dict "config" $config "configSecret" .Values.broker.configSecret) (omit .Values.proxy "config") }}
