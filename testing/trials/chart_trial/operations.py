@@ -26,13 +26,23 @@ def host(replica: str) -> str:
 
 
 def check_console() -> None:
-    """Signs in as the notes say. The brokers list their users only if the console has the administrator's password."""
+    """Signs in as the notes say. The brokers list their users only if the console has the administrator's password.
+
+    The probe reports a problem until it has succeeded over both protocols.
+    """
     (command,) = [line for line in run("helm get notes mq").splitlines() if "get secret" in line]
     (generated,) = re.findall(r"admin=(\w+),1", run(command))
     curl = f"{IN_POD} curl -fsSk -b /tmp/cookies -c /tmp/cookies -H Host:localhost -H X-Mqconsole:1"
     run(f"{curl} --json @- https://{CONSOLE}/api/sign-in", json.dumps({"name": "admin", "password": generated}))
     users = run(f"{curl} 'https://{CONSOLE}/api/users?broker=broker-0'")
     expect('"name":"shop"' in users, f"the console does not list the user shop: {users}")
+
+    def is_probe_passing() -> bool:
+        overview = json.loads(attempt(f"{curl} https://{CONSOLE}/api/overview").stdout or "{}")
+        probed = [broker for broker in (overview.get("availability") or {}).get("brokers", []) if broker["is_open"]]
+        return bool(probed) and all(broker["attempts"] and not broker["problem"] for broker in probed)
+
+    wait_for("the probe to succeed over remoting and gRPC", is_probe_passing)
 
 
 def helm_test(_: Traffic) -> None:
@@ -169,7 +179,8 @@ def frozen_replica(_: Traffic) -> None:
             expect_refusal(UPGRADE, f"{replica} is not ready")
             run(f"{UPGRADE} --dry-run=server --set broker.upgradeWhileDegraded=true")
         else:
-            run(UPGRADE)
+            # The hooks could outlast the time until Kubernetes restarts the frozen replica.
+            run(f"{UPGRADE} --no-hooks")
             advice = attempt(f"{ADMIN} doctor").stdout
             expect("n2" in advice and "systemctl" not in advice, f"the doctor's advice does not fit a pod:\n{advice}")
         signal(replica, "CONT")
@@ -246,7 +257,9 @@ def password(traffic: Traffic) -> None:
         follow("Change the administrator's password")
     new = passwords() - known
     expect(len(new) == 1, f"{len(new)} passwords have changed")
-    expect(new.pop() in run(f"{ADMIN} getUser -b {GROUP} -u admin --showPasswords"), "the brokers have the old password")
+    (changed,) = new
+    expect(changed in run(f"{ADMIN} getUser -b {GROUP} -u admin --showPasswords"), "the brokers have the old password")
+    expect(changed not in run("helm get values mq-secrets --all"), "Helm's values have the password")
     check_console()
     # The test deletes its topic at the name servers, which check the password too.
     follow("Test the release")
