@@ -137,6 +137,7 @@ impl FaultyBrokers {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use remoting::RemotingError;
@@ -203,10 +204,10 @@ mod tests {
     #[test]
     fn a_send_that_may_be_stored_has_limited_retries() {
         for unknowns in 1..=2 {
-            assert!(matches!(
+            assert_matches!(
                 POLICY.decide(Failure::Unknown, unknowns, unknowns, Duration::ZERO),
                 RetryDecision::Retry(_)
-            ));
+            );
         }
         assert_eq!(POLICY.decide(Failure::Unknown, 3, 3, Duration::ZERO), RetryDecision::GiveUp);
         assert_eq!(POLICY.decide(Failure::Final, 1, 0, Duration::ZERO), RetryDecision::GiveUp);

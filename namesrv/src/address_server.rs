@@ -35,6 +35,8 @@ fn host_of(host: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn respond(list: &str, path: &str, host: &str) -> Page {
@@ -48,7 +50,7 @@ mod tests {
         let listed = Page::Text(PLAIN_TEXT, "a:9876;b:9876".to_owned());
         assert_eq!(respond("a:9876;b:9876", "/rocketmq/nsaddr", "ns:8080"), listed);
         assert_eq!(respond("a:9876;b:9876", "/rocketmq/nsaddr-unit1", ""), listed);
-        assert!(matches!(respond("a:9876", "/other", "ns"), Page::Missing(_)));
+        assert_matches!(respond("a:9876", "/other", "ns"), Page::Missing(_));
     }
 
     #[test]
@@ -58,6 +60,6 @@ mod tests {
         {
             assert_eq!(respond("", "/rocketmq/nsaddr", host), Page::Text(PLAIN_TEXT, listed.to_owned()));
         }
-        assert!(matches!(respond("", "/rocketmq/nsaddr", ""), Page::Failed(_)));
+        assert_matches!(respond("", "/rocketmq/nsaddr", ""), Page::Failed(_));
     }
 }

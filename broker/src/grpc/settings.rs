@@ -101,6 +101,8 @@ fn customized_backoff(policy: &GroupRetryPolicy) -> Vec<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use grpc::messages::Resource;
     use protocol::json::Json;
 
@@ -153,11 +155,11 @@ mod tests {
             ..Settings::default()
         };
         let completed = complete_settings(requested, &Config::default(), None);
-        assert!(matches!(
+        assert_matches!(
             completed.pub_sub,
             Some(settings::PubSub::Publishing(Publishing { max_body_size: 4_194_304, .. }))
-        ));
+        );
         let strategy = completed.backoff_policy.unwrap().strategy;
-        assert!(matches!(strategy, Some(retry_policy::Strategy::ExponentialBackoff(_))));
+        assert_matches!(strategy, Some(retry_policy::Strategy::ExponentialBackoff(_)));
     }
 }

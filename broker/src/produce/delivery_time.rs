@@ -72,6 +72,8 @@ pub(crate) fn timer_out_to_due_ms(out_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn due(properties: &str) -> Result<Option<i64>, BrokerError> {
@@ -104,7 +106,7 @@ mod tests {
             "TIMER_DELIVER_MS\u{1}9223372036854775807\u{2}",
             "TIMER_DELIVER_MS\u{1}9000\u{2}TIMER_DEL_UNIQKEY\u{1}K\u{2}",
         ] {
-            assert!(matches!(due(properties), Err(BrokerError::TimerIllegal { .. })), "{properties:?}");
+            assert_matches!(due(properties), Err(BrokerError::TimerIllegal { .. }), "{properties:?}");
         }
         assert_eq!(due("TIMER_DELAY_SEC\u{1}259200\u{2}").unwrap(), Some(259_210_000));
     }

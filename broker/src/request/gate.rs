@@ -110,15 +110,17 @@ fn start_fence(fence: impl FnOnce(OnApplied)) -> ServedBy {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Found by jepsen (raft, log, partition-elected): a read during the loss of the leadership ended with a panic.
     #[tokio::test]
     async fn a_fence_that_is_refused_at_once_is_not_waited_for() {
         let refused = || Err(LogError::NotLeader { leader: None });
-        assert!(matches!(start_fence(|done| done(Ok(()))), ServedBy::Here));
-        assert!(matches!(start_fence(|done| done(refused())), ServedBy::Leader));
-        assert!(matches!(start_fence(drop), ServedBy::Leader));
+        assert_matches!(start_fence(|done| done(Ok(()))), ServedBy::Here);
+        assert_matches!(start_fence(|done| done(refused())), ServedBy::Leader);
+        assert_matches!(start_fence(drop), ServedBy::Leader);
         let mut later = None;
         let ServedBy::HereAfterFence(result) = start_fence(|done| later = Some(done)) else {
             panic!("nothing is known yet")

@@ -112,6 +112,8 @@ pub(super) async fn authenticate(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use net::{MemoryNetwork, Network};
     use remoting::{ClientConfig, DiscardingHandler, Handler, RemotingClient, Server, ServerConfig};
 
@@ -138,7 +140,7 @@ mod tests {
             let refused = connection.call(ready(), RESPONSE_TIMEOUT).await.unwrap();
             assert_eq!(refused.response_code(), Some(ResponseCode::ServiceNotAvailable));
             let closed = connection.call(handshake, RESPONSE_TIMEOUT).await;
-            assert!(matches!(closed, Err(RemotingError::Closed { .. })), "{closed:?}");
+            assert_matches!(closed, Err(RemotingError::Closed { .. }));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Clients that exhaust a server's connection limit lock out no other server. A follower is not ready without its
 //! forwarding connection to the leader.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ async fn ready(client: &Client) -> RemotingCommand {
 async fn assert_refuses_clients(cluster: &TestCluster, number: usize) {
     let client = cluster.client(number);
     let sent = client.connection().await.call(send_request("TopicA", 0, "refused", ""), WAIT_MAX).await;
-    assert!(matches!(sent, Err(RemotingError::Closed { .. })), "{sent:?}");
+    assert_matches!(sent, Err(RemotingError::Closed { .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! Light message queues (LMQ): a message is stored once, and read from each queue that its producer lists.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ async fn start_serving(extra: &[(&str, &str)]) -> (SimWorld, Broker, Client) {
 
 async fn messages(client: &Client, queue: &str) -> Vec<Message> {
     let found = client.pull("G", queue, 0, 0).await;
-    assert!(matches!(found.code, 0 | 19), "{queue}: {found:?}");
+    assert_matches!(found.code, 0 | 19, "{queue}: {found:?}");
     found.messages
 }
 

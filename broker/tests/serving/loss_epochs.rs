@@ -1,6 +1,7 @@
 //! Loss epochs: a consumer that keeps running while the log loses its tail gets every message that is acknowledged
 //! afterwards.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub async fn count_new_from(client: &Client, group: &str, mut offset: i64) -> us
         if pulled.code == 19 {
             return count;
         }
-        assert!(matches!(pulled.code, 0 | 20 | 21), "{}", pulled.remark);
+        assert_matches!(pulled.code, 0 | 20 | 21, "{}", pulled.remark);
         count += pulled.bodies().into_iter().filter(|body| *body == "new").count();
         offset = pulled.next;
     }

@@ -1,5 +1,7 @@
 //! What survives a broker restart, and what prevents a start.
 
+use std::assert_matches;
+
 use crate::support::{properties, start, start_in, try_start_in, wait_until};
 use crate::test_cluster::TestCluster;
 use broker::config::BrokerRole;
@@ -34,7 +36,7 @@ async fn a_taken_port_and_a_store_in_use_are_one_clear_line() {
     let port = node.broker.local_addr().port().to_string();
     let other = Arc::new(TempDir::new().expect("a directory"));
     let error = try_start_in(&other, &[("listenPort", &port)]).await.err().expect("the port is taken");
-    assert!(matches!(error, BrokerError::Bind { .. }), "{error}");
+    assert_matches!(error, BrokerError::Bind { .. }, "{error}");
     assert!(error.to_string().contains(&port) && !error.to_string().contains('\n'));
 
     let error = try_start_in(&node.directory, &[]).await.err().expect("the store is locked");

@@ -1,5 +1,6 @@
 //! A store has one owner. A refused command changes no byte, whatever the broker's mode and the store's state.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
@@ -265,7 +266,7 @@ fn of_two_processes_that_find_no_lock_file_the_second_sees_what_the_first_has_do
     owned.start_restore().unwrap();
     let next_step = owned.reload();
     drop(owned);
-    assert!(matches!(during.own(OpenPurpose::Serve(&ServeMode::Master)), Err(StoreRefusal::Locked { .. })));
+    assert_matches!(during.own(OpenPurpose::Serve(&ServeMode::Master)), Err(StoreRefusal::Locked { .. }));
     drop(next_step);
     assert!(
         after

@@ -1,5 +1,6 @@
 //! `mqbroker restore`: a broker that has lost all its disks resumes from its bucket.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -155,7 +156,7 @@ async fn bodies(client: &Client, group: &str, queue: i32, mut offset: i64) -> Ve
         if pulled.code == 19 {
             return bodies;
         }
-        assert!(matches!(pulled.code, 0 | 20 | 21), "{}", pulled.remark);
+        assert_matches!(pulled.code, 0 | 20 | 21, "{}", pulled.remark);
         offset = pulled.next;
         bodies.extend(pulled.messages.into_iter().map(|message| message.body));
     }
@@ -349,8 +350,9 @@ async fn after_a_power_cut_at_any_step_a_store_is_intact_or_refused_and_can_be_r
             && disk.list(&root).is_ok_and(|entries| entries.iter().any(|entry| entry.name != "lock"))
         {
             let error = open(&disk).await.expect_err("half a store");
-            assert!(
-                matches!(error, BrokerError::UnservableStore(UnservableStore::Restoring { .. })),
+            assert_matches!(
+                error,
+                BrokerError::UnservableStore(UnservableStore::Restoring { .. }),
                 "{steps}: {error}"
             );
             refusals += 1;

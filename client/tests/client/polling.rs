@@ -1,5 +1,6 @@
 //! Tests of SQL92 subscriptions and of the errors that a poll reports, against the cluster of `support`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use protocol::header::PullMessageRequestHeader;
@@ -136,7 +137,7 @@ async fn a_message_that_cannot_be_decoded_is_reported_and_not_committed() {
     broker.append(&MessageFields { sys_flag: sys_flag::COMPRESSED, ..fields });
     let consumer =
         PullConsumer::start(&cluster.client(), consumer_config("G").subscribe("T", "*")).await.unwrap();
-    assert!(matches!(consumer.try_poll(TIMEOUT).await, Err(ClientError::Message(_))));
+    assert_matches!(consumer.try_poll(TIMEOUT).await, Err(ClientError::Message(_)));
     consumer.stop().await;
     assert_eq!(broker.offset("G", "T", 0).unwrap_or_default(), 0);
 }
@@ -157,7 +158,7 @@ async fn a_missing_topic_and_a_dead_broker_are_errors_when_no_message_came() {
     };
     let errors =
         tokio::time::timeout(TIMEOUT, async { (failure(&missing).await, failure(&cut_off).await) }).await;
-    assert!(matches!(errors, Ok((ClientError::NoRoute { .. }, ClientError::Remoting(_)))), "{errors:?}");
+    assert_matches!(errors, Ok((ClientError::NoRoute { .. }, ClientError::Remoting(_))));
 }
 
 #[tokio::test]

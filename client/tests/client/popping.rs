@@ -1,5 +1,6 @@
 //! Tests of POP and FIFO groups, against the cluster of `support`.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ async fn a_message_that_cannot_be_decoded_is_reported_and_blocks_only_an_ordered
     {
         let (_, mut consumer) = start(&cluster, config).await;
         assert_eq!(bodies(&consumer.receive(32, TIMEOUT).await.unwrap()), ["before"]);
-        assert!(matches!(consumer.receive(32, TIMEOUT).await, Err(Error::Undecodable { .. })));
+        assert_matches!(consumer.receive(32, TIMEOUT).await, Err(Error::Undecodable { .. }));
         assert_eq!(bodies(&consumer.receive(32, Duration::ZERO).await.unwrap()), expected_rest);
     }
     assert!(acks(broker).is_empty());
@@ -131,15 +132,15 @@ async fn an_acknowledgement_without_effect_and_a_refused_pop_are_errors() {
     let messages = consumer.receive(1, TIMEOUT).await.unwrap();
     *broker.response_flag.lock() = Some(trireme_fields::WITHOUT_EFFECT);
     let error = messages[0].ack().await.unwrap_err();
-    assert!(matches!(error, Error::ReceiptExpired { .. }));
+    assert_matches!(error, Error::ReceiptExpired { .. });
     assert!(
         error.to_string().contains("already acknowledged, its invisible time ran out, or the leader changed")
     );
     broker.refusals.lock().insert(RequestCode::PopMessage as i32, ResponseCode::NoPermission);
-    assert!(matches!(
+    assert_matches!(
         consumer.receive(1, TIMEOUT).await,
         Err(Error::Client(ClientError::Refused { code: 16, .. }))
-    ));
+    );
 }
 
 #[tokio::test]
@@ -149,10 +150,7 @@ async fn a_broker_name_that_is_down_is_an_error_only_while_the_others_have_nothi
     cluster.kill(0).await;
     store(&cluster.brokers[1], "served", 0, "");
     assert_eq!(bodies(&consumer.receive(1, TIMEOUT).await.unwrap()), ["served"]);
-    assert!(matches!(
-        consumer.receive(1, Duration::ZERO).await,
-        Err(Error::Client(ClientError::Remoting(_)))
-    ));
+    assert_matches!(consumer.receive(1, Duration::ZERO).await, Err(Error::Client(ClientError::Remoting(_))));
 }
 
 #[tokio::test]
@@ -192,10 +190,10 @@ async fn a_fifo_send_creates_no_topic() {
     let cluster = MockCluster::start(1, &[("TBW102", 8)]);
     let producer = Producer::start(&cluster.client(), producer_config("PG")).unwrap();
     assert_eq!(producer.queues("New").await.unwrap().len(), 4);
-    assert!(matches!(
+    assert_matches!(
         producer.send_fifo(Message::new("New", "m"), "g").await,
         Err(ClientError::NoRoute { .. })
-    ));
+    );
 }
 
 #[tokio::test]
@@ -203,7 +201,7 @@ async fn a_receive_waits_for_its_topic_and_fails_if_that_stays_missing() {
     let cluster = MockCluster::start(1, &[]);
     let (_, mut consumer) = start(&cluster, PopConfig::new("G", "T")).await;
     let missing = consumer.receive(1, Duration::ZERO).await;
-    assert!(matches!(missing, Err(Error::Client(ClientError::NoRoute { .. }))));
+    assert_matches!(missing, Err(Error::Client(ClientError::NoRoute { .. })));
     let (received, ()) = tokio::join!(consumer.receive(1, TIMEOUT), async {
         wait_until("it has asked in vain", || cluster.namesrv.route_requests.load(Ordering::SeqCst) >= 2)
             .await;
@@ -274,7 +272,7 @@ async fn a_receive_fails_without_a_panic_when_the_runtime_of_its_tasks_has_shut_
         consumer
     });
     let received = on_other_runtime.await.unwrap().receive(1, TIMEOUT).await;
-    assert!(matches!(received, Err(Error::Client(ClientError::Stopped))));
+    assert_matches!(received, Err(Error::Client(ClientError::Stopped)));
 }
 
 /// A message group that Guava's hash maps to the last of eight queues.

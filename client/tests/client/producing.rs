@@ -1,5 +1,6 @@
 //! Tests of the producer, against the cluster of `support`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -106,10 +107,10 @@ async fn transient_refusals_are_retried_and_others_are_returned_at_once() {
     refuse(&[ResponseCode::MessageIllegal]);
     let error = producer.send(Message::new("T", "illegal")).await.unwrap_err();
     assert_eq!(error.response_code(), Some(ResponseCode::MessageIllegal));
-    assert!(matches!(error, ClientError::Refused { .. }));
+    assert_matches!(error, ClientError::Refused { .. });
     refuse(&[ResponseCode::SystemError; 3]);
     let error = producer.send(Message::new("T", "unlucky")).await.unwrap_err();
-    assert!(matches!(error, ClientError::BudgetSpent { attempts: 3, .. }), "{error}");
+    assert_matches!(error, ClientError::BudgetSpent { attempts: 3, .. }, "{error}");
     assert_eq!(cluster.bodies(), ["patient"]);
 }
 
@@ -180,11 +181,11 @@ async fn batches_that_break_the_rules_are_refused_here() {
         vec![message("T").with_delay_level(3)],
         vec![message("%RETRY%CG")],
     ] {
-        assert!(matches!(producer.send_batch(batch).await, Err(ClientError::Batch { .. })));
+        assert_matches!(producer.send_batch(batch).await, Err(ClientError::Batch { .. }));
     }
     let huge = Message::new("T", vec![0; 5 << 20]);
-    assert!(matches!(producer.send(huge).await, Err(ClientError::MessageSize { .. })));
-    assert!(matches!(producer.send(message("no spaces")).await, Err(ClientError::Name(_))));
+    assert_matches!(producer.send(huge).await, Err(ClientError::MessageSize { .. }));
+    assert_matches!(producer.send(message("no spaces")).await, Err(ClientError::Name(_)));
     assert_eq!(cluster.brokers[0].sends.load(Ordering::SeqCst), 0);
 }
 
@@ -198,7 +199,7 @@ async fn ordered_messages_stay_in_the_selected_queue() {
         assert_eq!(result.unwrap().queue_offset, n);
     }
     let error = producer.send_ordered(Message::new("T", "x"), |queues| queues.len()).await.unwrap_err();
-    assert!(matches!(error, ClientError::Selected { chosen: 8, queues: 8 }));
+    assert_matches!(error, ClientError::Selected { chosen: 8, queues: 8 });
 }
 
 #[tokio::test]
@@ -217,7 +218,7 @@ async fn sends_by_callback_all_end_and_are_bounded() {
     for n in 0..5 {
         send(n).unwrap();
     }
-    assert!(matches!(send(5), Err(ClientError::TooManySends { limit: 5 })));
+    assert_matches!(send(5), Err(ClientError::TooManySends { limit: 5 }));
     wait_until("all callbacks ran", || outcomes.lock().len() == 5).await;
     send(6).unwrap();
     producer.stop().await;
@@ -252,7 +253,7 @@ async fn without_any_route_a_send_fails_with_no_route() {
     let producer = Producer::start(&cluster.client(), config).unwrap();
     let error = producer.send(Message::new("Nowhere", "x")).await.unwrap_err();
     let ClientError::BudgetSpent { last, .. } = error else { panic!("{error}") };
-    assert!(matches!(*last, ClientError::NoRoute { .. }));
+    assert_matches!(*last, ClientError::NoRoute { .. });
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Tests of request and reply, against the cluster of `support`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use trireme_client::{Error, Message, Producer};
@@ -38,7 +39,7 @@ async fn each_request_gets_its_own_reply_also_from_a_new_leader() {
 async fn a_request_without_a_reply_times_out() {
     let cluster = MockCluster::start(1, &TOPICS);
     let outcome = producer(&cluster).request(Message::new("T", "anyone?"), Duration::from_millis(50)).await;
-    assert!(matches!(outcome, Err(Error::NoReply { .. })));
+    assert_matches!(outcome, Err(Error::NoReply { .. }));
 }
 
 #[tokio::test]
@@ -47,5 +48,5 @@ async fn an_ordinary_message_gets_no_reply() {
     let producer = producer(&cluster);
     producer.send(Message::new("T", "plain")).await.unwrap();
     let outcome = producer.reply(&cluster.brokers[0].records("T")[0], "what?").await;
-    assert!(matches!(outcome, Err(Error::NotARequest { property: "CORRELATION_ID", .. })));
+    assert_matches!(outcome, Err(Error::NotARequest { property: "CORRELATION_ID", .. }));
 }

@@ -1,5 +1,6 @@
 //! Tests of transactions, against the cluster of `support`.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ async fn a_commit_after_the_opposite_decision_is_an_error() {
     let producer = producer(&cluster.client(), &BodyRecorder::default()).await;
     let open = producer.begin(Message::new("T", "late")).await.unwrap();
     *cluster.brokers[0].response_flag.lock() = Some(trireme_fields::WITHOUT_EFFECT);
-    assert!(matches!(open.commit().await, Err(Error::AlreadyDecided { .. })));
+    assert_matches!(open.commit().await, Err(Error::AlreadyDecided { .. }));
 }
 
 #[tokio::test]
@@ -104,7 +105,7 @@ async fn a_delayed_message_is_refused_before_it_is_sent() {
     let cluster = MockCluster::start(1, &[("T", 1)]);
     let producer = producer(&cluster.client(), &BodyRecorder::default()).await;
     let result = producer.begin(Message::new("T", "later").with_delay(Duration::from_secs(1))).await;
-    assert!(matches!(result, Err(Error::DelayedTransaction)));
+    assert_matches!(result, Err(Error::DelayedTransaction));
     assert_eq!(cluster.brokers[0].sends.load(Ordering::SeqCst), 0);
 }
 
@@ -116,7 +117,7 @@ async fn a_group_has_one_producer_in_a_client_until_that_is_dropped() {
     let another = || {
         TransactionProducer::start(&client, ProducerConfig::new("PG"), &[], |_| async { Decision::Unknown })
     };
-    assert!(matches!(another().await, Err(Error::GroupInUse { .. })));
+    assert_matches!(another().await, Err(Error::GroupInUse { .. }));
     drop(first);
     wait_until("the broker asks it no more", || cluster.brokers[0].producer(|_, _| true).is_none()).await;
     another().await.unwrap();

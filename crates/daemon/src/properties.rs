@@ -339,6 +339,8 @@ fn push_char(text: &mut String, c: char) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -447,7 +449,7 @@ mod tests {
     #[test]
     fn a_text_that_is_too_long_is_refused() {
         let text = "a".repeat(TEXT_BYTES_MAX + 1);
-        assert!(matches!(Properties::parse(&text), Err(PropertiesError::TooLong { .. })));
+        assert_matches!(Properties::parse(&text), Err(PropertiesError::TooLong { .. }));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of `group_flush`.
 
+use std::assert_matches;
 use std::sync::mpsc;
 
 use super::*;
@@ -52,7 +53,7 @@ fn the_first_error_is_the_last_callback() {
     flush.request(2);
     assert!(received.recv_timeout(RECV_TIMEOUT).unwrap().is_err());
     flush.request(3);
-    assert!(matches!(flush.flush(), Err(DiskError::FlushFailed)));
+    assert_matches!(flush.flush(), Err(DiskError::FlushFailed));
     assert_eq!(flush.synced(), 1);
     drop(flush);
     assert!(received.recv().is_err());

@@ -1,5 +1,7 @@
 //! Tests of `real_disk`.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{DiskError, Segments, replace_file};
 
@@ -144,7 +146,7 @@ fn readers_keep_the_bytes_of_a_dropped_segment() {
     segments.write_at(4096, &[IoSlice::new(b"next")]).unwrap();
     let bytes = segments.read(10, 4).unwrap();
     assert_eq!(segments.drop_before(8191).unwrap(), [0]);
-    assert!(matches!(segments.read(10, 4), Err(DiskError::OutOfRange { start: 4096, .. })));
+    assert_matches!(segments.read(10, 4), Err(DiskError::OutOfRange { start: 4096, .. }));
     assert_eq!(bytes, b"kept"[..]);
     assert_eq!(segments.list().unwrap().len(), 1);
 }

@@ -170,6 +170,8 @@ impl Drop for MemoryReservation {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const STEP: usize = 100;
@@ -218,7 +220,7 @@ mod tests {
             small.try_grow(STEP - 1, MemoryClass::LongLived).is_ok()
                 && !small.account.must_drop_stalled_calls()
         );
-        assert!(matches!(small.try_grow(8 * STEP, MemoryClass::Urgent), Err(GrpcError::OverBudget)));
+        assert_matches!(small.try_grow(8 * STEP, MemoryClass::Urgent), Err(GrpcError::OverBudget));
         assert_eq!(small.bytes(), STEP - 1);
     }
 }

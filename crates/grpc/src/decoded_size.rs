@@ -119,6 +119,8 @@ impl SizeEstimator {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use prost::Message as _;
 
     use super::*;
@@ -136,9 +138,6 @@ mod tests {
     #[test]
     fn entries_cannot_extend_past_the_end_of_their_parent() {
         // Endpoints of two bytes, whose first address claims the four that follow.
-        assert!(matches!(
-            estimate("QueryRoute", b"\x12\x02\x12\x04\x0a\x02ab"),
-            Err(GrpcError::Malformed(_))
-        ));
+        assert_matches!(estimate("QueryRoute", b"\x12\x02\x12\x04\x0a\x02ab"), Err(GrpcError::Malformed(_)));
     }
 }

@@ -221,6 +221,8 @@ pub(crate) fn decode_into<M: Message>(mut empty: M, message: Bytes) -> Result<M,
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -263,9 +265,9 @@ mod tests {
             messages.next().and_then(|message| if message.is_some() { Ok(()) } else { messages.check_end() })
         };
         assert!(first(&[0, 0, 0, 0, 1, 7]).is_ok());
-        assert!(matches!(first(&[0, 0, 0, 0, 1]), Err(GrpcError::Truncated { bytes: 5 })));
-        assert!(matches!(first(&[1, 0, 0, 0, 1, 7]), Err(GrpcError::Malformed(_))));
-        assert!(matches!(first(&[0, 0, 0, 0, 4]), Err(GrpcError::TooLong { bytes: 4, max: 3 })));
+        assert_matches!(first(&[0, 0, 0, 0, 1]), Err(GrpcError::Truncated { bytes: 5 }));
+        assert_matches!(first(&[1, 0, 0, 0, 1, 7]), Err(GrpcError::Malformed(_)));
+        assert_matches!(first(&[0, 0, 0, 0, 4]), Err(GrpcError::TooLong { bytes: 4, max: 3 }));
     }
 
     #[test]
@@ -287,9 +289,9 @@ mod tests {
         messages.push(Bytes::from_static(&[0, 0, 0, 0, 1, 7])).unwrap();
         assert_eq!(messages.single_message(false).unwrap(), None);
         messages.push(Bytes::from_static(&[9])).unwrap();
-        assert!(matches!(messages.single_message(false), Err(GrpcError::Malformed(_))));
+        assert_matches!(messages.single_message(false), Err(GrpcError::Malformed(_)));
         let mut messages = plain(3);
         messages.push(Bytes::from_static(&[0, 0, 0, 0, 4])).unwrap();
-        assert!(matches!(messages.single_message(false), Err(GrpcError::TooLong { .. })));
+        assert_matches!(messages.single_message(false), Err(GrpcError::TooLong { .. }));
     }
 }

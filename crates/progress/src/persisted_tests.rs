@@ -1,5 +1,7 @@
 //! Tests of the persisted pop state.
 
+use std::assert_matches;
+
 use super::*;
 
 fn decode<T: serde::de::DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
@@ -121,9 +123,7 @@ fn what_the_release_before_wrote_is_read() {
     let ordered = r#"{"start":5,"attempt":null,"popped_ms":7,"messages":[{"offset":5,"is_done":false,"visible_ms":9,"count":0}]}"#;
     let change = format!(r#"{{"Keep":{{"queues":[[{queue},{{"Ordered":{ordered}}}]]}}}}"#);
     persisted.apply(decode(change.as_bytes()).unwrap());
-    assert!(
-        matches!(persisted.0.get(&name()), Some(PersistedQueue::Ordered(delivery)) if delivery.first_unacked() == 5)
-    );
+    assert_matches!(persisted.0.get(&name()), Some(PersistedQueue::Ordered(delivery)) if delivery.first_unacked() == 5);
     persisted.apply(decode(format!(r#"{{"Keep":{{"queues":[[{queue},null]]}}}}"#).as_bytes()).unwrap());
     assert!(persisted.0.is_empty());
 }

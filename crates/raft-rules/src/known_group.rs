@@ -246,6 +246,8 @@ impl KnownGroup {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn group(id: u64) -> GroupIdentity {
@@ -272,15 +274,15 @@ mod tests {
         let refuses = |claim| known.objection(&claim);
         assert_eq!(refuses(leader(current, 4, 21)), None);
         assert_eq!(refuses(GroupClaim { identity: current, ..GroupClaim::default() }), None);
-        assert!(matches!(
+        assert_matches!(
             refuses(GroupClaim { start_index: 20, ..leader(current, 9, 99) }),
             Some(ClaimObjection::Behind { .. })
-        ));
-        assert!(matches!(refuses(leader(current, 2, 99)), Some(ClaimObjection::Behind { .. })));
-        assert!(matches!(refuses(leader(group(1), 9, 99)), Some(ClaimObjection::Superseded { .. })));
-        assert!(matches!(refuses(leader(group(0), 9, 99)), Some(ClaimObjection::Superseded { .. })));
+        );
+        assert_matches!(refuses(leader(current, 2, 99)), Some(ClaimObjection::Behind { .. }));
+        assert_matches!(refuses(leader(group(1), 9, 99)), Some(ClaimObjection::Superseded { .. }));
+        assert_matches!(refuses(leader(group(0), 9, 99)), Some(ClaimObjection::Superseded { .. }));
         let foreign = group(2).after_take_over(0, 99, 0);
-        assert!(matches!(refuses(leader(foreign, 9, 99)), Some(ClaimObjection::AnotherGroup { .. })));
+        assert_matches!(refuses(leader(foreign, 9, 99)), Some(ClaimObjection::AnotherGroup { .. }));
     }
 
     #[test]
@@ -398,7 +400,7 @@ mod tests {
         );
         assert!(KnownGroup::other_owner_objection(&[other], &claim).is_some());
         assert_eq!(KnownGroup::other_owner_objection(&[other, same], &claim), None);
-        assert!(matches!(KnownGroup::suspending_objection(&[same, later], &claim), Some((1, _))));
+        assert_matches!(KnownGroup::suspending_objection(&[same, later], &claim), Some((1, _)));
         assert_eq!(
             KnownGroup::report(&[other, same], Some(group(1))),
             NameServerReport::Committed(same.committed)

@@ -1,5 +1,7 @@
 //! Tests of a timer store with corrupt files.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -83,7 +85,7 @@ fn a_lost_manifest_is_an_error_and_not_an_empty_store() {
             assert!(!disk.exists(&path) || disk.remove(&path).is_ok());
         }
         let error = TimerStore::open(Arc::new(disk), PathBuf::from("/timers"), 100).unwrap_err();
-        assert!(matches!(error, TimerError::ManifestMissing { .. }), "{error}");
+        assert_matches!(error, TimerError::ManifestMissing { .. }, "{error}");
     }
 }
 

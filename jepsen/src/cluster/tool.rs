@@ -59,13 +59,15 @@ pub fn command(args: &[&str]) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_failing_tool_returns_an_error() {
         assert_eq!(run(&["echo", "hello"]).unwrap().trim(), "hello");
-        assert!(matches!(run(&["false"]), Err(Error::ToolFailed { .. })));
-        assert!(matches!(run(&["no-such-tool-here"]), Err(Error::ToolMissing { .. })));
+        assert_matches!(run(&["false"]), Err(Error::ToolFailed { .. }));
+        assert_matches!(run(&["no-such-tool-here"]), Err(Error::ToolMissing { .. }));
         assert!(run_with_input(&["grep", "-q", "needle"], "a needle\n").is_ok());
         assert!(run_with_input(&["grep", "-q", "needle"], "hay\n").is_err());
         assert!(exists("sh") && !exists("no-such-tool-here"));

@@ -70,12 +70,14 @@ pub fn check_planted_bugs(binaries: &Path, planted: bool) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn servers_with_planted_bugs_are_distinguished_from_real_ones() {
         let binaries = tempfile::tempdir().unwrap();
-        assert!(matches!(check_planted_bugs(binaries.path(), false), Err(Error::BinaryMissing { .. })));
+        assert_matches!(check_planted_bugs(binaries.path(), false), Err(Error::BinaryMissing { .. }));
         std::fs::write(binaries.path().join("mqbroker"), b"a real server").unwrap();
         assert!(check_planted_bugs(binaries.path(), false).is_ok());
         assert!(check_planted_bugs(binaries.path(), true).is_err());

@@ -1,5 +1,6 @@
 //! The rules of RocketMQ's `RouteInfoManager`, one test a rule, and Trireme's own for Raft groups.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,7 @@ fn table_with_rules(rules: RouteRules, registrations: impl IntoIterator<Item = R
 
 fn accept(table: &mut RouteTable, registration: Registration) {
     let registered = table.register(registration, Instant::now());
-    assert!(matches!(registered, RegistrationResult::Accepted { .. }), "{registered:?}");
+    assert_matches!(registered, RegistrationResult::Accepted { .. });
     assert_invariants(table);
 }
 
@@ -260,11 +261,9 @@ fn a_slave_gets_its_live_master() {
     let mut table = table_with([broker(0, 1)]);
     let registered = table.register(broker(1, 2), Instant::now());
     let master = MasterAddresses { address: "10.0.0.1:1".to_owned(), ha_address: "10.0.0.1:2".to_owned() };
-    assert!(
-        matches!(registered, RegistrationResult::Accepted { master: Some(found), .. } if found == master)
-    );
+    assert_matches!(registered, RegistrationResult::Accepted { master: Some(found), .. } if found == master);
     let registered = table.register(broker(0, 1), Instant::now());
-    assert!(matches!(registered, RegistrationResult::Accepted { master: None, .. }));
+    assert_matches!(registered, RegistrationResult::Accepted { master: None, .. });
 }
 
 #[test]
@@ -279,12 +278,9 @@ fn members_are_notified_when_a_smaller_id_comes() {
         ha_address: Some("10.0.0.1:2".to_owned()),
         members: vec!["10.0.0.1:2".to_owned()],
     };
-    assert!(
-        matches!(registered, RegistrationResult::Accepted { min_id_change: Some(ref change), .. } if *change == expected),
-        "{registered:?}"
-    );
+    assert_matches!(registered, RegistrationResult::Accepted { min_id_change: Some(ref change), .. } if *change == expected);
     let again = table.register(broker(1, 1), Instant::now());
-    assert!(matches!(again, RegistrationResult::Accepted { min_id_change: None, .. }));
+    assert_matches!(again, RegistrationResult::Accepted { min_id_change: None, .. });
 }
 
 #[test]
@@ -325,7 +321,7 @@ fn names_and_tables_have_limits() {
     let more = Registration { topics: topics(&["T", "U"]), ..broker(0, 1) };
     assert_eq!(table.register(more, Instant::now()), RegistrationResult::LimitExceeded);
     let same = table.register(broker(0, 1), Instant::now());
-    assert!(matches!(same, RegistrationResult::Accepted { .. }), "what is known stays welcome");
+    assert_matches!(same, RegistrationResult::Accepted { .. }, "what is known stays welcome");
     assert!(!table.register_topic("U", &[("broker-a".to_owned(), RW)]));
 }
 

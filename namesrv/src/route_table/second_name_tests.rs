@@ -1,5 +1,6 @@
 //! Which topics have a second broker name, for whom, and where it leads.
 
+use std::assert_matches;
 use std::time::Instant;
 
 use protocol::body::DataVersion;
@@ -51,7 +52,7 @@ fn table_with(registrations: impl IntoIterator<Item = Registration>) -> RouteTab
     let mut table = RouteTable::new(RouteRules::default());
     for new in registrations {
         let registered = table.register(new, Instant::now());
-        assert!(matches!(registered, RegistrationResult::Accepted { .. }), "{registered:?}");
+        assert_matches!(registered, RegistrationResult::Accepted { .. });
     }
     table
 }

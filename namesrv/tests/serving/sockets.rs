@@ -1,5 +1,6 @@
 //! A name server as brokers, clients and tools see it: through real sockets.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -549,7 +550,7 @@ async fn noise_closes_its_own_connection_and_nothing_else() {
         let mut stream = TcpStream::connect(&peer.address).await.unwrap();
         stream.write_all(noise).await.unwrap();
         let end = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 16])).await.expect("closed in time");
-        assert!(matches!(end, Ok(0) | Err(_)), "{noise:?} was answered");
+        assert_matches!(end, Ok(0) | Err(_), "{noise:?} was answered");
     }
     assert_eq!(peer.ids("TopicA").await, [0]);
 }

@@ -86,6 +86,8 @@ impl CatchUpThrottle {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const TICK: Duration = Duration::from_millis(1);
@@ -130,10 +132,10 @@ mod tests {
         throttle.restart(2 << 30);
         throttle.schedule(2 << 30, 2 << 30, now);
         throttle.record_sent(1000);
-        assert!(matches!(
+        assert_matches!(
             throttle.schedule(2 << 30, 2 << 30, now),
             SendSchedule::Throttled { charged_bytes: 1000, .. }
-        ));
+        );
     }
 
     #[test]

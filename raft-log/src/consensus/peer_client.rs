@@ -438,6 +438,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use ::net::{Listener, Network};
 
     use super::*;
@@ -496,6 +498,6 @@ mod tests {
         let _in_use = shared.lock().await;
         let connect = std::future::ready(Err(CallError::Unexpected));
         let outcome = call_shared(&shared, connect, &response(1), Duration::ZERO, TIMEOUT).await;
-        assert!(matches!(outcome, Err(CallError::TimedOut)), "{outcome:?}");
+        assert_matches!(outcome, Err(CallError::TimedOut));
     }
 }

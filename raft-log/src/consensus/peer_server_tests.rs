@@ -1,5 +1,6 @@
 //! Tests of `peer_server`; the test plays the other member.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
@@ -51,7 +52,7 @@ async fn an_old_leader_does_not_let_a_member_vote_again() {
     };
     let (_, response) = connection.call(FrameType::Append, &encode_append(&request)).await.unwrap();
     let response = decode_append_response(response).unwrap();
-    assert!(matches!(response, AppendResponse::HigherVote(_)), "{response:?}");
+    assert_matches!(response, AppendResponse::HigherVote(_));
     // Everything that this leader held is committed here, but it does not count.
     assert!(
         !log.replica.eligibility.restore_vote_if_caught_up(Some(10)).unwrap()
@@ -112,7 +113,7 @@ async fn an_unknown_peer_cannot_change_the_term_by_requesting_votes() {
     for (node, store) in [(1, 0), (2, 9), (9, 7)] {
         for channel in [Channel::Control, Channel::Append] {
             let refused = dialer(node, 5).connect(2, &member(store), channel, None, TIMEOUT).await;
-            assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
+            assert_matches!(refused, Err(CallError::Refused(_)));
         }
         // A caller that skips the handshake.
         let connect = PeerConnection::connect(&::net::Network::Tcp, &address, 1024, TIMEOUT);

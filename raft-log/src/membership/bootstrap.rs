@@ -69,6 +69,8 @@ pub(crate) fn unreachable(node: u64, address: &str, error: &CallError) -> GroupE
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn welcome(store: u128) -> Welcome {
@@ -111,26 +113,26 @@ mod tests {
             [0, 2, 100]
         );
         let error = decide(vec![timed_out(), reachable(2), None], BootstrapQuorum::AllMembers).unwrap_err();
-        assert!(matches!(error, GroupError::PeerUnreachable { node: 1, .. }), "{error}");
+        assert_matches!(error, GroupError::PeerUnreachable { node: 1, .. }, "{error}");
         let error = decide(vec![None, timed_out(), timed_out()], BootstrapQuorum::Majority).unwrap_err();
-        assert!(matches!(error, GroupError::TooFewMembers { present: 1, needed: 2, .. }), "{error}");
+        assert_matches!(error, GroupError::TooFewMembers { present: 1, needed: 2, .. }, "{error}");
         // Half is no majority: the other half could do the same.
         let error = decide(vec![None, reachable(2), timed_out(), timed_out()], BootstrapQuorum::Majority)
             .unwrap_err();
-        assert!(matches!(error, GroupError::TooFewMembers { present: 2, needed: 3, .. }), "{error}");
+        assert_matches!(error, GroupError::TooFewMembers { present: 2, needed: 3, .. }, "{error}");
     }
 
     #[test]
     fn one_member_of_a_group_forbids_a_second_one() {
         let formed = Some(Ok(Welcome { is_formed: true, ..welcome(3) }));
         let error = decide(vec![None, reachable(2), formed], BootstrapQuorum::Majority).unwrap_err();
-        assert!(matches!(error, GroupError::AlreadyFormed), "{error}");
+        assert_matches!(error, GroupError::AlreadyFormed, "{error}");
     }
 
     #[test]
     fn a_group_is_not_formed_past_a_member_with_records() {
         let classic = Some(Ok(Welcome { has_records: true, ..welcome(3) }));
         let error = decide(vec![None, reachable(2), classic], BootstrapQuorum::Majority).unwrap_err();
-        assert!(matches!(error, GroupError::HasRecords { node: 3 }), "{error}");
+        assert_matches!(error, GroupError::HasRecords { node: 3 }, "{error}");
     }
 }

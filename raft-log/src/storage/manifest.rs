@@ -212,6 +212,7 @@ pub(crate) fn new_store_id(runtime: &Runtime) -> u128 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::IoSlice;
     use std::sync::Arc;
 
@@ -241,7 +242,7 @@ mod tests {
             ManifestSpec { segment_bytes: 8192, ..spec() },
         ];
         for spec in wrong {
-            assert!(matches!(open(&disk, &spec), Err(LogError::Mismatch { .. })));
+            assert_matches!(open(&disk, &spec), Err(LogError::Mismatch { .. }));
         }
     }
 
@@ -254,7 +255,7 @@ mod tests {
         let disk = MemDisk::new();
         segments(&disk).write_at(0, &[IoSlice::new(&[7; 100])]).unwrap();
         let empty = ManifestSpec { prefix_end: 0, ..spec() };
-        assert!(matches!(open(&disk, &empty), Err(LogError::ManifestLost { position: 0, .. })));
+        assert_matches!(open(&disk, &empty), Err(LogError::ManifestLost { position: 0, .. }));
         open(&disk, &spec()).unwrap();
         // The classic store has grown since, and is still a classic one.
         assert_eq!(

@@ -1,5 +1,6 @@
 //! Bootstrap needs a majority and happens once, whichever member is absent and whichever node starts it.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use raft_log::{BootstrapQuorum, FlushMode, GroupError, LogError, NewGroupOptions, start_new_group};
@@ -35,10 +36,10 @@ async fn one_of_three_forms_nothing_and_everybody_can_be_demanded() {
     let mut group = TestGroup::unformed(3, &GroupOptions::default()).await;
     group.replica(3).kill();
     let everybody = group.replicas[&1].log().initialize(group.addresses(), BootstrapQuorum::AllMembers).await;
-    assert!(matches!(everybody, Err(GroupError::PeerUnreachable { node: 3, .. })), "{everybody:?}");
+    assert_matches!(everybody, Err(GroupError::PeerUnreachable { node: 3, .. }));
     group.replica(2).kill();
     let alone = bootstrap(&group, 1).await;
-    assert!(matches!(alone, Err(GroupError::TooFewMembers { present: 1, needed: 2, .. })), "{alone:?}");
+    assert_matches!(alone, Err(GroupError::TooFewMembers { present: 1, needed: 2, .. }));
     assert!(group.replicas[&1].status().peers.is_empty());
 }
 
@@ -75,7 +76,7 @@ async fn a_wiped_member_and_one_that_never_started_form_no_second_group_while_a_
     group.replica(3).start().await;
     for first in [2, 3] {
         let refused = bootstrap(&group, first).await;
-        assert!(matches!(refused, Err(GroupError::AlreadyFormed)), "{refused:?}");
+        assert_matches!(refused, Err(GroupError::AlreadyFormed));
     }
 }
 
@@ -153,5 +154,5 @@ async fn a_store_that_was_in_no_group_cannot_start_a_new_one() {
         &segments,
         NewGroupOptions::default(),
     );
-    assert!(matches!(refused, Err(LogError::NoGroup)), "{refused:?}");
+    assert_matches!(refused, Err(LogError::NoGroup));
 }

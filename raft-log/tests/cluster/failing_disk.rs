@@ -1,5 +1,6 @@
 //! Disks that cannot read what was written, and full disks.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
@@ -59,7 +60,7 @@ async fn what_a_disk_cannot_read_at_a_start_is_repaired_before_it() {
     for at in [8192, segment + 4096] {
         make_unreadable(replica, segment, at..at + 4096);
     }
-    assert!(matches!(replica.try_start(0).await, Err(LogError::Corrupt { .. })));
+    assert_matches!(replica.try_start(0).await, Err(LogError::Corrupt { .. }));
     let segments = std::sync::Arc::new(replica.segments().unwrap());
     let (config, disk) = (replica.config(0), replica.disk());
     assert!(raft_log::find_corruption(&config, &disk, &segments).unwrap().is_some());

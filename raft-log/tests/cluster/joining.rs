@@ -1,5 +1,6 @@
 //! A member gets its vote when it has the log, and it gets the log whatever is lost on the network.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -92,7 +93,7 @@ async fn a_member_whose_disk_is_lost_before_it_had_a_vote_is_replaced() {
     group.replica(broken).start().await;
     // As an operator's tool does: a leader that misses a majority for an instant gets the request again.
     while let Err(error) = group.leader_node().await.log().add_learner(broken, &address).await {
-        assert!(matches!(error, GroupError::NotLeader { .. } | GroupError::Refused(_)), "{error}");
+        assert_matches!(error, GroupError::NotLeader { .. } | GroupError::Refused(_), "{error}");
     }
     group.replica(other).kill();
     group.write_many(100, 20, 300).await;
@@ -102,7 +103,7 @@ async fn a_member_whose_disk_is_lost_before_it_had_a_vote_is_replaced() {
     group.replica(other).start().await;
     let without: BTreeSet<u64> = [leader, other].into();
     while let Err(error) = group.leader_node().await.log().remove_member(broken).await {
-        assert!(matches!(error, GroupError::NotLeader { .. } | GroupError::Refused(_)), "{error}");
+        assert_matches!(error, GroupError::NotLeader { .. } | GroupError::Refused(_), "{error}");
     }
     group
         .wait_until("it has left", || {

@@ -10,6 +10,7 @@ mod simulation;
 mod slow_links;
 mod stale_disk;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -156,7 +157,7 @@ async fn a_wiped_replica_is_not_taken_for_the_old_voter_and_catches_up_once_read
     assert_eq!(group.replicas[&wiped].applied(), None, "no leader replicates to a stranger");
     let refused =
         group.replicas[&wiped].log().initialize(group.addresses(), BootstrapQuorum::AllMembers).await;
-    assert!(matches!(refused, Err(GroupError::AlreadyFormed)), "{refused:?}");
+    assert_matches!(refused, Err(GroupError::AlreadyFormed));
     readmit(&group, wiped).await;
     group.converge().await;
     group.assert_identical();
@@ -288,7 +289,7 @@ async fn a_store_with_other_segments_is_refused_with_both_sizes() {
     replica.kill();
     std::fs::remove_dir_all(replica.directory.join("commitlog")).unwrap();
     let mut changed = TestNode::new(group.root(), 1, &other);
-    assert!(matches!(changed.try_start(0).await, Err(LogError::Mismatch { what: "segment size", .. })));
+    assert_matches!(changed.try_start(0).await, Err(LogError::Mismatch { what: "segment size", .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -551,7 +552,7 @@ async fn a_flipped_bit_below_the_durable_end_is_repaired_from_a_peer() {
             segments.write_at(position, &[std::io::IoSlice::new(&[byte])]).unwrap();
         }
     }
-    assert!(matches!(replica.try_start(0).await, Err(LogError::Corrupt { .. })));
+    assert_matches!(replica.try_start(0).await, Err(LogError::Corrupt { .. }));
     let segments = std::sync::Arc::new(replica.segments().unwrap());
     let (config, disk) = (replica.config(0), replica.disk());
     let (position, durable) = raft_log::find_corruption(&config, &disk, &segments).unwrap().unwrap();

@@ -164,6 +164,8 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn policy_of(text: &str) -> Result<AccessPolicy, ConsoleError> {
@@ -174,9 +176,9 @@ mod tests {
     fn an_address_that_others_can_reach_needs_users_or_open_to_all() {
         assert!(policy_of("").is_ok());
         assert!(policy_of("bindAddress=::1").is_ok());
-        assert!(matches!(policy_of("bindAddress=0.0.0.0"), Err(ConsoleError::PublicWithoutUsers { .. })));
+        assert_matches!(policy_of("bindAddress=0.0.0.0"), Err(ConsoleError::PublicWithoutUsers { .. }));
         assert!(policy_of("bindAddress=0.0.0.0\nopenToAll=true").is_ok());
-        assert!(matches!(policy_of("usersFile=/no/such/file"), Err(ConsoleError::UsersFile { .. })));
+        assert_matches!(policy_of("usersFile=/no/such/file"), Err(ConsoleError::UsersFile { .. }));
     }
 
     #[test]

@@ -81,6 +81,7 @@ pub fn is_free(port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::TcpListener;
 
     use super::*;
@@ -99,6 +100,6 @@ mod tests {
     fn a_port_is_taken_together_with_its_neighbours() {
         let mut ports = PortAllocator::with_probe(|port| [98, 100, 200].contains(&port));
         assert_eq!(ports.take([200, 100], &[-2]).unwrap(), 100);
-        assert!(matches!(ports.take([98], &[]), Err(Error::NoPorts)));
+        assert_matches!(ports.take([98], &[]), Err(Error::NoPorts));
     }
 }

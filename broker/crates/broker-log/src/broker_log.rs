@@ -284,12 +284,14 @@ async fn wait_for_fence(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
     async fn a_fence_that_does_not_commit_in_time_reports_a_timeout() {
         let (_sender, receiver) = oneshot::channel();
         let outcome = wait_for_fence(receiver, Duration::ZERO).await;
-        assert!(matches!(outcome, Err(LogError::FenceTimeout)), "{outcome:?}");
+        assert_matches!(outcome, Err(LogError::FenceTimeout));
     }
 }

@@ -473,6 +473,7 @@ impl Clients {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::SocketAddr;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -553,7 +554,7 @@ mod tests {
         let clients = clients();
         let closed = Arc::new(FakeChannel { connection_id: 7, is_closed: true, ..FakeChannel::default() });
         let result = register(&clients, &closed, &["G", "one too many"]);
-        assert!(matches!(result, Err(BrokerError::LimitReached { .. })), "{result:?}");
+        assert_matches!(result, Err(BrokerError::LimitReached { .. }));
         assert!(clients.read().consumer_group("G").is_none());
     }
 

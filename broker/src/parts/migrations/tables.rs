@@ -168,6 +168,8 @@ mod unpack;
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn changes(text: &str) -> Vec<Change> {
@@ -232,7 +234,7 @@ mod tests {
     fn what_no_release_wrote_is_refused() {
         let state = LegacyFormat { topics_max: 1, groups_max: 1 };
         for text in ["", "{}", r#"{"form":2,"kind":"announce"}"#, r#"{"form":1,"kind":"other"}"#] {
-            assert!(matches!(state.read(text.as_bytes()), Err(StateError::Malformed { .. })), "{text}");
+            assert_matches!(state.read(text.as_bytes()), Err(StateError::Malformed { .. }), "{text}");
         }
     }
 }

@@ -159,6 +159,8 @@ fn refused(reason: RecallRejection) -> BrokerError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -182,8 +184,8 @@ mod tests {
         for invalid in
             [handle("U", "broker-a", 1_001), handle("T", "b", 1_001), handle("T", "broker-a", 1_000)]
         {
-            assert!(matches!(check(invalid.encode()), Err(BrokerError::RecallRefused { .. })), "{invalid:?}");
+            assert_matches!(check(invalid.encode()), Err(BrokerError::RecallRefused { .. }), "{invalid:?}");
         }
-        assert!(matches!(check("?".to_owned()), Err(BrokerError::RecallRefused { .. })));
+        assert_matches!(check("?".to_owned()), Err(BrokerError::RecallRefused { .. }));
     }
 }

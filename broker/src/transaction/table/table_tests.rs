@@ -1,5 +1,6 @@
 //! At most one outcome of a half message gets into the log, and every request for it gets a response.
 
+use std::assert_matches;
 use std::sync::mpsc;
 
 use super::*;
@@ -116,6 +117,6 @@ fn a_request_that_waits_for_an_outcome_goes_to_the_next_leader() {
     assert!(!is_first && receiver.try_recv().is_err());
     table.leadership_lost();
     assert_eq!(first.1.recv(), Ok(false));
-    assert!(matches!(receiver.recv(), Ok(Err(BrokerError::Log(LogError::NotLeader { .. })))));
+    assert_matches!(receiver.recv(), Ok(Err(BrokerError::Log(LogError::NotLeader { .. }))));
     assert!(table.timed_out_outcomes().is_empty());
 }

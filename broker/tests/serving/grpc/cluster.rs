@@ -1,5 +1,6 @@
 //! Every gRPC endpoint serves all broker names, whether they run in its own process or in another.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -466,7 +467,7 @@ async fn the_endpoint_of_a_slave_uses_the_master_and_reads_its_own_copy_without_
     };
     let chunks: Vec<PullMessageResponse> =
         client.0.server_streaming("PullMessage", &request).await.unwrap().collect_all().await.unwrap();
-    assert!(matches!(chunks[1].content, Some(pull_message_response::Content::Message(_))), "{chunks:?}");
+    assert_matches!(chunks[1].content, Some(pull_message_response::Content::Message(_)), "{chunks:?}");
 }
 
 #[tokio::test(start_paused = true)]

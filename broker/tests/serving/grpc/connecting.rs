@@ -1,5 +1,6 @@
 //! The gRPC ports, and what connected clients see when the broker stops.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -38,6 +39,6 @@ async fn a_stop_responds_to_a_consumer_that_waits_and_hurries() {
     assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(waiting.await.unwrap(), Code::MessageNotFound);
     let command = telemetry.next().await.unwrap().unwrap().command;
-    assert!(matches!(command, Some(telemetry_command::Command::ReconnectEndpointsCommand(_))));
+    assert_matches!(command, Some(telemetry_command::Command::ReconnectEndpointsCommand(_)));
     assert_eq!(telemetry.next().await.unwrap(), None);
 }

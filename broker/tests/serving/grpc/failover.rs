@@ -1,5 +1,6 @@
 //! Requests in flight when a leader or a broker name fails. Time is simulated, so the time limits hold on any machine.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -256,7 +257,7 @@ async fn a_new_group_starts_while_a_broker_name_is_down_and_uses_it_when_it_retu
     let subscription = Subscription { group: Some(Resource::named(GROUP)), ..Subscription::default() };
     let settled =
         next_command(&mut open_telemetry(&client, settings::PubSub::Subscription(subscription)).await).await;
-    assert!(matches!(settled, telemetry_command::Command::Settings(_)), "{settled:?}");
+    assert_matches!(settled, telemetry_command::Command::Settings(_));
     let request = QueryAssignmentRequest {
         topic: Some(Resource::named("T")),
         group: Some(Resource::named("another")),

@@ -1,6 +1,8 @@
 //! RocketMQ's own sample, and a table of decisions that `interop` also runs against a broker of RocketMQ 4.9.7 (row
 //! "acl").
 
+use std::assert_matches;
+
 use super::*;
 use crate::signature::Credentials;
 
@@ -115,10 +117,7 @@ fn an_invalid_file_is_reported_with_its_line() {
         (SAMPLE.split_once("alse").unwrap().0, 10),
     ] {
         let error = PlainAcl::parse(invalid).unwrap_err();
-        assert!(
-            matches!(error, AuthError::File { line: actual, .. } if actual == line),
-            "{error}\n{invalid}"
-        );
+        assert_matches!(error, AuthError::File { line: actual, .. } if actual == line, "{error}\n{invalid}");
         assert!(!error.to_string().contains("12345678"), "{error}");
     }
 }
@@ -150,7 +149,7 @@ fn an_unknown_word_is_an_error_with_its_line() {
         ("  secretKey:12345678: x", 4),
     ] {
         let error = PlainAcl::parse(file(rest)).unwrap_err();
-        assert!(matches!(error, AuthError::File { line: actual, .. } if actual == line), "{error}\n{rest}");
+        assert_matches!(error, AuthError::File { line: actual, .. } if actual == line, "{error}\n{rest}");
         assert!(!error.to_string().contains("12345678"), "{error}");
     }
     for word in ["DENY", "PUB", "SUB", "PUB|SUB", "SUB|PUB"] {

@@ -1,5 +1,6 @@
 //! A directory as a bucket.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -32,11 +33,11 @@ async fn an_object_is_visible_from_its_completion_to_its_deletion() {
     assert_eq!(bucket.list("segments").await.unwrap(), ["segments/a", "segments/b"]);
     assert_eq!(bucket.get("segments/b", Some(2..4)).await.unwrap(), "23");
     assert_eq!(bucket.get("segments/b", Some(4..99)).await.unwrap(), "45");
-    assert!(matches!(bucket.get("segments/b", Some(6..7)).await, Err(BucketError::Failed { .. })));
+    assert_matches!(bucket.get("segments/b", Some(6..7)).await, Err(BucketError::Failed { .. }));
     for _ in 0..2 {
         bucket.delete("segments/b").await.unwrap();
     }
-    assert!(matches!(bucket.get("segments/b", None).await, Err(BucketError::Missing { .. })));
+    assert_matches!(bucket.get("segments/b", None).await, Err(BucketError::Missing { .. }));
 }
 
 #[tokio::test]
@@ -73,7 +74,7 @@ async fn a_missing_directory_is_not_an_empty_one() {
     let disk = Arc::new(MemDisk::new());
     let bucket = open(&disk);
     disk.remove_dir_all(Path::new("/cold")).unwrap();
-    assert!(matches!(bucket.get("segments/a", None).await, Err(BucketError::Failed { .. })));
+    assert_matches!(bucket.get("segments/a", None).await, Err(BucketError::Failed { .. }));
     bucket.list("manifests").await.unwrap_err();
     bucket.put("segments/a", "x".into()).await.unwrap_err();
 }

@@ -1,5 +1,6 @@
 //! Tests of an S3 bucket against a faulty mock server. Every bucket has fixed keys and a loopback endpoint.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -107,7 +108,7 @@ async fn only_a_missing_object_is_missing_and_each_refusal_says_what_to_do() {
     ] {
         let (server, bucket) = start_scripted(move |_| error_reply(status, code)).await;
         let error = bucket.get("segments/1", None).await.unwrap_err();
-        assert!(matches!(&error, BucketError::Failed { reason, .. } if reason.contains(advice)), "{error}");
+        assert_matches!(&error, BucketError::Failed { reason, .. } if reason.contains(advice), "{error}");
         assert_eq!(server.heads().len(), requests, "{error}");
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of `Segments`.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ fn a_new_segment_is_never_an_existing_file() {
     put(&disk, "00000000000000000000", &[7; 64]);
     for _ in 0..2 {
         let error = segments.write_at(0, &[IoSlice::new(b"new")]).unwrap_err();
-        assert!(matches!(error, DiskError::Io { action: "create", .. }), "{error}");
+        assert_matches!(error, DiskError::Io { action: "create", .. }, "{error}");
     }
     assert_eq!(open(&disk).unwrap().read(0, 64).unwrap(), [7; 64][..]);
 }
@@ -42,13 +43,13 @@ fn a_foreign_file_is_named_and_the_volume_directory_is_not_foreign() {
         let disk = MemDisk::new();
         put(&disk, name, &[0; 64]);
         let error = open(&disk).unwrap_err();
-        assert!(matches!(&error, DiskError::ForeignFile { name: named, .. } if named == name), "{error}");
+        assert_matches!(&error, DiskError::ForeignFile { name: named, .. } if named == name, "{error}");
     }
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new("/log/lost+found")).unwrap();
     open(&disk).unwrap();
     disk.create_dir_all(Path::new("/log/00000000000000000064")).unwrap();
-    assert!(matches!(open(&disk), Err(DiskError::ForeignFile { .. })));
+    assert_matches!(open(&disk), Err(DiskError::ForeignFile { .. }));
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn no_sync_succeeds_after_that_of_a_truncation_has_failed() {
     write(&segments, 0, b"not synced");
     disk.fail_sync(1);
     assert!(segments.truncate(8).is_err());
-    assert!(matches!(segments.sync(0, 8), Err(DiskError::FlushFailed)));
+    assert_matches!(segments.sync(0, 8), Err(DiskError::FlushFailed));
 }
 
 #[test]
@@ -66,16 +67,16 @@ fn a_gap_and_a_wrong_size_are_errors_and_a_short_last_segment_is_extended() {
     let disk = MemDisk::new();
     put(&disk, "00000000000000000064", &[1; 64]);
     put(&disk, "00000000000000000192", &[1; 64]);
-    assert!(matches!(open(&disk), Err(DiskError::SegmentGap { missing: 128, next: 192, .. })));
+    assert_matches!(open(&disk), Err(DiskError::SegmentGap { missing: 128, next: 192, .. }));
     put(&disk, "00000000000000000128", &[1; 63]);
-    assert!(matches!(open(&disk), Err(DiskError::SegmentSize { bytes: 63, .. })));
+    assert_matches!(open(&disk), Err(DiskError::SegmentSize { bytes: 63, .. }));
     put(&disk, "00000000000000000128", &[1; 64]);
     put(&disk, "00000000000000000256", &[1; 3]);
     let segments = open(&disk).unwrap();
     assert_eq!((segments.start(), segments.end()), (64, 320));
     assert_eq!(segments.read(256, 64).unwrap()[..4], [1, 1, 1, 0]);
     put(&disk, "00000000000000000256", &[1; 65]);
-    assert!(matches!(open(&disk), Err(DiskError::SegmentSize { bytes: 65, .. })));
+    assert_matches!(open(&disk), Err(DiskError::SegmentSize { bytes: 65, .. }));
 }
 
 #[test]
@@ -97,11 +98,8 @@ fn writes_and_reads_outside_or_across_segments_are_refused() {
     let segments = open(&MemDisk::new()).unwrap();
     write(&segments, 0, &[1; 64]);
     let slices = [IoSlice::new(&[2; 8])];
-    assert!(matches!(
-        segments.write_at(60, &slices),
-        Err(DiskError::OutOfRange { position: 60, len: 8, .. })
-    ));
-    assert!(matches!(segments.write_at(128, &slices), Err(DiskError::OutOfRange { start: 0, end: 64, .. })));
+    assert_matches!(segments.write_at(60, &slices), Err(DiskError::OutOfRange { position: 60, len: 8, .. }));
+    assert_matches!(segments.write_at(128, &slices), Err(DiskError::OutOfRange { start: 0, end: 64, .. }));
     assert!(segments.read(60, 8).is_err() && segments.read(64, 1).is_err());
     assert_eq!(segments.read(64, 0).unwrap(), Bytes::new());
     write(&segments, 64, &[2; 8]);
@@ -186,10 +184,7 @@ fn a_short_last_segment_of_the_only_copy_gets_its_size_only_while_it_is_blank() 
         match open_only_copy(&disk) {
             Ok(segments) => assert_eq!((is_opened, segments.end()), (true, 64)),
             Err(error) => {
-                assert!(
-                    matches!(error, DiskError::SegmentSize { bytes: 8, segment_bytes: 64, .. }),
-                    "{error}"
-                );
+                assert_matches!(error, DiskError::SegmentSize { bytes: 8, segment_bytes: 64, .. }, "{error}");
                 assert!(!is_opened);
                 let stored = disk::read_file(&disk, path).unwrap().unwrap();
                 assert_eq!(stored, content, "nothing was touched");

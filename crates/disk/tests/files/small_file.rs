@@ -1,5 +1,6 @@
 //! Tests of the files that are replaced whole.
 
+use std::assert_matches;
 use std::path::Path;
 
 use disk::{Disk, DiskError, OpenMode, bak_path, create_and_sync_dir, read_file, read_or_bak, replace_file};
@@ -138,7 +139,7 @@ fn an_unparsable_file_falls_back_to_its_bak_and_is_an_error_without_one() {
     replace_file(&disk, path, b"7").unwrap();
     replace_file(&disk, path, b"torn").unwrap();
     replace_file(&disk, path, b"torn again").unwrap();
-    assert!(matches!(read_or_bak(&disk, path, number), Err(DiskError::BothCopiesCorrupt { .. })));
+    assert_matches!(read_or_bak(&disk, path, number), Err(DiskError::BothCopiesCorrupt { .. }));
 }
 
 /// A power cut can leave such files where another program wrote them.

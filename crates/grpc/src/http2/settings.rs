@@ -89,6 +89,8 @@ pub(super) fn put_preface(out: &mut BytesMut) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -112,10 +114,7 @@ mod tests {
             (5, 1 << 24, ErrorCode::Protocol),
         ] {
             let refused = read(&[(number, value)]);
-            assert!(
-                matches!(refused, Err(ProtocolViolation::Connection(refused, _)) if refused == code),
-                "{number}"
-            );
+            assert_matches!(refused, Err(ProtocolViolation::Connection(refused, _)) if refused == code, "{number}");
         }
     }
 }

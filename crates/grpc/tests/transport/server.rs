@@ -1,5 +1,6 @@
 //! The server and the client over a network in memory.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -67,12 +68,12 @@ async fn requests_of_all_clients_together_have_a_limit_and_their_memory_comes_ba
 async fn an_unknown_method_and_a_refused_stream_end_with_a_status_of_grpc() {
     let (_server, client, _network) = start(RequestLimits::default()).await;
     let unknown = client.call::<HeartbeatResponse>("Invent", &HeartbeatRequest::default()).await;
-    assert!(matches!(unknown, Err(GrpcError::Refused { status: 12, .. })), "{unknown:?}");
+    assert_matches!(unknown, Err(GrpcError::Refused { status: 12, .. }));
     let good = TelemetryCommand { status: Some(Status::ok()), command: None };
     let commands = stream::iter([good.clone(), TelemetryCommand::default(), good.clone()]);
     let mut responses = client.bidi_streaming::<_, TelemetryCommand>("Telemetry", commands).await.unwrap();
     assert_eq!(responses.next().await.unwrap(), Some(good));
-    assert!(matches!(responses.next().await, Err(GrpcError::Refused { status: 3, .. })));
+    assert_matches!(responses.next().await, Err(GrpcError::Refused { status: 3, .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,6 +34,8 @@ fn check_decrypted(bytes: Vec<u8>) -> Result<Vec<u8>, TlsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const PASSWORD: &str = "123456";
@@ -60,7 +62,7 @@ mod tests {
             assert_eq!(read_with(Some("12345")), Err(TlsError::PasswordWrong), "{name}");
             assert_eq!(read_with(None), Err(TlsError::PasswordMissing), "{name}");
             let half = read(&key[..key.len() / 2], Some(PASSWORD));
-            assert!(matches!(half, Err(TlsError::KeyUnusable(_))), "{name}");
+            assert_matches!(half, Err(TlsError::KeyUnusable(_)), "{name}");
         }
         assert_eq!(read(&file("rsa-PEM-aes-256-cbc.key"), Some(PASSWORD)), read(&file("rsa.key"), None));
         assert_eq!(read(&file("ec-PEM-des-cbc.key"), Some(PASSWORD)), read(&file("ec.key"), None));

@@ -1,5 +1,6 @@
 //! Tests of `tls`, over TCP and in memory.
 
+use std::assert_matches;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -162,8 +163,9 @@ async fn a_client_learns_that_the_server_speaks_no_tls() {
             }
         });
         let error = connect(&network, trusting_all(), &address).await.unwrap_err();
-        assert!(
-            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset),
+        assert_matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset,
             "{error}"
         );
     }

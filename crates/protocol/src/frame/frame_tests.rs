@@ -1,5 +1,7 @@
 //! Tests of `frame`.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -114,7 +116,7 @@ fn malformed_headers_are_errors() {
         "{\"extFields\":{\"a\":\"b\"}",
         "{'code':1}",
     ] {
-        assert!(matches!(decode_json(header), Err(FrameError::Json { .. })), "{header}");
+        assert_matches!(decode_json(header), Err(FrameError::Json { .. }), "{header}");
     }
 }
 

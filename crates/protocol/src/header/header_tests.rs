@@ -1,5 +1,7 @@
 //! Tests of `header`.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{ExtFields, Header, HeaderError};
 
@@ -18,7 +20,7 @@ fn a_missing_mandatory_field_is_named() {
 fn a_value_of_the_wrong_type_is_named() {
     let error =
         GetMinOffsetRequestHeader::decode(&fields(&[("topic", "T"), ("queueId", "2147483648")])).unwrap_err();
-    assert!(matches!(error, HeaderError::Invalid { field: "queueId", .. }), "{error}");
+    assert_matches!(error, HeaderError::Invalid { field: "queueId", .. }, "{error}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of `json`.
 
+use std::assert_matches;
+
 use super::*;
 use crate::error::BodyError;
 
@@ -67,8 +69,9 @@ fn invalid_json_is_an_error_with_its_position() {
         "inf",
         "1e999",
     ] {
-        assert!(
-            matches!(parse(text.as_bytes()), Err(BodyError::Syntax { .. })),
+        assert_matches!(
+            parse(text.as_bytes()),
+            Err(BodyError::Syntax { .. }),
             "{text:?}: {:?}",
             parse(text.as_bytes())
         );

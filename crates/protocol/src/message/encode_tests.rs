@@ -1,5 +1,7 @@
 //! Tests of `encode`.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -50,10 +52,10 @@ fn what_does_not_fit_its_length_field_is_refused() {
     let mut out = BytesMut::new();
     let long = "p".repeat(PROPERTIES_BYTES_MAX + 1);
     let too_long = MessageFields { properties: &long, ..fields("T", b"") };
-    assert!(matches!(encode_record(&too_long, &mut out), Err(MessageError::PropertiesLength { .. })));
-    assert!(matches!(encode_record(&fields(&long, b""), &mut out), Err(MessageError::TopicLength { .. })));
+    assert_matches!(encode_record(&too_long, &mut out), Err(MessageError::PropertiesLength { .. }));
+    assert_matches!(encode_record(&fields(&long, b""), &mut out), Err(MessageError::TopicLength { .. }));
     let body = vec![0; BODY_BYTES_MAX + 1];
-    assert!(matches!(encode_record(&fields("T", &body), &mut out), Err(MessageError::BodyLength { .. })));
+    assert_matches!(encode_record(&fields("T", &body), &mut out), Err(MessageError::BodyLength { .. }));
     assert!(out.is_empty());
 }
 

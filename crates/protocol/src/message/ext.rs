@@ -154,6 +154,8 @@ fn decompress(body: &[u8], sys_flag: i32) -> Result<Bytes, MessageError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::BytesMut;
 
     use super::*;
@@ -181,7 +183,7 @@ mod tests {
         }
         let unknown = stored(b"x", sys_flag::COMPRESSED | 0x500);
         assert_eq!(MessageExt::decode(&unknown), Err(MessageError::Compression(5)));
-        assert!(matches!(MessageExt::decode(&stored(b"no zlib", 1)), Err(MessageError::Inflate { .. })));
+        assert_matches!(MessageExt::decode(&stored(b"no zlib", 1)), Err(MessageError::Inflate { .. }));
     }
 
     /// Bytes from the reference implementations: `lz4.frame.compress(b"hello " * 20)`, `zstandard.ZstdCompressor().compress(…)`.
@@ -194,14 +196,14 @@ mod tests {
             let message = MessageExt::decode(&stored(&body, sys_flag::COMPRESSED | kind)).unwrap();
             assert_eq!(message.body, "hello ".repeat(20));
             let broken = MessageExt::decode(&stored(&body[..8], sys_flag::COMPRESSED | kind));
-            assert!(matches!(broken, Err(MessageError::Inflate { .. })));
+            assert_matches!(broken, Err(MessageError::Inflate { .. }));
         }
     }
 
     #[test]
     fn a_decompression_bomb_is_refused() {
         let bomb = compress(&vec![0; BODY_BYTES_MAX + 1]);
-        assert!(matches!(MessageExt::decode(&stored(&bomb, 1)), Err(MessageError::Inflate { .. })));
+        assert_matches!(MessageExt::decode(&stored(&bomb, 1)), Err(MessageError::Inflate { .. }));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of the client, against this crate's server and against bare sockets.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -56,7 +57,7 @@ async fn a_closed_connection_fails_all_its_calls_at_once_and_the_next_use_connec
     let started = Instant::now();
     handler.connections.lock()[0].close();
     for call in calls {
-        assert!(matches!(call.await, Err(RemotingError::Closed { .. })));
+        assert_matches!(call.await, Err(RemotingError::Closed { .. }));
     }
     assert!(started.elapsed() < TIMEOUT / 2);
     let again = client.connect(&address).await.unwrap();
@@ -72,10 +73,7 @@ async fn a_refused_connection_fails_at_once_and_is_tried_again_at_the_next_use()
     let client = client();
     for _ in 0..2 {
         let result = client.call(&address.to_string(), request(0, "x"), TIMEOUT).await;
-        assert!(
-            matches!(&result, Err(error @ RemotingError::Connect { .. }) if error.is_unsent()),
-            "{result:?}"
-        );
+        assert_matches!(&result, Err(error @ RemotingError::Connect { .. }) if error.is_unsent());
     }
     let listener = TcpListener::bind(address).await.unwrap();
     assert!(client.connect(&address.to_string()).await.is_ok());
@@ -94,8 +92,8 @@ async fn a_call_times_out_if_the_peer_never_responds() {
         client.call(&address, request(0, "x"), long),
         client.call(&address, request(0, "x"), short)
     );
-    assert!(matches!(first, Err(RemotingError::Timeout { .. })));
-    assert!(matches!(second, Err(RemotingError::Timeout { .. })));
+    assert_matches!(first, Err(RemotingError::Timeout { .. }));
+    assert_matches!(second, Err(RemotingError::Timeout { .. }));
     assert!(started.elapsed() >= long);
 }
 
@@ -114,7 +112,7 @@ async fn calls_beyond_the_limit_are_refused_and_nothing_of_them_is_sent() {
     let connection = client.connect(&server.local_addr().to_string()).await.unwrap();
     let calls: Vec<_> = (0..3).map(|_| connection.call(request(0, "x"), TIMEOUT)).collect();
     let refused = connection.call(request(0, "x"), TIMEOUT).await;
-    assert!(matches!(refused, Err(RemotingError::TooManyCalls { limit: 3, .. })));
+    assert_matches!(refused, Err(RemotingError::TooManyCalls { limit: 3, .. }));
     wait_until("three are in work", || handled.load(Ordering::SeqCst) == 3).await;
     drop(calls);
     assert_eq!(connection.pending_calls(), 0);
@@ -137,7 +135,7 @@ async fn requests_to_a_peer_that_does_not_read_are_refused_before_memory_runs_ou
             break error;
         }
     };
-    assert!(matches!(refused, RemotingError::PeerSlow { .. }), "{refused:?}");
+    assert_matches!(refused, RemotingError::PeerSlow { .. });
     assert!(!connection.is_closed());
 }
 
@@ -202,6 +200,6 @@ async fn a_stopped_client_fails_its_calls_and_takes_no_new_ones() {
     let connection = client.connect(&address).await.unwrap();
     let call = connection.call(request(0, "x"), TIMEOUT);
     client.stop().await;
-    assert!(matches!(call.await, Err(RemotingError::Closed { .. })));
-    assert!(matches!(client.connect(&address).await, Err(RemotingError::Stopped)));
+    assert_matches!(call.await, Err(RemotingError::Closed { .. }));
+    assert_matches!(client.connect(&address).await, Err(RemotingError::Stopped));
 }

@@ -1,5 +1,6 @@
 //! Tests of the server and its connections, through real sockets.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -283,7 +284,7 @@ async fn a_taken_port_is_an_error_that_names_it() {
     let server = serve(&TestHandler::echo());
     let taken = ServerConfig::new(server.local_addr());
     let error = Server::bind(taken, &Network::Tcp, TestHandler::echo()).unwrap_err();
-    assert!(matches!(error, RemotingError::Bind { address, .. } if address == server.local_addr()));
+    assert_matches!(error, RemotingError::Bind { address, .. } if address == server.local_addr());
 }
 
 #[tokio::test]
@@ -349,7 +350,7 @@ async fn a_call_without_a_response_times_out_and_its_late_response_is_dropped() 
     let connection = handler.connections.lock()[0].clone();
     let push = RemotingCommand::request(RequestCode::GetConsumerRunningInfo);
     let result = connection.call(push.clone(), Duration::from_millis(50)).await;
-    assert!(matches!(result, Err(RemotingError::Timeout { .. })));
+    assert_matches!(result, Err(RemotingError::Timeout { .. }));
     let late = peer.next().await.unwrap();
     let call = tokio::spawn(connection.call(push, TIMEOUT));
     let server_request = peer.next().await.unwrap();
@@ -369,10 +370,10 @@ async fn a_closing_peer_fails_the_calls_to_it_at_once() {
     let connection = handler.connections.lock()[0].clone();
     let call = connection.call(RemotingCommand::request(RequestCode::GetConsumerRunningInfo), TIMEOUT);
     drop(peer);
-    assert!(matches!(call.await, Err(RemotingError::Closed { .. })));
+    assert_matches!(call.await, Err(RemotingError::Closed { .. }));
     assert!(!connection.send(echo_response(&request(0, "unanswered"))));
     let again = connection.call(RemotingCommand::request(RequestCode::GetConsumerRunningInfo), TIMEOUT);
-    assert!(matches!(again.await, Err(RemotingError::Closed { .. })));
+    assert_matches!(again.await, Err(RemotingError::Closed { .. }));
     server.stop().await;
 }
 

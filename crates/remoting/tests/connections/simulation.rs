@@ -1,5 +1,6 @@
 //! Server and client on a simulated network, on simulated time.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ async fn a_call_survives_a_repaired_cut_and_an_idle_connection_times_out() {
     assert_eq!(response.body, body);
     network.cut(ip(1), ip(2));
     let lost = client.call(address, request(0, "lost"), Duration::from_secs(5)).await;
-    assert!(matches!(lost, Err(RemotingError::Timeout { .. })), "{lost:?}");
+    assert_matches!(lost, Err(RemotingError::Timeout { .. }));
     network.repair(ip(1), ip(2));
     assert!(client.call(address, request(0, "again"), Duration::from_secs(1)).await.is_ok());
     assert_eq!(server.connections(), 1);
@@ -42,7 +43,7 @@ async fn a_call_survives_a_repaired_cut_and_an_idle_connection_times_out() {
     assert_eq!((server.connections(), handler.closed()), (0, 1));
     network.crash(ip(1));
     let after_crash = client.call(address, request(0, "unanswered"), Duration::from_secs(1)).await;
-    assert!(matches!(after_crash, Err(RemotingError::Connect { .. })), "{after_crash:?}");
+    assert_matches!(after_crash, Err(RemotingError::Connect { .. }));
 }
 
 /// A server on the first host, and the second host.

@@ -207,6 +207,8 @@ impl<P> std::fmt::Debug for AppendQueue<P> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn request(number: u64) -> AppendRequest {
@@ -270,10 +272,10 @@ mod tests {
             assert!(queue.release(guard, false).is_none());
             assert_eq!(closer.join().unwrap()[0], 2);
         });
-        assert!(matches!(
+        assert_matches!(
             queue.push(request(4), AppendedBy::Caller),
             Err((StoreError::ShuttingDown, AppendRequest::Raw { position: 4, .. }))
-        ));
+        );
     }
 
     #[test]

@@ -400,6 +400,7 @@ fn entry_step(rest: &[u8], len: u32, left: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::IoSlice;
     use std::sync::Arc;
 
@@ -512,16 +513,16 @@ mod tests {
         };
         let mut corrupt = TestLog::new().message(0);
         corrupt[90] ^= 1;
-        assert!(matches!(stop_error(&corrupt), StoreError::RecordCorrupt { position: 0 }));
-        assert!(matches!(
+        assert_matches!(stop_error(&corrupt), StoreError::RecordCorrupt { position: 0 });
+        assert_matches!(
             stop_error(&[7; 8]),
             StoreError::UnrecognizedRecord { position: 0, magic: 0x0707_0707, .. }
-        ));
-        assert!(matches!(stop_error(&[0; 8]), StoreError::UnexpectedLogEnd { position: 0, expected: 500 }));
+        );
+        assert_matches!(stop_error(&[0; 8]), StoreError::UnexpectedLogEnd { position: 0, expected: 500 });
         let short = [&8_u32.to_be_bytes()[..], &MAGIC_ENTRY.to_be_bytes()].concat();
-        assert!(matches!(
+        assert_matches!(
             stop_error(&short),
             StoreError::UnrecognizedRecord { magic: MAGIC_ENTRY, len: 8, .. }
-        ));
+        );
     }
 }

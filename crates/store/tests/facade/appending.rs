@@ -1,5 +1,6 @@
 //! Tests of puts: offsets, order, log bytes and acknowledgements.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::thread::ThreadId;
@@ -70,7 +71,7 @@ fn a_record_that_leaves_exactly_a_filler_fits_and_one_byte_more_does_not() {
     }
     let fixture = StoreFixture::new(FlushDiskType::Async);
     let too_large = fixture.put("T", 0, record("T", 0, &vec![1; 4096 - 7 - empty], ""));
-    assert!(matches!(too_large.recv_timeout(RESPONSE_TIMEOUT).unwrap(), Err(StoreError::TooLarge { .. })));
+    assert_matches!(too_large.recv_timeout(RESPONSE_TIMEOUT).unwrap(), Err(StoreError::TooLarge { .. }));
     assert_eq!(fixture.send("T", 0, b"goes on").queue_offset, 0);
 }
 
@@ -176,7 +177,7 @@ fn a_put_that_is_not_whole_records_is_refused_and_leaves_no_hole() {
     let foreign = record("T", 1, b"other queue", "");
     for records in [torn, second_torn, foreign, BytesMut::new()] {
         let response = fixture.put("T", 0, records).recv_timeout(RESPONSE_TIMEOUT).unwrap();
-        assert!(matches!(response, Err(StoreError::InvalidRecords { .. })), "{response:?}");
+        assert_matches!(response, Err(StoreError::InvalidRecords { .. }));
     }
     let result = fixture.send("T", 0, b"good");
     assert_eq!((result.queue_offset, result.physical_offsets[0]), (0, 0));
@@ -240,7 +241,7 @@ fn a_failed_sync_is_fatal_and_nothing_waiting_is_acknowledged() {
     fixture.disk.fail_sync(1);
     let response =
         fixture.put("T", 0, record("T", 0, b"who knows", "")).recv_timeout(RESPONSE_TIMEOUT).unwrap();
-    assert!(matches!(response, Err(StoreError::Failed)), "{response:?}");
+    assert_matches!(response, Err(StoreError::Failed));
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     while fixture.fatal.load(Ordering::SeqCst) == 0 {
         assert!(Instant::now() < deadline, "the process is to be ended");
@@ -259,11 +260,11 @@ fn a_full_disk_refuses_messages_and_what_was_refused_never_appears() {
     fixture.disk.fail_write(1, FULL);
     let response =
         fixture.put("T", 0, record("T", 0, b"refused", "")).recv_timeout(RESPONSE_TIMEOUT).unwrap();
-    assert!(matches!(response, Err(StoreError::DiskFull { .. })), "{response:?}");
-    assert!(matches!(
+    assert_matches!(response, Err(StoreError::DiskFull { .. }));
+    assert_matches!(
         fixture.try_put("T", 0, record("T", 0, b"x", ""), true),
         Err(StoreError::DiskFull { .. })
-    ));
+    );
     fixture.kill();
     assert_eq!(fixture.drain("T", 0), [(0, b"before".to_vec())]);
     assert_eq!(fixture.send("T", 0, b"after").queue_offset, 1);
@@ -279,7 +280,7 @@ fn the_gate_opens_again_when_space_returns() {
     fixture.store().clean(false).unwrap();
     assert!(fixture.store().is_disk_full());
     let refused = fixture.try_put("T", 0, record("T", 0, b"x", ""), true).err().unwrap();
-    assert!(matches!(refused, StoreError::DiskFull { .. }), "{refused}");
+    assert_matches!(refused, StoreError::DiskFull { .. }, "{refused}");
     fixture.disk.set_capacity(None);
     fixture.store().clean(false).unwrap();
     assert_eq!(fixture.send("T", 0, b"after").queue_offset, 1);
@@ -328,7 +329,7 @@ fn a_closed_store_refuses_puts_and_has_completed_all_earlier_ones() {
         response.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap();
     }
     let late = fixture.try_put("T", 0, record("T", 0, b"late", ""), true);
-    assert!(matches!(late, Err(StoreError::ShuttingDown)));
+    assert_matches!(late, Err(StoreError::ShuttingDown));
     fixture.store().close().unwrap();
 }
 
@@ -345,7 +346,7 @@ fn a_refused_write_leaves_neither_bytes_nor_a_hole_in_the_offsets() {
     fixture.disk.fail_write(1, FULL);
     let response =
         fixture.put("T", 0, record("T", 0, b"refused", "")).recv_timeout(RESPONSE_TIMEOUT).unwrap();
-    assert!(matches!(response, Err(StoreError::DiskFull { .. })), "{response:?}");
+    assert_matches!(response, Err(StoreError::DiskFull { .. }));
     fixture.kill();
     assert_eq!(fixture.drain("T", 0).len(), 1);
     fixture.disk.fail_write(1, FULL);

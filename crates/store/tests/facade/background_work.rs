@@ -1,5 +1,6 @@
 //! A store on the machine's own disk, with its maintenance at work; and its files as a Java broker finds them.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -60,7 +61,7 @@ fn a_store_flushes_writes_out_checkpoints_and_prepares_by_itself() {
     eventually("a checkpoint", || RealDisk.exists(&root.path().join("checkpoint")));
     let next = root.path().join("commitlog").join(format!("{:020}", 1 << 16));
     eventually("the next segment", || RealDisk.exists(&next));
-    assert!(matches!(open(&config), Err(StoreError::Disk(_))), "a second process is refused");
+    assert_matches!(open(&config), Err(StoreError::Disk(_)), "a second process is refused");
     // A put is counted on completion, just after its message becomes visible.
     eventually("the last answer", || store.stats().unwrap().put_times.iter().sum::<u64>() >= 200);
     let stats = store.stats().unwrap();

@@ -1,5 +1,6 @@
 //! Tests of disk I/O for a backlog that has left the page cache.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,8 +152,8 @@ async fn a_read_from_the_disk_detects_a_corrupt_property() {
     backlog.segments.write_at(at + record.len() as u64 - 2, &[IoSlice::new(b"x")]).unwrap();
     evict(&backlog.directory);
     assert_eq!(backlog.store.read(&request("T", 7, 0)).unwrap().count, 5);
-    assert!(matches!(backlog.store.read(&request("T", 7, 5)), Err(StoreError::RepairPending { .. })));
-    assert!(matches!(backlog.store.message_at(*at), Err(StoreError::RepairPending { .. })));
+    assert_matches!(backlog.store.read(&request("T", 7, 5)), Err(StoreError::RepairPending { .. }));
+    assert_matches!(backlog.store.message_at(*at), Err(StoreError::RepairPending { .. }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 //!
 //! The matrix: each file or directory × kind of corruption × kind of shutdown.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -197,8 +198,9 @@ fn read_bodies(fixture: &StoreFixture, queue_id: u32) -> Vec<Vec<u8>> {
     while offset < fixture.store().max_offset("T", queue_id) {
         let result = fixture.read("T", queue_id, offset);
         assert!(result.next_begin_offset > offset, "{:?} at {offset}", result.status);
-        assert!(
-            matches!(result.status, GetStatus::Found | GetStatus::MessageWasRemoving),
+        assert_matches!(
+            result.status,
+            GetStatus::Found | GetStatus::MessageWasRemoving,
             "{:?}",
             result.status
         );

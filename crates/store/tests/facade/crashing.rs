@@ -1,5 +1,6 @@
 //! Power cuts and kills at every step, with losses by seed: what was acknowledged is kept, nothing is served twice.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -329,7 +330,7 @@ fn no_properties_that_a_producer_can_send_make_a_recovery_cut_the_log() {
             fixture.put("T", 0, record("T", 0, b"hole", &hole)).recv_timeout(RESPONSE_TIMEOUT).unwrap();
         match stored {
             Ok(_) => assert!(zeros < 512),
-            Err(error) => assert!(matches!(error, StoreError::ZeroRunInProperties { at: 0, .. }), "{error}"),
+            Err(error) => assert_matches!(error, StoreError::ZeroRunInProperties { at: 0, .. }, "{error}"),
         }
         fixture.send("T", 0, b"after");
         let acked = fixture.drain("T", 0);

@@ -1,5 +1,6 @@
 //! Tests of the light queue index across crashes, retention and corruption.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -175,7 +176,7 @@ fn the_first_start_with_light_queues_enabled_finds_what_an_earlier_release_skipp
         fixture.disk.remove(file.as_ref()).unwrap();
     }
     fixture.open();
-    assert!(matches!(fixture.store().read_light(&request(A, 0, 0)), Err(store::StoreError::LightUnindexed)));
+    assert_matches!(fixture.store().read_light(&request(A, 0, 0)), Err(store::StoreError::LightUnindexed));
     fixture.store().close().unwrap();
     fixture.config.light_enabled = true;
     fixture.open();

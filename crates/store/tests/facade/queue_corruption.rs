@@ -1,5 +1,6 @@
 //! Tests that corrupt queues are rebuilt online, and that holes hide no message.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use disk::{Disk, OpenMode};
@@ -57,7 +58,7 @@ fn a_queue_that_is_found_corrupt_is_rebuilt_without_a_restart() {
                 Err(error) => break Some(error),
             }
         };
-        assert!(matches!(corrupt, Some(StoreError::QueueCorrupt { .. })), "{what}: {corrupt:?}");
+        assert_matches!(corrupt, Some(StoreError::QueueCorrupt { .. }), "{what}: {corrupt:?}");
         assert_eq!(fixture.send("T", 0, b"100").queue_offset, 100);
         fixture.store().write_out_queues().unwrap();
         fixture.store().checkpoint().unwrap();
@@ -89,7 +90,7 @@ fn no_flipped_bit_of_a_position_hides_the_logical_offset_of_a_message() {
             .write_at(5 * 20, &changed.encode())
             .unwrap();
         let logical = offset_of(position);
-        assert!(matches!(logical, Err(StoreError::QueueCorrupt { .. })), "bit {bit}: {logical:?}");
+        assert_matches!(logical, Err(StoreError::QueueCorrupt { .. }), "bit {bit}: {logical:?}");
         fixture.store().rebuild_queues().unwrap();
         assert_eq!(offset_of(position).unwrap(), Some(25), "bit {bit}");
         assert_eq!(offset_of(position ^ 1).unwrap(), None, "no message begins there");

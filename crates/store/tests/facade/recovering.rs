@@ -1,5 +1,6 @@
 //! What a store finds when it opens: after a clean stop, after a kill, after another broker worked on it.
 
+use std::assert_matches;
 use std::cell::Cell;
 
 use bytes::Bytes;
@@ -50,10 +51,7 @@ fn a_clean_restart_reads_nothing_of_the_log_again_and_arrivals_are_not_repeated(
 fn a_second_process_on_the_same_store_is_refused() {
     let fixture = StoreFixture::new(FlushDiskType::Async);
     let refused = fixture.try_open().err().unwrap();
-    assert!(
-        matches!(&refused, StoreError::Disk(error) if matches!(**error, DiskError::Locked { .. })),
-        "{refused}"
-    );
+    assert_matches!(&refused, StoreError::Disk(error) if matches!(**error, DiskError::Locked { .. }), "{refused}");
     assert_eq!(fixture.send("T", 0, b"undisturbed").queue_offset, 0);
 }
 
@@ -208,7 +206,7 @@ fn a_put_into_a_deleted_queue_is_refused() {
     let done =
         Box::new(move |result: Result<store::PutResult, store::StoreError>| sender.send(result).unwrap());
     fixture.store().put(store::Put { queue, records: record("T", 0, b"x", ""), wait: true, done }).unwrap();
-    assert!(matches!(receiver.recv_timeout(RESPONSE_TIMEOUT).unwrap(), Err(StoreError::QueueDeleted { .. })));
+    assert_matches!(receiver.recv_timeout(RESPONSE_TIMEOUT).unwrap(), Err(StoreError::QueueDeleted { .. }));
 }
 
 #[test]

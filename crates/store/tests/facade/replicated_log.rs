@@ -1,5 +1,6 @@
 //! The store on a log that it does not write itself: a slave's bytes, a Raft log.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,9 +72,9 @@ fn a_slave_that_gets_the_log_in_chunks_of_any_size_equals_its_master() {
 #[test]
 fn bytes_that_do_not_continue_the_log_are_refused() {
     let slave = StoreFixture::new(FlushDiskType::Async);
-    assert!(matches!(append_raw(&slave, 5, b"x"), Err(StoreError::SegmentSizeMismatch { position: 5, .. })));
+    assert_matches!(append_raw(&slave, 5, b"x"), Err(StoreError::SegmentSizeMismatch { position: 5, .. }));
     assert_eq!(append_raw(&slave, 0, &[1, 2, 3]).unwrap(), 3);
-    assert!(matches!(append_raw(&slave, 0, b"x"), Err(StoreError::NotContiguous { position: 0, end: 3 })));
+    assert_matches!(append_raw(&slave, 0, b"x"), Err(StoreError::NotContiguous { position: 0, end: 3 }));
 }
 
 #[test]
@@ -350,7 +351,7 @@ fn on_a_raft_log_the_store_only_applies_and_resumes_from_its_checkpoint() {
         wait: true,
         done: Box::new(|_: Result<store::PutResult, store::StoreError>| {}),
     });
-    assert!(matches!(refused, Err(StoreError::ExternalWriter)));
+    assert_matches!(refused, Err(StoreError::ExternalWriter));
     drop(store);
     let store = open();
     let (base, bytes) = &entries[25];
@@ -546,13 +547,10 @@ fn a_raft_log_is_applied_as_a_whole_up_to_what_is_no_part_of_it() {
     store.apply_log(0, position, &|_| None).unwrap();
     assert_eq!((store.applied(), store.max_offset("T", 0), store.max_offset("T", 1)), (position, 6, 4));
     let ends = store.apply_log(position, position + 1, &|_| None);
-    assert!(
-        matches!(ends, Err(StoreError::UnexpectedLogEnd { position: at, .. }) if at == position),
-        "{ends:?}"
-    );
+    assert_matches!(ends, Err(StoreError::UnexpectedLogEnd { position: at, .. }) if at == position);
     segments.write_at(position, &[std::io::IoSlice::new(&[7; 100])]).unwrap();
     let foreign = store.apply_log(0, position + 100, &|_| None);
-    assert!(matches!(foreign, Err(StoreError::UnrecognizedRecord { magic: 0x0707_0707, .. })), "{foreign:?}");
+    assert_matches!(foreign, Err(StoreError::UnrecognizedRecord { magic: 0x0707_0707, .. }));
     assert_eq!((store.applied(), store.max_offset("T", 0)), (position, 6), "what came before is there once");
     store.close().unwrap();
 }
@@ -581,7 +579,7 @@ fn a_single_broker_refuses_the_log_of_a_replica_and_changes_nothing_in_it() {
         config.root = "/raft".into();
         for _ in 0..2 {
             let refused = MessageStore::open(config.clone(), Arc::new(fixture.disk.clone()), fixture.hooks());
-            assert!(matches!(refused, Err(StoreError::RaftOwnedLog { .. })), "{refused:?}");
+            assert_matches!(refused, Err(StoreError::RaftOwnedLog { .. }));
         }
         assert_eq!(log(), before);
         let store = open_with_external_log(&fixture, &segments);

@@ -1,5 +1,6 @@
 //! What retention deletes, and what stays.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -249,7 +250,7 @@ fn a_store_opens_on_a_full_disk_serves_what_it_has_and_is_cleaned() {
         assert!(fixture.drain("T", 0).starts_with(&all));
         assert!(fixture.store().clean(false).unwrap() > 0, "the oldest go");
         let refused = fixture.try_put("T", 0, record("T", 0, b"no room", ""), true);
-        assert!(matches!(refused, Err(StoreError::DiskFull { .. })), "{refused:?}");
+        assert_matches!(refused, Err(StoreError::DiskFull { .. }));
         fixture.disk.set_capacity(None);
         fixture.store().clean(false).unwrap();
         let next = fixture.send("T", 0, b"goes on").queue_offset;

@@ -1,5 +1,7 @@
 //! Tests of the reads that recovery checkpoints save, and of the corruption that they hide.
 
+use std::assert_matches;
+
 use super::*;
 use crate::CopyCheck;
 
@@ -62,7 +64,7 @@ fn only_the_first_start_trusts_the_check_of_a_copy_for_the_entries_that_it_will_
     log.require_checksums_on_read();
     assert!(log.read(30..31, usize::MAX, Ok).is_err());
     drop(log);
-    assert!(matches!(open(&disk).unwrap().verify_startup_entries(5), Err(LogError::Corrupt { .. })));
+    assert_matches!(open(&disk).unwrap().verify_startup_entries(5), Err(LogError::Corrupt { .. }));
 }
 
 #[test]
@@ -88,7 +90,7 @@ fn a_start_reads_what_was_written_since_the_last_checkpoint_and_no_more() {
     append(&log, 2, 60..70).unwrap();
     drop(log);
     disk.corrupt(Path::new(&later.0), later.1 + 70);
-    assert!(matches!(open(&disk), Err(LogError::Corrupt { .. })), "what is not described is read");
+    assert_matches!(open(&disk), Err(LogError::Corrupt { .. }), "what is not described is read");
 }
 
 #[test]
@@ -106,9 +108,9 @@ fn corruption_that_a_checkpoint_hides_is_found_when_its_entries_are_needed_again
     let log = open(&disk).unwrap();
     log.verify_range(after, end).unwrap();
     let found = log.verify_range(0, end).unwrap_err();
-    assert!(matches!(found, LogError::Corrupt { position, .. } if position == corrupt), "{found}");
+    assert_matches!(found, LogError::Corrupt { position, .. } if position == corrupt, "{found}");
     drop(log);
-    assert!(matches!(open(&disk), Err(LogError::Corrupt { position, .. }) if position == corrupt));
+    assert_matches!(open(&disk), Err(LogError::Corrupt { position, .. }) if position == corrupt);
 }
 
 #[test]
@@ -123,11 +125,9 @@ fn corruption_before_the_applied_entry_is_found_by_the_check_before_a_start() {
     disk.corrupt(Path::new(&location.0), location.1 + 4);
     let log = open(&disk).unwrap();
     log.verify_startup_entries(39).unwrap();
-    assert!(
-        matches!(log.verify_startup_entries(17), Err(LogError::Corrupt { position, .. }) if position == corrupt)
-    );
+    assert_matches!(log.verify_startup_entries(17), Err(LogError::Corrupt { position, .. }) if position == corrupt);
     drop(log);
-    assert!(matches!(open(&disk), Err(LogError::Corrupt { position, .. }) if position == corrupt));
+    assert_matches!(open(&disk), Err(LogError::Corrupt { position, .. }) if position == corrupt);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn corruption_where_a_start_searches_for_terms_is_found_by_the_check_before_it()
         drop(log);
         disk.corrupt(Path::new(&location.0), location.1 + 70);
         assert!(open(&disk).unwrap().verify_startup_entries(39).is_err(), "{index}");
-        assert!(matches!(open(&disk), Err(LogError::Corrupt { .. })), "{index}");
+        assert_matches!(open(&disk), Err(LogError::Corrupt { .. }), "{index}");
     }
 }
 
@@ -175,7 +175,7 @@ fn a_corrupt_header_that_a_start_meets_is_read_by_the_next_one_and_nothing_is_tr
     disk.remove(Path::new("/raft/durable")).unwrap();
     disk.corrupt(Path::new(&location.0), location.1 + 20);
     for _ in 0..3 {
-        assert!(matches!(open(&disk), Err(LogError::Corrupt { .. })));
+        assert_matches!(open(&disk), Err(LogError::Corrupt { .. }));
     }
     disk.corrupt(Path::new(&location.0), location.1 + 20);
     assert_eq!(ids(&open(&disk).unwrap()).len(), 40);
@@ -236,7 +236,7 @@ fn a_log_checkpointed_to_its_end_continues_after_it_and_one_without_checkpoints_
     disk.corrupt(Path::new(&checkpointed.0), checkpointed.1 + 70);
     drop(open(&disk).unwrap());
     disk.remove_dir_all(Path::new("/raft/recovery_checkpoints")).unwrap();
-    assert!(matches!(open(&disk), Err(LogError::Corrupt { .. })));
+    assert_matches!(open(&disk), Err(LogError::Corrupt { .. }));
 }
 
 #[test]

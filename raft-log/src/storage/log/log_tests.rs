@@ -1,5 +1,6 @@
 //! Tests of `log`.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -255,10 +256,7 @@ fn corruption_below_the_durable_watermark_is_an_error_and_a_torn_tail_is_truncat
     let segment = format!("/commitlog/{:020}", position - position % SEGMENT_BYTES);
     disk.corrupt(Path::new(&segment), position % SEGMENT_BYTES + 70);
     let error = open(&disk).unwrap_err();
-    assert!(
-        matches!(error, LogError::Corrupt { position: found, durable } if found == position && durable == end),
-        "{error}"
-    );
+    assert_matches!(error, LogError::Corrupt { position: found, durable } if found == position && durable == end, "{error}");
     disk.corrupt(Path::new(&segment), position % SEGMENT_BYTES + 70);
     assert_eq!(ids(&open(&disk).unwrap()).len(), 20, "nothing was cut meanwhile");
 }
@@ -302,11 +300,11 @@ fn a_follower_refuses_entries_that_do_not_continue_its_log_byte_for_byte() {
     };
     follower.append(sent(0..3), &mut Noop, |_| {}).unwrap();
     let skipped = follower.append(sent(4..5), &mut Noop, |_| {}).unwrap_err();
-    assert!(matches!(skipped, LogError::Diverged { index: 4, .. }), "{skipped}");
+    assert_matches!(skipped, LogError::Diverged { index: 4, .. }, "{skipped}");
     let elsewhere = open(&MemDisk::new()).unwrap();
     append(&elsewhere, 2, 0..3).unwrap();
     let foreign = elsewhere.append(sent(3..4), &mut Noop, |_| {}).unwrap_err();
-    assert!(matches!(foreign, LogError::Diverged { what: "the previous entry's checksum", .. }), "{foreign}");
+    assert_matches!(foreign, LogError::Diverged { what: "the previous entry's checksum", .. }, "{foreign}");
     follower.append(sent(3..6), &mut Noop, |_| {}).unwrap();
     assert_eq!(leader.read_raw(0, 1000).unwrap(), follower.read_raw(0, 1000).unwrap());
 }
@@ -325,7 +323,7 @@ fn after_a_flush_that_failed_nothing_is_reported_as_durable() {
     assert!(log.flush().is_err());
     log.append([entry(1, 3)], &mut Noop, |_| {}).unwrap();
     assert!(log.flush().is_err());
-    assert!(matches!(outcomes.lock().as_slice(), [Err(_)]));
+    assert_matches!(outcomes.lock().as_slice(), [Err(_)]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests that need their leader to stay, which a stalled machine cannot promise in real time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use net::LinkDelay;
@@ -18,7 +19,7 @@ async fn leadership_is_transferred_on_request_and_a_stopped_leader_is_replaced()
     let next = leader % 3 + 1;
     group.logs[&leader].transfer_leader(next, TIMEOUT).await.unwrap();
     group.wait_until(|logs| logs[&next].status().borrow().ready.then_some(())).await;
-    assert!(matches!(group.propose(leader, 0).await, Err(raft_log::ProposeError::NotLeader { .. })));
+    assert_matches!(group.propose(leader, 0).await, Err(raft_log::ProposeError::NotLeader { .. }));
     group.write(20).await;
 
     let log = group.logs.remove(&next).unwrap();

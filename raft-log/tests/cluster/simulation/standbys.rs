@@ -1,5 +1,6 @@
 //! A member that copies the log and never votes, and changes of the voters that would stop a group.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ fn a_voter_stays_if_the_majority_would_need_one_with_a_full_disk() {
         let (simulation, [leader, full, healthy]) = group().await;
         overfill(&simulation, full).await;
         let refused = simulation.logs[&leader].remove_member(healthy).await;
-        assert!(matches!(refused, Err(GroupError::Invalid(_))), "{refused:?}");
+        assert_matches!(refused, Err(GroupError::Invalid(_)));
         simulation.logs[&leader].remove_member(full).await.unwrap();
         simulation.write(1).await;
     });

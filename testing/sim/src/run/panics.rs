@@ -26,12 +26,14 @@ pub(super) fn take() -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_panic_that_was_caught_is_collected() {
         install_hook();
         std::panic::catch_unwind(|| "x".parse::<u8>().expect("a lane fails")).unwrap_err();
-        assert!(matches!(&take()[..], [panic] if panic.contains("a lane fails")));
+        assert_matches!(&take()[..], [panic] if panic.contains("a lane fails"));
     }
 }

@@ -1,6 +1,7 @@
 //! A replica's queues and tables are derived from its log, whatever happened to its files and whatever its own settings
 //! are.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +69,7 @@ impl Fixture {
     async fn send(&self, topic: &str, count: u64, bytes: usize) {
         for value in 0..count {
             let sent = self.client.send_to(member(self.leader), topic, 0, value, bytes, "").await;
-            assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
+            assert_matches!(sent, Completion::Ok(_));
         }
     }
 
@@ -87,7 +88,7 @@ impl Fixture {
             .with_ext("commitLogOffset", &half.physical.to_string())
             .with_ext("commitOrRollback", "8")
             .with_ext("msgId", "id");
-        assert!(matches!(self.client.execute(member(self.leader), commit).await, Completion::Ok(_)));
+        assert_matches!(self.client.execute(member(self.leader), commit).await, Completion::Ok(_));
         sleep(SECOND).await;
     }
 
@@ -202,7 +203,7 @@ fn a_classic_broker_starts_with_an_unreadable_block_among_its_open_transactions(
             }
             let half = "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}P\u{2}";
             let sent = fixture.client.send_to(member(fixture.leader), "T", 0, value, 100, half).await;
-            assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
+            assert_matches!(sent, Completion::Ok(_));
         }
         fixture.kill(fixture.victim).await;
         let file = store_path(&format!("consumequeue/{HALF}/0/{:020}", 2_000));
@@ -268,10 +269,10 @@ fn a_snapshot_install_that_is_killed_at_any_step_is_completed() {
             fixture.send("Gone", 2, 100).await;
             sleep(TABLE_SAVE_WAIT).await;
             fixture.kill(fixture.victim).await;
-            assert!(matches!(
+            assert_matches!(
                 fixture.client.delete_topic(member(fixture.leader), "Gone").await,
                 Completion::Ok(_)
-            ));
+            );
             let offline = std::mem::replace(&mut fixture.victim, fixture.leader);
             fixture.fill_and_expire().await;
             fixture.victim = offline;
@@ -323,7 +324,7 @@ fn queue_files_stay_until_the_deletion_of_their_topic_is_durable() {
         assert!(fixture.create("T").await);
         fixture.send("T", 10, 100).await;
         sleep(TABLE_SAVE_WAIT).await;
-        assert!(matches!(fixture.client.delete_topic(member(fixture.leader), "T").await, Completion::Ok(_)));
+        assert_matches!(fixture.client.delete_topic(member(fixture.leader), "T").await, Completion::Ok(_));
         let disk = fixture.cluster.machine(fixture.leader).disk().clone();
         assert!(
             !fixture.store(fixture.leader).has_topic("T") && disk.exists(&store_path("consumequeue/T/0"))
@@ -346,10 +347,10 @@ fn replicas_agree_on_a_topic_after_a_power_cut_during_its_deletion() {
             assert!(fixture.create(&topic).await);
             fixture.send(&topic, 10, 100).await;
             sleep(TABLE_SAVE_WAIT).await;
-            assert!(matches!(
+            assert_matches!(
                 fixture.client.delete_topic(member(fixture.leader), &topic).await,
                 Completion::Ok(_)
-            ));
+            );
             for machine in 1..=3 {
                 // A system may write directories long before the data of other files.
                 fixture

@@ -1,6 +1,7 @@
 //! A replica whose queues or tables diverge from its group's detects that, and rebuilds them. No other replica is
 //! affected.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,8 @@ fn with_group(test: impl AsyncFnOnce(&mut ThreeReplicas, u8)) {
         sleep(5 * SECOND).await;
         let leader = cluster.leader().expect("a leader");
         let client = BrokerClient::new(Arc::new(cluster.view(&runtime)));
-        assert!(matches!(client.set_topic(member(leader), "T", 1).await, Completion::Ok(_)));
-        assert!(matches!(client.create_group(member(leader), "G").await, Completion::Ok(_)));
+        assert_matches!(client.set_topic(member(leader), "T", 1).await, Completion::Ok(_));
+        assert_matches!(client.create_group(member(leader), "G").await, Completion::Ok(_));
         let mut group = ThreeReplicas { cluster, client, sent: 0 };
         group.send(3).await;
         sleep(3 * SECOND).await;
@@ -83,7 +84,7 @@ impl ThreeReplicas {
         let leader = member(self.cluster.leader().expect("a leader"));
         for _ in 0..count {
             let sent = self.client.send(leader, 0, self.sent, 100, MessageDelay::default()).await;
-            assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
+            assert_matches!(sent, Completion::Ok(_));
             self.sent += 1;
         }
     }
@@ -238,7 +239,7 @@ fn of_two_replicas_that_differ_one_serves_and_both_keep_their_states_until_the_t
 fn a_replica_that_starts_with_larger_tables_does_not_depose_the_confirmed_leader() {
     with_group(async |group, leader| {
         let (divergent, third) = (next_machine(leader), next_machine(next_machine(leader)));
-        assert!(matches!(group.client.commit(member(leader), "G", 0, 1).await, Completion::Ok(_)));
+        assert_matches!(group.client.commit(member(leader), "G", 0, 1).await, Completion::Ok(_));
         sleep(MINUTE).await;
         group.stop(divergent).await;
         group.stop(third).await;

@@ -1,5 +1,6 @@
 //! Consumers miss nothing after power cuts, deletions and resets, and get nothing twice after a leadership transfer.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,18 +128,15 @@ fn a_leadership_transfer_repeats_no_popped_message() {
         let leader = cluster.leader().expect("a leader");
         let (at, next) = (Member::from(leader - 1), leader % 3 + 1);
         let client = BrokerClient::new(Arc::new(cluster.view(&runtime)));
-        assert!(matches!(client.set_topic(at, "T", 1).await, Completion::Ok(_)));
+        assert_matches!(client.set_topic(at, "T", 1).await, Completion::Ok(_));
         for value in 0..3 {
-            assert!(matches!(
-                client.send(at, 0, value, 100, MessageDelay::default()).await,
-                Completion::Ok(_)
-            ));
+            assert_matches!(client.send(at, 0, value, 100, MessageDelay::default()).await, Completion::Ok(_));
         }
         let held = client.pop(at, "T", "G", 60 * SECOND).await.expect("a response");
-        assert!(matches!(client.acknowledge(at, "T", "G", &held[1]).await, Completion::Ok(_)));
+        assert_matches!(client.acknowledge(at, "T", "G", &held[1]).await, Completion::Ok(_));
         let transfer =
             RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{next}"));
-        assert!(matches!(client.execute(at, transfer).await, Completion::Ok(_)));
+        assert_matches!(client.execute(at, transfer).await, Completion::Ok(_));
         sleep(SECOND).await;
         assert_eq!(cluster.leader(), Some(next));
         let again = client.pop(Member::from(next - 1), "T", "G", 60 * SECOND).await.expect("a response");

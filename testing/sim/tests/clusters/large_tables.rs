@@ -1,5 +1,6 @@
 //! What a broker writes to save its tables grows with their changes, and a start after a power cut has all of them.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ async fn few_changes_of_a_large_table(shape: ClusterShape, file: &Path) {
     sleep(10 * SECOND).await;
     let (client, at) =
         (BrokerClient::new(Arc::new(cluster.view(&runtime))), u32::from(cluster.leader().unwrap() - 1));
-    let assert_ok = |completion| assert!(matches!(completion, Completion::Ok(_)), "{completion:?}");
+    let assert_ok = |completion| assert_matches!(completion, Completion::Ok(_));
     assert_ok(client.set_topic(at, "T", 1).await);
     for value in 0..4 {
         assert_ok(client.send(at, 0, value, 100, Default::default()).await);
@@ -62,10 +63,10 @@ async fn few_changes_of_a_large_table(shape: ClusterShape, file: &Path) {
             [1, 0, 2, 3, 4].map(Some)
         );
     }
-    assert!(matches!(
+    assert_matches!(
         client.query_offset(at, &group(GROUPS - 1), 0).await,
         Completion::Ok(Response::Value(Some(0)))
-    ));
+    );
     cluster.machines().for_each(|machine| machine.kill());
     sleep(Duration::from_millis(1)).await;
 }

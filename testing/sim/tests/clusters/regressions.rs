@@ -1,5 +1,6 @@
 //! Minimal reproductions of states that random faults reached once in a thousand runs.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ fn with_shape(shape: ClusterShape, test: impl AsyncFnOnce(&mut SimCluster, &Brok
         sleep(10 * SECOND).await;
         let leader = cluster.leader().expect("a leader");
         let client = BrokerClient::new(Arc::new(cluster.view(runtime)));
-        assert!(matches!(client.set_topic(member(leader), "T", 1).await, Completion::Ok(_)));
-        assert!(matches!(client.create_group(member(leader), "G").await, Completion::Ok(_)));
+        assert_matches!(client.set_topic(member(leader), "T", 1).await, Completion::Ok(_));
+        assert_matches!(client.create_group(member(leader), "G").await, Completion::Ok(_));
         test(cluster, &client, leader).await;
     });
 }
@@ -69,7 +70,7 @@ fn set_acks_dropped(cluster: &SimCluster, leader: u8, is_dropped: bool) {
 fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offsets() {
     with_group(async |cluster, client, leader| {
         let at = member(leader);
-        assert!(matches!(client.send(at, 0, 1, 100, MessageDelay::default()).await, Completion::Ok(_)));
+        assert_matches!(client.send(at, 0, 1, 100, MessageDelay::default()).await, Completion::Ok(_));
         set_acks_dropped(cluster, leader, true);
         let commit = async {
             sleep(Duration::from_millis(100)).await;
@@ -83,7 +84,7 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
             }
         };
         let (deleted, ()) = tokio::join!(client.delete_topic(at, "T"), commit);
-        assert!(matches!(deleted, Completion::Unknown(_)), "{deleted:?}");
+        assert_matches!(deleted, Completion::Unknown(_));
         // The deletion times out, so its second step, which removes late offsets, never runs.
         sleep(5 * SECOND).await;
         let repair = async {
@@ -91,11 +92,11 @@ fn a_topic_that_is_created_while_its_deletion_waits_in_the_log_has_no_old_offset
             set_acks_dropped(cluster, leader, false);
         };
         let (created, ()) = tokio::join!(client.set_topic(at, "T", 1), repair);
-        assert!(matches!(created, Completion::Ok(_)), "{created:?}");
+        assert_matches!(created, Completion::Ok(_));
         let store = Arc::clone(&cluster.machine(leader).broker().expect("it runs").store);
         assert_eq!(store.max_offset("T", 0), 0, "the topic was deleted");
         let committed = client.query_offset(at, "G", 0).await;
-        assert!(matches!(committed, Completion::Ok(Response::Value(None))), "{committed:?}");
+        assert_matches!(committed, Completion::Ok(Response::Value(None)));
     });
 }
 
@@ -106,7 +107,7 @@ fn a_leader_that_stops_while_a_delayed_message_waits_for_a_majority_does_not_spi
     for stop_after_ms in sample(3, (1_000..5_000).step_by(500)) {
         with_group(async |cluster, client, leader| {
             let delayed = MessageDelay { delay_level: 1, ..MessageDelay::default() };
-            assert!(matches!(client.send(member(leader), 0, 1, 100, delayed).await, Completion::Ok(_)));
+            assert_matches!(client.send(member(leader), 0, 1, 100, delayed).await, Completion::Ok(_));
             set_acks_dropped(cluster, leader, true);
             sleep(Duration::from_millis(stop_after_ms)).await;
             cluster.machine_mut(leader).disable_restart();
@@ -126,10 +127,7 @@ fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
         for round in 0..5 {
             for _ in 0..60 + 2 * round {
                 let delayed = MessageDelay { delay_level: 1, ..MessageDelay::default() };
-                assert!(matches!(
-                    client.send(member(leader), 0, sent, 100, delayed).await,
-                    Completion::Ok(_)
-                ));
+                assert_matches!(client.send(member(leader), 0, sent, 100, delayed).await, Completion::Ok(_));
                 sent += 1;
                 sleep(Duration::from_millis(20)).await;
             }
@@ -146,10 +144,10 @@ fn a_leadership_transfer_repeats_no_message_with_a_delay_level() {
 #[test]
 fn a_forward_to_the_dead_letters_that_a_change_of_leaders_interrupts_succeeds_only_with_a_dead_letter() {
     with_group(async |cluster, client, leader| {
-        assert!(matches!(
+        assert_matches!(
             client.send(member(leader), 0, 1, 100, MessageDelay::default()).await,
             Completion::Ok(_)
-        ));
+        );
         let popped = client.pop(member(leader), "T", "G", 60 * SECOND).await.unwrap();
         sleep(3 * SECOND).await;
         // The read of the message waits for the disk.
@@ -168,7 +166,7 @@ fn a_forward_to_the_dead_letters_that_a_change_of_leaders_interrupts_succeeds_on
         let dead_letters = || cluster.machine(next).broker().unwrap().store.max_offset("%DLQ%G", 0);
         assert!(matches!(completion, Completion::Ok(_)) && dead_letters() == 1, "{completion:?}");
         // A consumer repeats the request if the response is lost.
-        assert!(matches!(client.dead_letter(member(next), "T", "G", &popped[0]).await, Completion::Ok(_)));
+        assert_matches!(client.dead_letter(member(next), "T", "G", &popped[0]).await, Completion::Ok(_));
         assert_eq!(dead_letters(), 1);
     });
 }
@@ -194,10 +192,10 @@ fn delete_first_segment(machine: &Machine) {
 fn a_group_starts_although_all_of_its_stores_have_deleted_a_segment_without_a_snapshot() {
     with_group(async |cluster, client, leader| {
         for value in 0..8 {
-            assert!(matches!(
+            assert_matches!(
                 client.send(member(leader), 0, value, 1 << 20, MessageDelay::default()).await,
                 Completion::Ok(_)
-            ));
+            );
         }
         sleep(5 * SECOND).await;
         for number in 1..=3 {
@@ -209,10 +207,10 @@ fn a_group_starts_although_all_of_its_stores_have_deleted_a_segment_without_a_sn
         cluster.start_all();
         sleep(20 * SECOND).await;
         let leader = cluster.leader().expect("a leader");
-        assert!(matches!(
+        assert_matches!(
             client.send(member(leader), 0, 8, 100, MessageDelay::default()).await,
             Completion::Ok(_)
-        ));
+        );
         for number in 1..=3 {
             sleep(SECOND).await;
             assert_eq!(cluster.machine(number).broker().expect("it runs").store.max_offset("T", 0), 9);
@@ -227,7 +225,7 @@ fn a_replica_starts_at_once_although_a_corrupt_entry_that_it_applies_again_has_e
         sleep(SECOND / 2).await;
         for value in 0..14 {
             let sent = client.send(member(leader), 0, value, 1 << 20, MessageDelay::default()).await;
-            assert!(matches!(sent, Completion::Ok(_)));
+            assert_matches!(sent, Completion::Ok(_));
         }
         sleep(SECOND / 2).await;
         let follower = leader % 3 + 1;
@@ -257,8 +255,8 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
         let second = cluster.shape().groups().last().expect("two groups");
         let second_leader = cluster.leader_of(second).expect("a leader");
         let second_client = BrokerClient::new(Arc::new(cluster.view_of(second, &runtime)));
-        assert!(matches!(second_client.set_topic(member(second_leader), "T", 1).await, Completion::Ok(_)));
-        assert!(matches!(second_client.create_group(member(second_leader), "G").await, Completion::Ok(_)));
+        assert_matches!(second_client.set_topic(member(second_leader), "T", 1).await, Completion::Ok(_));
+        assert_matches!(second_client.create_group(member(second_leader), "G").await, Completion::Ok(_));
         sleep(5 * SECOND).await;
 
         let paused = cluster.brokers().find(|number| ![leader, second_leader].contains(number)).unwrap();
@@ -280,20 +278,17 @@ fn a_receive_whose_endpoint_was_paused_beyond_its_polling_time_takes_no_message(
         let pause = async {
             sleep(SECOND).await;
             cluster.machine(paused).pause(true);
-            assert!(matches!(
+            assert_matches!(
                 client.send(member(leader), 0, 1, 100, MessageDelay::default()).await,
                 Completion::Ok(_)
-            ));
+            );
             sleep(5 * SECOND).await;
             cluster.machine(paused).pause(false);
         };
         let (chunks, ()) = tokio::join!(receive, pause);
         let chunks: Vec<ReceiveMessageResponse> = chunks.unwrap();
         let not_found = Code::MessageNotFound as i32;
-        assert!(
-            matches!(&chunks[0].content, Some(Content::Status(status)) if status.code == not_found),
-            "{chunks:?}"
-        );
+        assert_matches!(&chunks[0].content, Some(Content::Status(status)) if status.code == not_found, "{chunks:?}");
         assert_eq!(client.pop(member(leader), "T", "G", SECOND).await.map(|popped| popped.len()), Some(1));
     });
 }

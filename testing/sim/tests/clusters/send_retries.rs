@@ -1,6 +1,7 @@
 //! A producer that gets no ack retries. However many leaders die, no message is stored twice if the producer declares
 //! its retries or the topic has a dedup window.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -79,10 +80,7 @@ fn send_while_leaders_die(attributes: &str, producer: fn(BrokerClient) -> Broker
             tokio::time::sleep(Duration::from_secs(2)).await;
             let view = Arc::new(cluster.view(&runtime));
             let topic = topic_request("T", 4).with_ext("attributes", attributes);
-            assert!(matches!(
-                BrokerClient::new(Arc::clone(&view)).execute(0, topic).await,
-                Completion::Ok(_)
-            ));
+            assert_matches!(BrokerClient::new(Arc::clone(&view)).execute(0, topic).await, Completion::Ok(_));
             let is_over = Arc::new(AtomicBool::new(false));
             let worker = |worker| {
                 tokio::spawn(send(

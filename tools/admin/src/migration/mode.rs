@@ -172,6 +172,8 @@ fn has_rocksdb(facts: &MigrationFacts) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::text;
 
@@ -217,9 +219,6 @@ mod tests {
     #[test]
     fn an_absent_replica_is_reported_as_unchecked() {
         let found = check(&facts("enableDLegerCommitLog=true\ndLegerPeers=n0-a:1;n1-b:1;n2-c:1"));
-        assert!(
-            matches!(&found[..], [one, _] if one.level == FindingLevel::Unchecked && one.message.contains("1 of 3")),
-            "{found:?}"
-        );
+        assert_matches!(&found[..], [one, _] if one.level == FindingLevel::Unchecked && one.message.contains("1 of 3"), "{found:?}");
     }
 }

@@ -127,6 +127,8 @@ fn display_setting(key: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::facts::BrokerProcess;
     use super::*;
 
@@ -146,10 +148,7 @@ mod tests {
     #[test]
     fn a_key_that_only_one_of_the_two_honours_blocks_a_migration() {
         for keys in ["aclEnable=true", "enablePopMessageThreshold=true"] {
-            assert!(
-                matches!(&findings_for(keys)[..], [(FindingLevel::Blocker, message)] if message.starts_with(keys)),
-                "{keys}"
-            );
+            assert_matches!(&findings_for(keys)[..], [(FindingLevel::Blocker, message)] if message.starts_with(keys), "{keys}");
         }
         assert_eq!(findings_for("defaultMessageRequestMode=POP"), []);
     }

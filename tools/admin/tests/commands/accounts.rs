@@ -1,5 +1,7 @@
 //! The commands for RocketMQ 4's ACL accounts, run against a broker.
 
+use std::assert_matches;
+
 use admin::session::Session;
 use auth::Credentials;
 use broker::{Broker, Config, StartParams};
@@ -155,7 +157,7 @@ async fn a_repeated_deletion_of_a_named_permission_does_not_grant_the_wider_defa
         assert!(mqadmin(format!("deleteAcl {options} -r Topic:pay")).await.0);
         let (_, rules) = mqadmin(format!("getAcl {options}")).await;
         let left: Vec<_> = rules.lines().filter(|rule| rule.contains("Topic:pay")).collect();
-        assert!(matches!(left[..], [rule] if rule.contains("Deny")), "{rules}");
+        assert_matches!(left[..], [rule] if rule.contains("Deny"), "{rules}");
     }
     broker.stop().await.unwrap();
 }

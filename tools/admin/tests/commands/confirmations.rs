@@ -1,5 +1,6 @@
 //! A change with an impact on a client or a message needs `--force`; a harmless one does not.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use admin::change::{
@@ -139,15 +140,15 @@ fn a_creation_overwrites_nothing_and_an_update_creates_nothing() {
                 .into_result()?;
             Ok::<_, ChangeError>(Vec::from_iter(applied.into_iter().map(|one| one.broker)))
         };
-        assert!(matches!(change("half", WriteMode::Create, 8).await, Err(ChangeError::AlreadyExists { .. })));
+        assert_matches!(change("half", WriteMode::Create, 8).await, Err(ChangeError::AlreadyExists { .. }));
         assert_eq!(change("half", WriteMode::Update, 6).await.unwrap(), ["a"]);
         assert_eq!(change("half", WriteMode::Create, 6).await.unwrap(), ["b"]);
-        assert!(matches!(change("half", WriteMode::Create, 6).await, Err(ChangeError::AlreadyExists { .. })));
-        assert!(matches!(change("gone", WriteMode::Update, 8).await, Err(ChangeError::NotFound { .. })));
-        assert!(matches!(
+        assert_matches!(change("half", WriteMode::Create, 6).await, Err(ChangeError::AlreadyExists { .. }));
+        assert_matches!(change("gone", WriteMode::Update, 8).await, Err(ChangeError::NotFound { .. }));
+        assert_matches!(
             change("DefaultCluster", WriteMode::Put, 8).await,
             Err(ChangeError::SystemResource { .. })
-        ));
+        );
     });
 }
 

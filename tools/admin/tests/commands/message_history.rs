@@ -1,5 +1,6 @@
 //! Message history and redelivery, on two brokers with push and POP consumers.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -414,7 +415,7 @@ async fn half_and_delayed_messages_are_found_before_consumers_see_them() {
 
     let unknown =
         message_history::by_id(&cluster.session, None, "7F00000100002A9F00000000000FFFFF").await.unwrap_err();
-    assert!(matches!(unknown, admin::AdminError::MessageUnknown { .. }), "{unknown}");
+    assert_matches!(unknown, admin::AdminError::MessageUnknown { .. }, "{unknown}");
     cluster.stop().await;
 }
 

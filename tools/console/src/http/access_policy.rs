@@ -180,6 +180,7 @@ fn host_name(host: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::Ipv4Addr;
 
     use daemon::Properties;
@@ -299,10 +300,10 @@ mod tests {
             |pairs: &[(&str, &str)], client| policy.user(&headers(pairs), client, now).map(|user| user.role);
         let dev = ("x-user", "dev");
         assert_eq!(role(&[dev], trusted).unwrap(), ConsoleRole::Observer);
-        assert!(matches!(role(&[dev], LOCALHOST), Err(ConsoleError::SignedOut)));
-        assert!(matches!(role(&[("x-user", "")], trusted), Err(ConsoleError::SignedOut)));
-        assert!(matches!(role(&[("x-user", "eve")], trusted), Err(ConsoleError::UnlistedUser { .. })));
-        assert!(matches!(role(&[("x-user", "ann"), dev], trusted), Err(ConsoleError::UnlistedUser { .. })));
+        assert_matches!(role(&[dev], LOCALHOST), Err(ConsoleError::SignedOut));
+        assert_matches!(role(&[("x-user", "")], trusted), Err(ConsoleError::SignedOut));
+        assert_matches!(role(&[("x-user", "eve")], trusted), Err(ConsoleError::UnlistedUser { .. }));
+        assert_matches!(role(&[("x-user", "ann"), dev], trusted), Err(ConsoleError::UnlistedUser { .. }));
 
         let cookie = format!("{COOKIE_NAME}={}", policy.users().unwrap().sign_in("ann", "pw", now).unwrap());
         let cookie = ("cookie", cookie.as_str());

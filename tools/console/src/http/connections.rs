@@ -204,6 +204,8 @@ impl AsRef<[u8]> for UnreadBody {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt;
 
     use super::*;
@@ -244,7 +246,7 @@ mod tests {
         let response = reading.track_response(response::json(vec![0; PART * 2]));
         let second = next.reserve(PART).unwrap();
         assert!(is_evicted(&reading) && !is_evicted(&idle) && !is_evicted(&changing));
-        assert!(matches!(idle.reserve(PART * 3), Err(ConsoleError::Busy)), "an order is carried out");
+        assert_matches!(idle.reserve(PART * 3), Err(ConsoleError::Busy), "an order is carried out");
         assert!(is_evicted(&next), "it was waited for");
         drop((busy, change, response, second));
         assert!(idle.reserve(BYTES_MAX).is_ok());

@@ -191,6 +191,7 @@ fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -281,7 +282,7 @@ mod tests {
             });
             assert_eq!(checked, BURST as usize, "{name}");
         }
-        assert!(matches!(users.sign_in("ann", "se,cret", now), Err(ConsoleError::TooManyAttempts { .. })));
+        assert_matches!(users.sign_in("ann", "se,cret", now), Err(ConsoleError::TooManyAttempts { .. }));
         assert!(users.session_user(&token, now).is_some());
         assert!(users.sign_in("bob", "look", now).is_ok());
         assert!(users.sign_in("ann", "se,cret", now + REFILL_INTERVAL).is_ok());

@@ -210,6 +210,7 @@ async fn pull(client: &Client, broker: &str, offset: i64, deadline: Instant) -> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::Ipv4Addr;
 
     use net::{ClientTls, MemoryNetwork, Tls};
@@ -232,7 +233,7 @@ mod tests {
     fn a_failure_is_an_outage_only_after_the_first_success() {
         let probe = probe_on(&memory_network());
         let failure = || ProbeOutcome::Failure("refused".to_owned());
-        assert!(matches!(probe.ignore_failures_before_first_success(failure()), ProbeOutcome::Denied(_)));
+        assert_matches!(probe.ignore_failures_before_first_success(failure()), ProbeOutcome::Denied(_));
         probe.ignore_failures_before_first_success(ProbeOutcome::Success(Duration::ZERO));
         assert_eq!(probe.ignore_failures_before_first_success(failure()), failure());
     }

@@ -1,5 +1,6 @@
 //! How servers handle what a compose file sets: environment variables, arguments and volumes.
 
+use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
@@ -102,10 +103,7 @@ fn the_log_starts_with_the_version_and_the_allowed_hosts_and_omits_harmless_argu
         let (has_started, log) = start_and_stop(server(name, home.path()).args(words));
         assert!(has_started && log.lines().nth(1).unwrap().contains("serves only its own machine"), "{log}");
         let ignored = Vec::from_iter(log.lines().filter(|line| line.contains("ignoring an argument")));
-        assert!(
-            matches!(ignored[..], [line] if line.contains("openToAll=true") && line.contains("--set")),
-            "{log}"
-        );
+        assert_matches!(ignored[..], [line] if line.contains("openToAll=true") && line.contains("--set"), "{log}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! `mqlocal testkit` and its wrapper for Rust, as a test of an application uses them.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
@@ -418,9 +419,7 @@ fn a_mistake_is_explained() {
         assert!(error.contains(explanation), "{error}");
     }
     let broker = trireme_testkit::start(single()).unwrap();
-    assert!(
-        matches!(broker.advance_clock(Duration::MAX), Err(Error::Refused { reason }) if reason.contains("50 years"))
-    );
+    assert_matches!(broker.advance_clock(Duration::MAX), Err(Error::Refused { reason }) if reason.contains("50 years"));
     broker.advance_clock(HOUR).unwrap();
 }
 

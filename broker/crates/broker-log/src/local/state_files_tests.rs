@@ -1,5 +1,6 @@
 //! Durability tests of the table files.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use config::LiveConfig;
@@ -166,7 +167,7 @@ fn a_change_that_a_full_disk_refused_is_not_applied_and_can_be_repeated() {
     let fixture = open(&disk);
     disk.set_capacity(Some(0));
     for change in [topic("T"), group("G")] {
-        assert!(matches!(propose(&fixture, &[change]), Err(LogError::Unfinished(_))));
+        assert_matches!(propose(&fixture, &[change]), Err(LogError::Unfinished(_)));
     }
     assert_eq!((fixture.topics.get("T"), fixture.groups.get("G")), (None, None));
     disk.set_capacity(None);
@@ -187,7 +188,7 @@ fn a_restart_does_not_apply_a_change_whose_last_sync_failed() {
             if is_undone_later {
                 disk.fail_sync(2);
             }
-            assert!(matches!(propose(&fixture, &[topic("T")]), Err(LogError::Unfinished(_))));
+            assert_matches!(propose(&fixture, &[topic("T")]), Err(LogError::Unfinished(_)));
             if is_undone_later {
                 fixture.files.inner.save("topics.json").unwrap();
             }
@@ -201,7 +202,7 @@ fn startup_changes_on_a_full_disk_are_applied_and_written_once_there_is_space() 
     let disk = Arc::new(MemDisk::new());
     let fixture = open(&disk);
     disk.set_capacity(Some(0));
-    assert!(matches!(fixture.files.apply_now(&[topic("T")], &fixture.effects), Err(LogError::File(_))));
+    assert_matches!(fixture.files.apply_now(&[topic("T")], &fixture.effects), Err(LogError::File(_)));
     assert!(fixture.topics.get("T").is_some());
     disk.set_capacity(None);
     fixture.files.inner.save("topics.json").unwrap();
@@ -246,7 +247,7 @@ fn a_file_that_cannot_be_written_at_the_stop_keeps_no_other_from_being_written()
         // A directory blocks the temporary file.
         let blocking_path = Path::new(ROOT).join("config").join(format!("{blocked}.tmp"));
         disk.create_dir_all(&blocking_path).unwrap();
-        assert!(matches!(fixture.files.close(&fixture.effects), Err(LogError::File(_))), "{blocked}");
+        assert_matches!(fixture.files.close(&fixture.effects), Err(LogError::File(_)), "{blocked}");
         disk.remove_dir_all(&blocking_path).unwrap();
         assert_eq!(open(&disk).offsets.get("T"), Some(5), "{blocked}");
     }
@@ -278,7 +279,7 @@ fn a_stop_closes_the_store_and_writes_the_files_after_an_error() {
     let abort = Path::new(ROOT).join("abort");
     assert!(log_disk.exists(&abort), "the store is open");
     let closed = log.close().now_or_never().expect("it waits for nothing");
-    assert!(matches!(closed, Err(OperationError::Log(LogError::State(_)))), "{closed:?}");
+    assert_matches!(closed, Err(OperationError::Log(LogError::State(_))));
     assert!(!log_disk.exists(&abort), "the store is closed");
     assert_eq!(open(&disk).offsets.get("T"), Some(5));
 }

@@ -115,6 +115,8 @@ pub(crate) fn decode_changes(bytes: &[u8]) -> Result<Vec<Change>, StateError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -125,7 +127,7 @@ mod tests {
         assert_eq!(decode_changes(&bytes).unwrap(), changes);
         assert_eq!(decode_changes(&encode_changes(&[])).unwrap(), []);
         for cut in [0, 3, bytes.len() - 1] {
-            assert!(matches!(decode_changes(&bytes[..cut]), Err(StateError::Torn { .. })), "{cut}");
+            assert_matches!(decode_changes(&bytes[..cut]), Err(StateError::Torn { .. }), "{cut}");
         }
         let newer = [&[FORMAT_VERSION + 1], &bytes[1..]].concat();
         assert_eq!(decode_changes(&newer), Err(StateError::Version { found: 2 }));

@@ -1,5 +1,6 @@
 //! A leader serves as long as a majority responds to it, and no longer.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +24,9 @@ async fn prepare_client(cluster: &SimCluster, leader: u8) -> (BrokerClient, Memb
         BrokerClient::new(Arc::new(cluster.view(cluster.machine(leader).runtime()))),
         Member::from(leader - 1),
     );
-    assert!(matches!(client.set_topic(at, "T", 1).await, Completion::Ok(_)));
-    assert!(matches!(client.create_group(at, "G").await, Completion::Ok(_)));
-    assert!(matches!(client.send(at, 0, 1, 100, MessageDelay::default()).await, Completion::Ok(_)));
+    assert_matches!(client.set_topic(at, "T", 1).await, Completion::Ok(_));
+    assert_matches!(client.create_group(at, "G").await, Completion::Ok(_));
+    assert_matches!(client.send(at, 0, 1, 100, MessageDelay::default()).await, Completion::Ok(_));
     (client, at)
 }
 
@@ -34,7 +35,7 @@ fn a_leader_that_is_cut_off_serves_no_pop_and_no_acknowledgement_after_an_electi
     with_group(async |cluster, leader| {
         let (client, at) = prepare_client(cluster, leader).await;
         let popped = client.pop(at, "T", "G", INVISIBLE_TIME).await.expect("it leads");
-        assert!(matches!(client.send(at, 0, 2, 100, MessageDelay::default()).await, Completion::Ok(_)));
+        assert_matches!(client.send(at, 0, 2, 100, MessageDelay::default()).await, Completion::Ok(_));
         followers(cluster, leader)
             .iter()
             .for_each(|other| cluster.network().cut(address(leader), address(*other)));
@@ -86,9 +87,9 @@ fn a_leader_whose_majority_returns_serves_the_pending_requests_and_loses_no_deli
             others.iter().for_each(|other| cluster.network().repair(address(*other), address(leader)));
         };
         let (sent, again, ()) = tokio::join!(send, pop, repair);
-        assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
+        assert_matches!(sent, Completion::Ok(_));
         assert!(again.expect("it leads").iter().all(|message| message.offset != popped[0].offset));
-        assert!(matches!(client.acknowledge(at, "T", "G", &popped[0]).await, Completion::Ok(_)));
+        assert_matches!(client.acknowledge(at, "T", "G", &popped[0]).await, Completion::Ok(_));
         assert_eq!(cluster.leader(), Some(leader));
     });
 }

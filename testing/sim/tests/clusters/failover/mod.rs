@@ -9,6 +9,7 @@ mod leases;
 mod slow_disks;
 mod unhealthy_leader;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,8 +56,8 @@ fn with_client(shape: ClusterShape, test: impl AsyncFnOnce(&mut SimCluster, &Bro
         cluster.start_all();
         tokio::time::sleep(Duration::from_secs(10)).await;
         let client = BrokerClient::new(Arc::new(cluster.view(&runtime)));
-        assert!(matches!(client.set_topic(leader(&cluster), "T", 1).await, Completion::Ok(_)));
-        assert!(matches!(client.create_group(leader(&cluster), "G").await, Completion::Ok(_)));
+        assert_matches!(client.set_topic(leader(&cluster), "T", 1).await, Completion::Ok(_));
+        assert_matches!(client.create_group(leader(&cluster), "G").await, Completion::Ok(_));
         test(&mut cluster, &client).await;
         cluster.machines().for_each(|machine| machine.kill());
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -78,7 +79,7 @@ async fn send(cluster: &SimCluster, client: &BrokerClient, count: u64, bytes: us
     for value in 0..count {
         let sent =
             client.send(leader(cluster), 0, value + bytes as u64, bytes, MessageDelay::default()).await;
-        assert!(matches!(sent, Completion::Ok(_)), "{sent:?}");
+        assert_matches!(sent, Completion::Ok(_));
     }
 }
 
@@ -216,7 +217,7 @@ fn a_transfer_to_a_replica_200_ms_away_reports_its_success() {
         tokio::time::sleep(Duration::from_secs(10)).await;
         let transfer =
             RemotingCommand::request(RequestCode::RaftTransferLeader).with_ext("node", &format!("n{far}"));
-        assert!(matches!(client.execute(Member::from(leader - 1), transfer).await, Completion::Ok(_)));
+        assert_matches!(client.execute(Member::from(leader - 1), transfer).await, Completion::Ok(_));
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(cluster.leader(), Some(far));
     });

@@ -461,6 +461,8 @@ fn parse_placement(response: &RemotingCommand) -> Option<Placement> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use protocol::ResponseCode;
 
     use super::*;
@@ -478,10 +480,10 @@ mod tests {
     #[test]
     fn only_refusals_are_failures() {
         let completion = |code| classify_error(&RemotingCommand::response(code));
-        assert!(matches!(completion(ResponseCode::ServiceNotAvailable), Completion::Fail(_)));
-        assert!(matches!(completion(ResponseCode::SystemBusy), Completion::Fail(_)));
-        assert!(matches!(completion(ResponseCode::SystemError), Completion::Unknown(_)));
-        assert!(matches!(completion(ResponseCode::FlushSlaveTimeout), Completion::Unknown(_)));
-        assert!(matches!(completion(ResponseCode::FlushDiskTimeout), Completion::Unknown(_)));
+        assert_matches!(completion(ResponseCode::ServiceNotAvailable), Completion::Fail(_));
+        assert_matches!(completion(ResponseCode::SystemBusy), Completion::Fail(_));
+        assert_matches!(completion(ResponseCode::SystemError), Completion::Unknown(_));
+        assert_matches!(completion(ResponseCode::FlushSlaveTimeout), Completion::Unknown(_));
+        assert_matches!(completion(ResponseCode::FlushDiskTimeout), Completion::Unknown(_));
     }
 }

@@ -1,5 +1,6 @@
 //! Two contenders for one broker name, and how an operator resolves the conflict.
 
+use std::assert_matches;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -85,7 +86,7 @@ async fn a_forced_recovery_retires_the_old_majority_whose_stores_can_be_rescued(
     stop_all(&mut cluster).await;
     for options in [normal, forced] {
         let refused = force_recovery(&params[1], options).await.unwrap_err();
-        assert!(matches!(refused, RecoveryError::Refused { .. }), "{refused}");
+        assert_matches!(refused, RecoveryError::Refused { .. }, "{refused}");
     }
     for _ in 0..2 {
         assert!(

@@ -173,6 +173,8 @@ pub(in crate::raft) fn evaluate_standby(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn with_end(end: u64) -> DigestReport {
@@ -295,11 +297,11 @@ mod tests {
             );
             evaluate_standby(&large, &responses, voters, PollProgress::TimedOut)
         };
-        assert!(matches!(result(&[&small], 1), Some(ComparisonResult::Differs { node: 0, .. })));
-        assert!(matches!(
+        assert_matches!(result(&[&small], 1), Some(ComparisonResult::Differs { node: 0, .. }));
+        assert_matches!(
             result(&[&large, &small, &small], 3),
             Some(ComparisonResult::Differs { node: 1, .. })
-        ));
+        );
         assert_eq!(result(&[&large, &small, &large], 3), Some(ComparisonResult::Agrees));
         assert_eq!(result(&[&large], 3), Some(ComparisonResult::Unopposed));
         assert_eq!([result(&[&large, &small], 3), result(&[], 3)], [None, None]);

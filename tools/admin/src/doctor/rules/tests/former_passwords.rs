@@ -1,5 +1,7 @@
 //! Replaced passwords that are still valid.
 
+use std::assert_matches;
+
 use diagnostics::{FormerPassword, PasswordUse};
 
 use super::*;
@@ -18,7 +20,7 @@ fn finding(expires_in_hours: Option<i64>, used_hours_ago: Option<i64>) -> Findin
             });
         }
     });
-    assert!(matches!(&found[..], [one] if one.rule == "former-password"), "{found:?}");
+    assert_matches!(&found[..], [one] if one.rule == "former-password", "{found:?}");
     found.remove(0)
 }
 

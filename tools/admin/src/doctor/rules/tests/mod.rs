@@ -7,6 +7,8 @@ mod slow_disks;
 mod tiered_storage;
 mod unknown_settings;
 
+use std::assert_matches;
+
 use diagnostics::{
     DepartedBroker, Diagnostics, MessageFacts, OverriddenSetting, QueueLag, Refusal, RefusalKind, Throughput,
     TieredFacts, TopicActivity, UnreachableLeader, UnreadMessages,
@@ -140,7 +142,7 @@ fn a_lite_group_that_holds_the_log_is_advised_to_let_lite_topics_expire() {
         diagnostics(broker).disk.held_by.push(unread);
     });
     let commands = &found.iter().find(|finding| finding.rule == "log-held").unwrap().commands;
-    assert!(matches!(&commands[..], [command] if command.contains("lite.topic.expiration")), "{commands:?}");
+    assert_matches!(&commands[..], [command] if command.contains("lite.topic.expiration"), "{commands:?}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The advice for a leader whose messages are stored slowly.
 
+use std::assert_matches;
+
 use super::*;
 
 /// The advised transfers when the three replicas have these ranks. A replica without one is down.
@@ -23,7 +25,7 @@ fn transfers(ranks: [&str; 3], change: impl FnOnce(&mut BrokerSnapshot)) -> Vec<
 #[test]
 fn the_advice_names_the_replica_of_the_highest_rank() {
     let advised = transfers(["healthy", "healthy", "preferred"], |_| {});
-    assert!(matches!(&advised[..], [command] if command.contains("-b n0:1 -i n2")), "{advised:?}");
+    assert_matches!(&advised[..], [command] if command.contains("-b n0:1 -i n2"), "{advised:?}");
 }
 
 #[test]

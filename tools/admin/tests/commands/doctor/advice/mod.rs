@@ -4,6 +4,7 @@
 mod empty_group;
 mod one_replica;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
@@ -219,7 +220,7 @@ impl GroupFixture {
                 let flags = line.strip_prefix(&format!(
                     "on 127.0.0.1: mqbroker -c {number} --beginNewGroup --brokerName broker-a"
                 ));
-                assert!(matches!(flags, Some("" | " --salvage")), "{line}");
+                assert_matches!(flags, Some("" | " --salvage"), "{line}");
                 let options = RecoveryOptions { salvage: flags != Some(""), ..RecoveryOptions::default() };
                 force_recovery(&self.params[number], options).await.unwrap();
             }
