@@ -1,6 +1,6 @@
 //! Measures whether a group keeps its leader on an overloaded machine, so that a regression shows.
 //!
-//! `cargo run -p raft-log --example overload [busy threads] [seconds]`; three replicas in one process commit records while other
+//! `cargo bench -p raft-log --bench overload -- [busy threads] [seconds]`; three replicas in one process commit records while other
 //! threads only use up the cores. Nothing is killed: each term beyond the first is a leader that was lost for no reason.
 #![allow(clippy::print_stdout, reason = "a measurement is printed")]
 
@@ -65,7 +65,7 @@ async fn start(root: &std::path::Path) -> Vec<RaftLog> {
 fn main() {
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "off".to_owned());
     tracing_subscriber::fmt().with_env_filter(filter).init();
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");
     let mut number = |default| arguments.next().and_then(|text| text.parse().ok()).unwrap_or(default);
     let (busy, seconds) = (number(16), number(20));
     let root = tempfile::tempdir().expect("a directory");

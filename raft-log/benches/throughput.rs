@@ -1,6 +1,6 @@
 //! Measures how many messages a second three replicas in one process commit, so that a regression shows.
 //!
-//! `cargo run --release -p raft-log --example throughput [seconds] [directory]`; all three replicas, the transport between
+//! `cargo bench -p raft-log --bench throughput -- [seconds] [directory]`; all three replicas, the transport between
 //! them and the load share the machine. The figure to compare is the ratio of two runs on one machine, not the number.
 #![allow(clippy::print_stdout, reason = "a measurement is printed")]
 
@@ -103,7 +103,7 @@ fn measure(leader: &RaftLog, in_flight: usize, seconds: u64) {
 }
 
 fn main() {
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");
     let seconds = arguments.next().and_then(|text| text.parse().ok()).unwrap_or(5);
     let root = match arguments.next() {
         Some(directory) => tempfile::tempdir_in(directory),

@@ -1,5 +1,5 @@
 //! Measures what this crate costs beyond a bare echo: CPU time of a server process per message, ours against a plain
-//! tokio loop that writes back what it reads. Run it with `cargo run --release -p remoting --example echo_cost`.
+//! tokio loop that writes back what it reads. Run it with `cargo bench -p remoting`.
 //!
 //! The server is a process of its own, so that its CPU time can be measured alone; the load comes from this one.
 #![allow(clippy::print_stdout, reason = "a program that prints its figures")]
