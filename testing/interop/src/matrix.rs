@@ -187,7 +187,7 @@ impl MatrixRow {
             }
             RowPlan::Group { flavour, .. } => (flavour.clone(), vec![flavour.clone()]),
             RowPlan::Tools { .. } => (TRIREME, vec![TRIREME, OUTPUT_REFERENCE]),
-            RowPlan::Fields => (NEUTRAL_NAMESRV, vec![TRIREME, OUTPUT_REFERENCE]),
+            RowPlan::Fields => (OUTPUT_REFERENCE, vec![TRIREME, OUTPUT_REFERENCE]),
             RowPlan::Acl { version, .. } => (NEUTRAL_NAMESRV, vec![TRIREME, Flavour::Java(version)]),
             RowPlan::Signed { .. } | RowPlan::Suite { .. } | RowPlan::Proxy { .. } | RowPlan::Grpc { .. } => {
                 (TRIREME, vec![TRIREME])

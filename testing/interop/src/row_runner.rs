@@ -404,7 +404,7 @@ fn collect_fields(
     checks: &mut Vec<CheckResult>,
     flavour: Flavour,
 ) -> anyhow::Result<FieldTable> {
-    env.start_namesrv(NEUTRAL_NAMESRV)?;
+    env.start_namesrv(OUTPUT_REFERENCE)?;
     let store = env.path().join("store");
     env.add(env.broker("broker", flavour, ports::allocate()?, &store, &[]))?;
     let file = env.path().join("fields.txt");
