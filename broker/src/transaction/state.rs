@@ -280,7 +280,6 @@ impl std::fmt::Debug for TransactionStates {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
     use std::time::Duration;
 
     use super::*;
@@ -288,7 +287,7 @@ mod tests {
     #[test]
     fn a_transaction_passes_through_every_state_and_leaves_no_data() {
         let (mut states, until) = (TransactionStates::default(), Instant::now());
-        assert_matches!(states.get(0), TransactionState::Unseen);
+        assert!(matches!(states.get(0), TransactionState::Unseen));
         states.half_messages.record_arrival(0);
         states.update_history(0, CheckHistory::record_unknown);
         states.park(0);
@@ -297,16 +296,16 @@ mod tests {
                 && states.update_history(0, CheckHistory::record_unknown).is_none()
         );
         states.half_messages.resume(0);
-        assert_matches!(states.get(0), TransactionState::Open(CheckHistory::EMPTY));
+        assert!(matches!(states.get(0), TransactionState::Open(CheckHistory::EMPTY)));
         states.start_ending(0, EndWaiters::default());
         states.record_end(0, Some(until));
-        assert_matches!(states.get(0), TransactionState::Ending(_));
+        assert!(matches!(states.get(0), TransactionState::Ending(_)));
         states.stop_ending(0);
         states.finalize_rollbacks(|end| end <= until - Duration::from_millis(1));
         assert!(states.may_end(0, false) && !states.may_end(0, true));
         assert_eq!(states.min_with_first_revocable(0, Some(7)), Some(0));
         states.finalize_rollbacks(|end| end <= until);
-        assert_matches!(states.get(0), TransactionState::Ended);
+        assert!(matches!(states.get(0), TransactionState::Ended));
         assert!(states.with_data.is_empty() && states.revocable.is_empty());
     }
 
@@ -320,8 +319,11 @@ mod tests {
         states.park(1);
         states.finalize_rollbacks(|_| true);
         (0..3).for_each(|half| drop(states.stop_ending(half)));
-        assert_matches!(states.get(0), TransactionState::Open(history) if *history != CheckHistory::EMPTY);
-        assert_matches!((states.get(1), states.get(2)), (TransactionState::Parked, TransactionState::Ended));
+        assert!(matches!(states.get(0), TransactionState::Open(history) if *history != CheckHistory::EMPTY));
+        assert!(matches!(
+            (states.get(1), states.get(2)),
+            (TransactionState::Parked, TransactionState::Ended)
+        ));
         states.remove_before(1);
         assert!(states.with_data.is_empty());
     }

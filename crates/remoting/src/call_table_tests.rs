@@ -1,6 +1,5 @@
 //! Tests of the call table.
 
-use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Wake;
@@ -52,7 +51,7 @@ fn a_response_reaches_its_call_only_once() {
     assert!(calls.complete(response_with(other)).is_none());
     assert_eq!(count.0.load(Ordering::Relaxed), 1);
     assert!(calls.poll(first, &mut cx).is_pending());
-    assert_matches!(calls.poll(other, &mut cx), Poll::Ready(Ok(command)) if command.opaque == other);
+    assert!(matches!(calls.poll(other, &mut cx), Poll::Ready(Ok(command)) if command.opaque == other));
     assert_eq!(calls.pending(), 1);
 }
 
@@ -72,7 +71,7 @@ fn the_table_refuses_more_than_its_limit_and_takes_calls_again_afterwards() {
     let mut calls = CallTable::new(2);
     let first = register(&mut calls, 1);
     register(&mut calls, 1);
-    assert_matches!(calls.register(second(1), None), Err((CallRejection::Full, None)));
+    assert!(matches!(calls.register(second(1), None), Err((CallRejection::Full, None))));
     calls.cancel(first);
     assert!(calls.register(second(1), None).is_ok());
 }
@@ -88,7 +87,7 @@ fn calls_expire_at_their_own_deadline() {
     calls.expire(second(2), closed, &mut completions);
     assert_eq!((calls.pending(), calls.next_deadline()), (1, Some(second(5))));
     let mut cx = Context::from_waker(Waker::noop());
-    assert_matches!(calls.poll(near, &mut cx), Poll::Ready(Err(RemotingError::Closed { .. })));
+    assert!(matches!(calls.poll(near, &mut cx), Poll::Ready(Err(RemotingError::Closed { .. }))));
     assert!(calls.poll(far, &mut cx).is_pending());
 }
 
@@ -109,7 +108,7 @@ fn closing_ends_every_call_at_once_and_refuses_new_ones() {
     completions.into_iter().for_each(CallCompletion::run);
     assert_eq!(count.load(Ordering::Relaxed), 3);
     assert_eq!(calls.pending(), 0);
-    assert_matches!(calls.register(second(1), None), Err((CallRejection::Closed, None)));
+    assert!(matches!(calls.register(second(1), None), Err((CallRejection::Closed, None))));
 }
 
 #[test]

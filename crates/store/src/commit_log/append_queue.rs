@@ -207,8 +207,6 @@ impl<P> std::fmt::Debug for AppendQueue<P> {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-
     use super::*;
 
     fn request(number: u64) -> AppendRequest {
@@ -272,10 +270,10 @@ mod tests {
             assert!(queue.release(guard, false).is_none());
             assert_eq!(closer.join().unwrap()[0], 2);
         });
-        assert_matches!(
+        assert!(matches!(
             queue.push(request(4), AppendedBy::Caller),
             Err((StoreError::ShuttingDown, AppendRequest::Raw { position: 4, .. }))
-        );
+        ));
     }
 
     #[test]

@@ -222,7 +222,7 @@ async fn verify(pairs: &[KeyPairPem], ca_pem: &str) -> anyhow::Result<Date> {
 
 /// Performs a replica-to-replica TLS handshake with this identity on both sides, over an in-memory network.
 async fn handshake(identity: &Identity, trusted: &TrustedCertificates) -> anyhow::Result<()> {
-    let members = ClientCertificates::Members(trusted.clone());
+    let members = ClientCertificates::ReplicationPeers(trusted.clone());
     let tls = Tls {
         server: Some(ServerTls::new(TlsMode::Enforcing, identity, &members)?),
         client: Some(ClientTls::new(Trust::SignedBy(trusted.clone()), Some(identity))),
