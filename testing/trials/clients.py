@@ -36,6 +36,8 @@ def build(name: str, client: Client) -> None:
     files += [HERE / source for source in client.sources.split()]
     inputs, built = client.build + "".join(file.read_text() for file in files), project / "built-from"
     if not built.exists() or built.read_text() != inputs:
+        # Maven would leave the jars of an earlier version on the class path.
+        shutil.rmtree(project / "target/dependency", ignore_errors=True)
         for file in files:
             shutil.copy(file, project)
         shell(client.build, project)
