@@ -60,8 +60,8 @@ func main() {
 		must(err)
 		must(producer.Start())
 	} else {
-		all := rocketmq.WithSubscriptionExpressions(map[string]*rocketmq.FilterExpression{topic: rocketmq.SUB_ALL})
-		consumer, err := rocketmq.NewSimpleConsumer(config, all, rocketmq.WithAwaitDuration(5*time.Second))
+		all := rocketmq.WithSimpleSubscriptionExpressions(map[string]*rocketmq.FilterExpression{topic: rocketmq.SUB_ALL})
+		consumer, err := rocketmq.NewSimpleConsumer(config, all, rocketmq.WithSimpleAwaitDuration(5*time.Second))
 		must(err)
 		must(consumer.Start())
 		go consume(consumer)
