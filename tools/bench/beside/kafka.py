@@ -28,7 +28,7 @@ class Kafka:
     is_jvm = True
 
     def fetch(self) -> str:
-        output_of("mvn", "-q", "-B", "-f", HERE / "pom.xml", f"-Dkafka.version={VERSION}",
+        output_of("mvn", "-q", "-B", "-f", HERE / "pom.xml", f"-Dkafka.version={VERSION}", "validate",
                   f"-DoutputDirectory={LIBRARIES}", "dependency:copy-dependencies")
         output_of("javac", *CLASSES, "-proc:none", "-d", LIBRARIES, HERE / "Load.java")
         return f"Kafka {VERSION}"
