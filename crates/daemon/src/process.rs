@@ -1,7 +1,7 @@
 //! Finds running servers and asks them to stop: `mqshutdown broker|namesrv`.
 //!
-//! A server is recognized by its command line: `mqbroker`, `mqnamesrv`, `mqlocal broker` or `mqlocal namesrv`. It gets
-//! a SIGTERM, which starts a graceful shutdown.
+//! A server is recognized by its command line: `mqbroker`, `mqnamesrv`, or the all-in-one program's `mqlocal broker` or
+//! `mqlocal namesrv`. It gets a SIGTERM, which starts a graceful shutdown.
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -20,7 +20,7 @@ pub struct GroupIdentity {
     /// Random, and preserved by a take-over. 0 matches any id.
     pub id: u64,
     /// The last generation that started from a copy of a store, or from a store without an id. Such a generation may be
-    /// a restore drill, so it gets the broker name only from a group that is down.
+    /// a restore drill, so name servers route the broker name to it only if the name's current group is down.
     pub restored_in: u64,
     /// 0 until the first take-over or restore. Derived from the clock, because with a counter two independent take-overs would
     /// pick the same number.

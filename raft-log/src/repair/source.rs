@@ -1,5 +1,5 @@
-//! Serves the members that repair their logs. A replica does so while it runs, while it waits for its own repair, and after a
-//! take-over (`--beginNewGroup` on another store) has retired it.
+//! Serves the members that repair their logs. A replica does so while it runs, while it waits for its own repair, and after an
+//! operator has restarted the group without it (`--beginNewGroup` on another store).
 
 use std::sync::atomic::Ordering;
 
@@ -59,6 +59,7 @@ impl RepairSource {
     /// A running replica's source, for a member whose entries follow the entry `after`.
     pub(crate) fn for_replica(replica: &ReplicaState, after: Option<EntryId>) -> Self {
         let log = &replica.log;
+        // A replica may vote only if it has lost nothing, so only then does a missing entry prove that it never had it.
         let never_stored = EntriesResponse::NeverStored {
             is_certain: replica.eligibility.may_vote() && log.last().is_some(),
         };

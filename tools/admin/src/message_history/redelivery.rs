@@ -70,12 +70,13 @@ impl RedeliveryPlan {
             return refused(&format!("consumers cannot see the message ({})", origin.status));
         };
         let is_own_dead_letter = found.message.topic == topic::dlq_topic(group);
-        let mut subject = match super::consumed_copy_by_group(&brokers, &origin, found).await?.get(group) {
-            Some(subject) => *subject,
-            None if is_own_dead_letter => visible,
-            None => return refused(&format!("it does not consume topic {}", origin.topic)),
-        };
-        let mut facts = GroupFacts::read(&brokers, group, subject).await?;
+        let mut consumed_copy =
+            match super::consumed_copy_by_group(&brokers, &origin, found).await?.get(group) {
+                Some(consumed_copy) => *consumed_copy,
+                None if is_own_dead_letter => visible,
+                None => return refused(&format!("it does not consume topic {}", origin.topic)),
+            };
+        let mut facts = GroupFacts::read(&brokers, group, consumed_copy).await?;
         if facts.is_broadcasting() {
             return refused("broadcasting consumers keep their own offsets and read no retry topic");
         }
@@ -89,9 +90,9 @@ impl RedeliveryPlan {
                 facts.offline.is_none().then(|| facts.connection.subscription_table.contains_key(&retries))
             }
         };
-        let mut request = message_request(RequestCode::RedeliverMessage, &subject.message, group);
-        let has_original =
-            !topic::is_dlq(&subject.message.topic) && is_copy_of(&found.message, &subject.message);
+        let mut request = message_request(RequestCode::RedeliverMessage, &consumed_copy.message, group);
+        let has_original = !topic::is_dlq(&consumed_copy.message.topic)
+            && is_copy_of(&found.message, &consumed_copy.message);
         if is_own_dead_letter && !has_original && !topic::is_dlq(&origin.topic) && reads_retries != Some(true)
         {
             let as_original =
@@ -99,10 +100,11 @@ impl RedeliveryPlan {
             let state: Option<GroupMessageState> =
                 brokers.states_at_broker(&found.broker, as_original(RequestCode::GetMessageStates)).await?;
             if state.as_ref().is_some_and(|state| state.pop.is_some()) {
-                (subject, facts.state, request) = (found, state, as_original(RequestCode::RedeliverMessage));
+                (consumed_copy, facts.state, request) =
+                    (found, state, as_original(RequestCode::RedeliverMessage));
             }
         }
-        if facts.filter_matches(&subject.message) == Some(false) {
+        if facts.filter_matches(&consumed_copy.message) == Some(false) {
             return refused("its filter excludes the message");
         }
         if let Some(pop) = facts.pop().filter(|_| reads_retries != Some(true)) {
@@ -111,14 +113,14 @@ impl RedeliveryPlan {
                     "it consumes in FIFO order; reset its offsets, or send the message again as a new one",
                 );
             }
-            if is_own_dead_letter && !is_copy_of(&found.message, &subject.message) {
+            if is_own_dead_letter && !is_copy_of(&found.message, &consumed_copy.message) {
                 return refused(NO_ORIGINAL_TEXT);
             }
             let log_end = facts.state.as_ref().and_then(|state| state.redelivered_log_end);
             return Ok(Self::Reopen {
-                address: brokers.address(&subject.broker)?.to_owned(),
+                address: brokers.address(&consumed_copy.broker)?.to_owned(),
                 request: Box::new(request),
-                is_already_redelivered: subject.broker == found.broker
+                is_already_redelivered: consumed_copy.broker == found.broker
                     && log_end > Some(found.message.physical_offset),
             });
         }
@@ -140,7 +142,7 @@ impl RedeliveryPlan {
                     "its consumers read no retry topic, and the broker supports no other redelivery; reset the group's offsets",
                 );
             }
-            _ if is_own_dead_letter && topic::is_dlq(&subject.message.topic) => {
+            _ if is_own_dead_letter && topic::is_dlq(&consumed_copy.message.topic) => {
                 return refused(NO_ORIGINAL_TEXT);
             }
             _ => {
@@ -150,7 +152,10 @@ impl RedeliveryPlan {
                 );
             }
         };
-        Ok(Self::Send { copy: retry_copy(&found.message, &origin.topic, &subject.message, retries), warning })
+        Ok(Self::Send {
+            copy: retry_copy(&found.message, &origin.topic, &consumed_copy.message, retries),
+            warning,
+        })
     }
 
     /// Whether the broker of `found` shows that this redelivery has already happened since `found` was stored.
