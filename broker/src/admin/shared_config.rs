@@ -88,9 +88,10 @@ async fn report_overridden(parts: Arc<BrokerParts>) {
         let (changed, _) = startup_config.with(&Properties::from_iter([(key, shared)])).ok()?;
         startup_config.value(key).filter(|value| changed.value(key).as_ref() != Some(value))
     });
-    for (key, OverriddenSetting { given, shared }) in parts.metadata.shared_config.overridden() {
+    for (key, setting) in parts.metadata.shared_config.overridden() {
+        let OverriddenSetting { given, shared } = &setting;
         // Do not warn about a default, which the operator probably did not choose.
-        if Config::default().value(&key).as_ref() != Some(&given) {
+        if Config::default().value(&key).as_ref() != Some(given) && !setting.is_intended(&key) {
             tracing::warn!(
                 "{key}={given} is ignored: the group's log has {key}={shared}. Remove that with mqadmin updateBrokerConfig -k {key} --unset"
             );

@@ -490,6 +490,17 @@ facts! {
     }
 }
 
+/// The `brokerPermission` of a broker name that is closed until `mqadmin addBroker` has run: READ and INHERIT. INHERIT has no
+/// effect on a broker. It tells a new name from a drained one, which `addBroker --ifNew` must not open.
+pub const AWAITS_ADDITION: i32 = 5;
+
+impl OverriddenSetting {
+    /// Whether the configured value of `key` is meant to be overridden. Reverting to it would close the broker name.
+    pub fn is_intended(&self, key: &str) -> bool {
+        key == "brokerPermission" && self.given.parse() == Ok(AWAITS_ADDITION)
+    }
+}
+
 /// The prefix of an SQL92 expression in the output of [`filter_text`].
 pub const SQL_PREFIX: &str = "SQL92: ";
 

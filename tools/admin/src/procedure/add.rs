@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use diagnostics::Diagnostics;
+use diagnostics::{AWAITS_ADDITION, Diagnostics};
 use protocol::body::BrokerData;
 use protocol::{RemotingCommand, RequestCode, perm};
 
@@ -47,9 +47,6 @@ pub(crate) const COMMAND: Command = Command {
 
 /// RocketMQ's consumers refresh their routes every 30 s, and rebalance every 20 s.
 const BROADCAST_WAIT_SECONDS: u32 = 55;
-/// The permission of a broker name that is closed until it has been added. The bit INHERIT has no effect on a broker. It
-/// tells a new name from a drained one, which `--ifNew` must not open, so `drainBroker` clears it.
-pub(crate) const AWAITS_ADDITION: i32 = perm::READ | perm::INHERIT;
 
 #[derive(Clone, Copy)]
 struct CopyOptions<'a> {

@@ -37,7 +37,7 @@ const BROKER: Opt = Opt::broker_name("b", "brokerName", "the broker").required()
 pub(crate) const DRY_RUN: Opt = Opt::flag("", "dryRun", "show the plan, and change nothing");
 
 /// The setting that controls whether a broker name accepts sends.
-pub(crate) const PERMISSION_KEY: &str = "brokerPermission";
+const PERMISSION_KEY: &str = "brokerPermission";
 
 /// Prints and flushes a line. Unlike in other commands, a closed pipe is an error, because exit code 0 means that the
 /// procedure is done.

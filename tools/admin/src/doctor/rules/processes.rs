@@ -1,6 +1,6 @@
 //! Doctor rules about single processes: disks, clocks, certificates, failing tasks and permissions.
 
-use diagnostics::{CertificateFacts, Diagnostics, FailingTask};
+use diagnostics::{AWAITS_ADDITION, CertificateFacts, Diagnostics, FailingTask};
 use protocol::body::RaftStatusBody;
 use protocol::perm;
 use raft_rules::{LeaderObstacle, LeaderRank, Quorum, TransferCandidate, TransferReason, successors};
@@ -302,15 +302,23 @@ fn check_blocking_settings(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot, l
         let severity = if is_last_writable || !perm::is_readable(permission) { Error } else { Warning };
         let delayed = broker.metadata.as_ref().map_or(0, |metadata| metadata.messages.delayed);
         let effect = if perm::is_readable(permission) { "rejects sends" } else { "delivers no messages" };
-        ctx.add(
-            severity,
-            "broker-permission",
-            FindingSubject::broker(&broker.name),
-            format!("{effect}: brokerPermission is {permission}"),
-        )
-        .evidence(format!("{} still waiting there, retries included", pluralize(delayed, "delayed message")))
-        .advice("to remove the broker, wait for mqadmin drainBroker. Otherwise restore the permission:")
-        .suggest_setting(&leader.address, "brokerPermission", perm::READ | perm::WRITE);
+        let summary = format!("{effect}: brokerPermission is {permission}");
+        let finding = ctx.add(severity, "broker-permission", FindingSubject::broker(&broker.name), summary);
+        if permission == AWAITS_ADDITION {
+            finding
+                .advice("it waits to be added. Give it the cluster's topics, groups and users, and open it:")
+                .mqadmin("addBroker", &[("-b", &broker.name)]);
+        } else {
+            finding
+                .evidence(format!(
+                    "{} still waiting there, retries included",
+                    pluralize(delayed, "delayed message")
+                ))
+                .advice(
+                    "to remove the broker, wait for mqadmin drainBroker. Otherwise restore the permission:",
+                )
+                .suggest_setting(&leader.address, "brokerPermission", perm::READ | perm::WRITE);
+        }
     }
     let late_ms = leader.runtime_stat::<i64>("timerReadBehind").unwrap_or(0).saturating_mul(1_000);
     if leader.setting("timerStopDequeue") == Some(true) {

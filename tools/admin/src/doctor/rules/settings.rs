@@ -12,8 +12,6 @@ use crate::doctor::finding::FindingSubject;
 use crate::doctor::finding::Severity::{Note, Warning};
 use crate::doctor::formatting::{format_list, shell_quote};
 use crate::doctor::snapshot::{BrokerSnapshot, ClusterSnapshot, ProcessSnapshot};
-use crate::procedure::PERMISSION_KEY;
-use crate::procedure::add::AWAITS_ADDITION;
 
 pub(super) fn check(ctx: &mut RuleContext<'_>) {
     let snapshot = ctx.snapshot;
@@ -58,8 +56,7 @@ fn check_overridden(ctx: &mut RuleContext<'_>, broker: &BrokerSnapshot) {
     for (key, replicas) in by_key {
         // The configured value, and the Raft log's.
         let OverriddenSetting { given, shared } = replicas[0].1;
-        // This value is meant to be overridden by `addBroker`. Removing it would cost the replicas a restart.
-        if key == PERMISSION_KEY && given.parse() == Ok(AWAITS_ADDITION) {
+        if replicas[0].1.is_intended(key) {
             continue;
         }
         // Warn only if most replicas configure a non-default value: a single one may have been down during the change.

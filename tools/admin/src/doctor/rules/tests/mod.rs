@@ -159,6 +159,17 @@ fn the_permission_with_which_a_name_awaited_its_addition_is_not_reported_as_over
 }
 
 #[test]
+fn a_name_that_awaits_its_addition_is_not_advised_to_open_by_hand() {
+    for (permission, expected) in [("5", "addBroker"), ("4", "updateBrokerConfig")] {
+        let found = findings(|broker| {
+            broker.processes[0].settings.insert("brokerPermission".to_owned(), permission.to_owned());
+        });
+        let commands = &found.iter().find(|finding| finding.rule == "broker-permission").unwrap().commands;
+        assert_matches!(&commands[..], [command] if command.contains(expected));
+    }
+}
+
+#[test]
 fn a_setting_is_pending_until_its_replica_has_restarted() {
     for (replica, started_ms, is_pending) in
         [("n1-mq1", "999", true), ("n1-mq1", "1001", false), ("n1-other", "999", false)]
