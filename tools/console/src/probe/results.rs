@@ -202,6 +202,7 @@ impl BrokerProbeStats {
     fn record(&mut self, broker: &str, outcome: ProbeOutcome) {
         self.failures_since_denial = matches!(outcome, ProbeOutcome::Denied(_)).then_some(0);
         let kind = discriminant(&outcome);
+        let is_remoting_only = matches!(outcome, ProbeOutcome::RemotingOnly(..));
         let problem = match outcome {
             ProbeOutcome::Success(elapsed) => {
                 self.attempts += 1;
@@ -222,6 +223,9 @@ impl BrokerProbeStats {
         };
         match &problem {
             _ if kind == self.last_kind => {}
+            Some(problem) if is_remoting_only => {
+                tracing::warn!(broker, %problem, "the probe covers only remoting")
+            }
             Some(problem) => tracing::warn!(broker, %problem, "the probe fails"),
             None => tracing::info!(broker, "the probe succeeds again"),
         }
