@@ -22,7 +22,7 @@
 
 {{- with .Values.resources }}
 {{- $text := kindIs "string" . | ternary . (toYaml .) }}
-{{- if regexMatch `(?m)^[^#\n]*\bpassword["']?\s*:\s` $text }}
+{{- if regexMatch `(?m)^([^#\n]*[\s"'{,])?password["']?\s*:\s` $text }}
 {{- fail "resources has a key `password`, and is stored in a ConfigMap. Use passwordEnv, with a Secret in applyResources.secrets" }}
 {{- end }}
 {{- $options := $.Values.applyResources | default dict }}

@@ -8,6 +8,11 @@
 {{- range $key, $value := $ofBrokers }}
 {{- if and (or (has $key $shared) (hasPrefix "tls." $key)) (not (hasKey $config $key)) }}{{ $_ := set $config $key $value }}{{ end }}
 {{- end }}
+{{- /* It cannot inherit their volumes, which may be claims of one node. */}}
+{{- $readsTlsFiles := or (include "trireme.mountsTlsFile" .Values.broker) (regexMatch `tls\.\S+Path` (keys $config | join " ")) }}
+{{- if and $readsTlsFiles .Values.broker.extraVolumeMounts (not .Values.proxy.extraVolumeMounts) }}
+{{- fail "The proxy needs the TLS files of broker.extraVolumeMounts too. Add them to proxy.extraVolumes and proxy.extraVolumeMounts" }}
+{{- end }}
 {{- $proxy := merge (dict "config" $config "configSecret" .Values.broker.configSecret) (omit .Values.proxy "config") }}
 {{- /* `helm upgrade --reuse-values` has no defaults for a release that is older than the proxy. */}}
 {{- range $key, $default := include "trireme.proxyDefaults" . | fromYaml }}
