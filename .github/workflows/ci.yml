@@ -133,4 +133,4 @@ jobs:
           persist-credentials: false
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked -- --demo
-      - run: cargo test --locked -p disk -p store
+      - run: TRIREME_TEST_EXHAUSTIVE=1 cargo test --locked -p disk -p store
