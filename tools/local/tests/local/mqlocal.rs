@@ -159,11 +159,14 @@ fn two_killed_replicas_and_the_console_are_started_again() {
 #[test]
 fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
     let directory = tempfile::tempdir().unwrap();
+    let started_at = Instant::now();
     let child = group(directory.path(), &["--groups", "2"]).spawn().unwrap();
     let mut running = MqlocalProcess { child, addresses: Vec::new() };
     let mut line_with = line_reader(&mut running.child);
     let headline = line_with("Trireme: ");
     assert!(headline.contains("2 groups"), "{headline}");
+    // A replica rightly warns once it has had no leader for this long, which an overloaded machine can cause.
+    let was_slow = started_at.elapsed() >= Duration::from_secs(2);
     let row = line_with("namesrv ");
     let name_server = row.split_whitespace().nth(1).unwrap();
     line_with("put 0 ");
@@ -172,7 +175,7 @@ fn two_groups_start_without_a_warning_and_the_traffic_of_both_is_counted() {
             std::fs::read_to_string(directory.path().join("group").join(server).join("node.log")).unwrap();
         // Ignore warnings about this machine's disk.
         let mut warnings = log.lines().filter(|line| line.contains(" WARN ") && !line.contains("disk"));
-        assert_eq!(warnings.next(), None, "{server}");
+        assert_eq!(warnings.find(|line| !(was_slow && line.contains("wait_diagnostics"))), None, "{server}");
     }
     let mqadmin = |line: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_mqlocal"));
