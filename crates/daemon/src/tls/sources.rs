@@ -22,7 +22,7 @@ const MODE: &str = "tls.server.mode";
 const ROCKETMQ_PREFIXES: [&str; 3] = ["rocketmq.", "com.rocketmq.", "org.apache.rocketmq."];
 
 /// Adds TLS settings from other sources. Precedence: `properties`, the file in `tls.config.file`, then Java options.
-/// Returns the options without effect, for [`crate::BindReport::replaced`].
+/// Returns the options without effect, for [`crate::BindReport::ignored_with_advice`].
 pub fn add_file_and_java_settings(
     properties: &mut Properties,
 ) -> Result<Vec<(String, &'static str)>, DaemonError> {
