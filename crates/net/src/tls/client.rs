@@ -18,7 +18,10 @@ use crate::stream::Stream;
 
 /// The TLS configuration for outgoing connections. Clones share its certificates.
 #[derive(Debug, Clone)]
-pub struct ClientTls {
+pub struct ClientTls(ClientState);
+
+#[derive(Debug, Clone)]
+struct ClientState {
     config: Arc<RwLock<Arc<ClientConfig>>>,
     /// The ALPN protocol.
     alpn: Option<&'static str>,
@@ -27,7 +30,7 @@ pub struct ClientTls {
 impl ClientTls {
     /// Verifies servers against `trust`, and presents `identity` when they request a client certificate.
     pub fn new(trust: Trust, identity: Option<&Identity>) -> Self {
-        Self { config: Arc::new(RwLock::new(config(trust, identity))), alpn: None }
+        Self(ClientState { config: Arc::new(RwLock::new(config(trust, identity))), alpn: None })
     }
 
     /// Accepts every server and presents no certificate, as RocketMQ's clients do by default.
@@ -37,18 +40,18 @@ impl ClientTls {
 
     /// Replaces the certificates for all later connections.
     pub fn replace(&self, trust: Trust, identity: Option<&Identity>) {
-        *self.config.write() = config(trust, identity);
+        *self.0.config.write() = config(trust, identity);
     }
 
     /// Requests `protocol` through ALPN.
     pub(crate) fn with_alpn(self, protocol: &'static str) -> Self {
-        Self { alpn: Some(protocol), ..self }
+        Self(ClientState { alpn: Some(protocol), ..self.0 })
     }
 
     /// Completes the TLS handshake on a new connection.
     pub(crate) async fn connect(&self, stream: Stream) -> io::Result<Stream> {
-        let mut config = Arc::clone(&self.config.read());
-        if let Some(protocol) = self.alpn {
+        let mut config = Arc::clone(&self.0.config.read());
+        if let Some(protocol) = self.0.alpn {
             Arc::make_mut(&mut config).alpn_protocols = vec![protocol.into()];
         }
         // An IP address is not sent as SNI, which neither Trireme's servers nor Java's require.
