@@ -126,7 +126,8 @@ impl BootstrapModel {
 
     /// Whether a connection for votes or entries is made and accepted.
     fn connects(&self, state: &ModelState, from: usize, to: usize) -> bool {
-        let accepts = state.stores[to].knows(from) || self.content(state, to).accepts_competing_bootstrapper();
+        let accepts =
+            state.stores[to].knows(from) || self.content(state, to).accepts_competing_bootstrapper();
         state.stores[from].knows(to) && accepts
     }
 
