@@ -22,7 +22,6 @@ mod bulk;
 mod config;
 mod consensus;
 mod error;
-mod executor;
 mod fatal;
 #[cfg(test)]
 mod format_tests;

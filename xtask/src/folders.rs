@@ -33,7 +33,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     (
         "raft-log/src",
         "error status fatal stage_latencies bulk wait_diagnostics storage config net membership repair consensus migrations \
-         executor start raft_log take_over_poll",
+         start raft_log take_over_poll",
     ),
 ];
 

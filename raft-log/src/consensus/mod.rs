@@ -7,6 +7,7 @@ mod catch_up_read_ahead;
 pub(crate) mod catch_up_throttle;
 pub(crate) mod convert;
 mod entry_chain;
+pub(crate) mod executor;
 pub(crate) mod flush_callbacks;
 pub(crate) mod group_changes;
 pub(crate) mod heartbeat_loop;

@@ -32,11 +32,11 @@ use tokio::time::Instant;
 
 use crate::config::RaftLogConfig;
 use crate::consensus::batcher::Batcher;
+use crate::consensus::executor::LogExecutor;
 use crate::consensus::group_changes::GroupChanges;
 use crate::consensus::leader_lease::LeaderLease;
 use crate::consensus::sink::{AppliedEntry, ApplySink};
 use crate::error::{GroupError, LogError};
-use crate::executor::LogExecutor;
 use crate::membership::bootstrap::{self, ProbedMember};
 use crate::membership::members_with_data::CALLER_HAS_DATA;
 use crate::membership::replica::ReplicaState;
