@@ -65,15 +65,16 @@ impl GrpcProbe {
         })
     }
 
-    /// Turns a failure into a denial until an attempt has succeeded. An address that has never served this console is no
-    /// outage: the brokers may have gRPC turned off, or the load balancer may not forward its port.
+    /// Turns a failure into [`ProbeOutcome::NotYetServed`] until an attempt has succeeded. An address that has never served
+    /// this console is no outage: the brokers may have gRPC turned off, or the load balancer may not forward its port.
     pub(super) fn ignore_failures_before_first_success(&self, outcome: ProbeOutcome) -> ProbeOutcome {
         if matches!(outcome, ProbeOutcome::Success(_)) {
             self.has_succeeded.store(true, Ordering::Relaxed);
         }
         match outcome {
             ProbeOutcome::Failure(problem) if !self.has_succeeded.load(Ordering::Relaxed) => {
-                ProbeOutcome::Denied(format!("probeGrpcAddress has not served this console yet: {problem}"))
+                let problem = format!("probeGrpcAddress has not served this console yet: {problem}");
+                ProbeOutcome::NotYetServed(problem)
             }
             outcome => outcome,
         }
@@ -233,7 +234,7 @@ mod tests {
     fn a_failure_is_an_outage_only_after_the_first_success() {
         let probe = probe_on(&memory_network());
         let failure = || ProbeOutcome::Failure("refused".to_owned());
-        assert_matches!(probe.ignore_failures_before_first_success(failure()), ProbeOutcome::Denied(_));
+        assert_matches!(probe.ignore_failures_before_first_success(failure()), ProbeOutcome::NotYetServed(_));
         probe.ignore_failures_before_first_success(ProbeOutcome::Success(Duration::ZERO));
         assert_eq!(probe.ignore_failures_before_first_success(failure()), failure());
     }

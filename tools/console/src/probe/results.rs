@@ -32,6 +32,8 @@ pub(super) enum ProbeOutcome {
     Failure(String),
     /// The broker denied the console's user, as during a password rotation. This says nothing about availability.
     Denied(String),
+    /// The gRPC endpoint failed, and has not served this console yet. It may be turned off, so this is no outage.
+    NotYetServed(String),
 }
 
 /// The probe's statistics for all broker names.
@@ -85,7 +87,7 @@ impl ProbeOutcome {
 
     /// Combines this outcome over remoting with that over gRPC. A problem names its protocol.
     pub(super) fn with_grpc(self, grpc: Self) -> Self {
-        use ProbeOutcome::{Denied, Failure, RemotingOnly, Success};
+        use ProbeOutcome::{Denied, Failure, NotYetServed, RemotingOnly, Success};
         match (self, grpc) {
             // The endpoint delays the calls of a denied user, so their timeout is no outage.
             (Denied(problem), _) => Denied(problem),
@@ -94,10 +96,10 @@ impl ProbeOutcome {
             (_, Failure(problem)) => Failure(format!("gRPC: {problem}")),
             (Success(remoting), Success(grpc)) => Success(remoting.max(grpc)),
             // Count the success: if only the failures were counted, a short outage would look like a total one.
-            (Success(elapsed), Denied(problem)) => {
+            (Success(elapsed), Denied(problem) | NotYetServed(problem)) => {
                 RemotingOnly(elapsed, format!("gRPC is not measured: {problem}"))
             }
-            (combined @ RemotingOnly(..), _) | (_, combined @ RemotingOnly(..)) => combined,
+            (outcome @ (RemotingOnly(..) | NotYetServed(_)), _) | (_, outcome @ RemotingOnly(..)) => outcome,
         }
     }
 }
@@ -175,7 +177,7 @@ impl ProbeResults {
                     round.1 = round.1.max(elapsed.as_secs_f32() * 1_000.0);
                 }
                 ProbeOutcome::Failure(_) => round.2 += 1.0,
-                ProbeOutcome::Denied(_) => {}
+                ProbeOutcome::Denied(_) | ProbeOutcome::NotYetServed(_) => {}
             }
             stats.record(&broker, outcome);
         }
@@ -219,7 +221,7 @@ impl BrokerProbeStats {
                 self.failures += 1;
                 Some(problem)
             }
-            ProbeOutcome::Denied(problem) => Some(problem),
+            ProbeOutcome::Denied(problem) | ProbeOutcome::NotYetServed(problem) => Some(problem),
         };
         match &problem {
             _ if kind == self.last_kind => {}
@@ -300,10 +302,11 @@ mod tests {
 
     #[test]
     fn an_attempt_fails_if_either_protocol_fails_and_names_that_protocol() {
-        use ProbeOutcome::{Denied, Failure, RemotingOnly, Success};
+        use ProbeOutcome::{Denied, Failure, NotYetServed, RemotingOnly, Success};
         let ms = Duration::from_millis;
         let failure = |text: &str| Failure(text.to_owned());
         let denied = || Denied("who?".to_owned());
+        let not_yet_served = || NotYetServed("off".to_owned());
         for (remoting, grpc, expected) in [
             (Success(ms(2)), Success(ms(5)), Success(ms(5))),
             (Success(ms(2)), failure("down"), failure("gRPC: down")),
@@ -312,6 +315,8 @@ mod tests {
             (failure("down"), denied(), failure("remoting: down")),
             (denied(), failure("slow"), denied()),
             (Success(ms(2)), denied(), RemotingOnly(ms(2), "gRPC is not measured: who?".to_owned())),
+            (failure("down"), not_yet_served(), failure("remoting: down")),
+            (Success(ms(2)), not_yet_served(), RemotingOnly(ms(2), "gRPC is not measured: off".to_owned())),
         ] {
             assert_eq!(remoting.with_grpc(grpc), expected);
         }
