@@ -6,6 +6,7 @@
 
 pub mod account;
 mod activity;
+mod aligned_timer;
 mod clock;
 mod critical;
 mod histogram;
@@ -13,20 +14,19 @@ pub mod memory;
 mod pool;
 mod process;
 mod runtime;
-mod tick_grid;
 mod time_zone;
 mod wake;
 pub mod watch;
 mod work;
 
 pub use activity::Activity;
+pub use aligned_timer::AlignedTimer;
 pub use clock::{Clock, SystemClock};
 pub use critical::{abort_on_panic, critical};
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use pool::{BlockingPool, PoolFull, PoolLimits};
 pub use process::{ProcessTask, SimulatedProcess, inherit_simulated_process};
 pub use runtime::{Runtime, hash_u64};
-pub use tick_grid::AlignedTimer;
 pub use time_zone::time_zone;
 pub use wake::Wake;
 pub use work::{NextStep, Work, Worker};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use crate::aligned_timer::AlignedTimer;
 use crate::clock::{Clock, SimulatedClock, SystemClock};
-use crate::tick_grid::AlignedTimer;
 use crate::wake::Wake;
 use crate::work::{Work, Worker, wait_for_delay};
 
