@@ -58,8 +58,8 @@ fn column_widths<const N: usize>(rows: &[[String; N]]) -> [usize; N] {
 
 /// Removes the first line from `text`: at most `width` columns, up to a space if there is one.
 fn take_line<'a>(text: &mut &'a str, width: usize) -> &'a str {
-    let fitting = truncate(text, width);
-    let last_space = truncate(text, width + 1).rfind(' ').filter(|_| fitting.len() < text.len());
+    let fitting = truncate_to_width(text, width);
+    let last_space = truncate_to_width(text, width + 1).rfind(' ').filter(|_| fitting.len() < text.len());
     let (line, rest) = text.split_at(last_space.unwrap_or(fitting.len()));
     *text = rest.trim_start();
     line
@@ -67,7 +67,7 @@ fn take_line<'a>(text: &mut &'a str, width: usize) -> &'a str {
 
 /// The start of `text` that fits `width` terminal columns, of which a Chinese character takes two. It has at least one
 /// character, so that wrapping always makes progress.
-fn truncate(text: &str, width: usize) -> &str {
+fn truncate_to_width(text: &str, width: usize) -> &str {
     let mut used = 0;
     for (at, character) in text.char_indices() {
         used += character.width().unwrap_or(0);
