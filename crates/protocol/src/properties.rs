@@ -102,6 +102,7 @@ pub const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
 pub const LITE_TOPIC: &str = "__LITE_TOPIC";
 
 /// Names and values of a properties text, in its order.
+#[inline]
 pub fn iter(text: &str) -> impl Iterator<Item = (&str, &str)> {
     Pairs { remaining: text }.filter(|(name, value)| !name.is_empty() && !value.is_empty())
 }
@@ -145,6 +146,7 @@ struct Pairs<'a> {
 impl<'a> Iterator for Pairs<'a> {
     type Item = (&'a str, &'a str);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let at =
@@ -196,6 +198,7 @@ pub fn is_true(text: &str, name: &str) -> bool {
 }
 
 /// Appends one property; a text whose last separator is missing gets it first.
+#[inline]
 pub fn append(text: &mut String, name: &str, value: &str) {
     if !text.is_empty() && !text.ends_with(PROPERTY_SEPARATOR) {
         text.push(PROPERTY_SEPARATOR);

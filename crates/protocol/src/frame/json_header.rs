@@ -13,7 +13,8 @@ use crate::json::escape_into;
 use crate::language::{LanguageCode, SerializeType};
 
 pub(super) fn decode(mut header: BytesMut, body: Bytes) -> Result<RemotingCommand, FrameError> {
-    if std::str::from_utf8(&header).is_err() {
+    // Nearly every header is ASCII, which is cheaper to check.
+    if !header.is_ascii() && std::str::from_utf8(&header).is_err() {
         // Like Java, replace invalid UTF-8 instead of rejecting the header.
         header = BytesMut::from(String::from_utf8_lossy(&header).as_bytes());
     }
@@ -114,6 +115,7 @@ struct Value<'s, 'b> {
 
 impl Value<'_, '_> {
     /// A number, bare or as text; null and a missing member are 0 as in Java.
+    #[inline]
     fn integer(&self) -> Result<i32, FrameError> {
         match self.value {
             ScannedValue::Text(range) | ScannedValue::Unquoted(range) => parse_i64(self.scanner.slice(range))

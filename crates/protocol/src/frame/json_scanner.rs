@@ -1,6 +1,9 @@
 //! A single-pass scanner for JSON headers. It returns the byte ranges of strings, which it unescapes in place.
 //!
 //! The bytes are valid UTF-8 before and after. Unused values, including nested ones, are skipped without recursion.
+//!
+//! The steps that run for every member are always inlined. A call returns its `Result` through memory, and reading that back
+//! stalls the CPU for longer than it takes to scan a short member.
 
 use crate::byte_search::find_any;
 use crate::error::FrameError;
@@ -55,7 +58,7 @@ impl<'a> JsonScanner<'a> {
     }
 
     /// Consumes the next key and its colon; `None` at the end of the object.
-    #[inline]
+    #[inline(always)]
     pub(super) fn key(&mut self) -> Result<Option<ByteRange>, FrameError> {
         let mut next = self.peek()?;
         if next == b'}' {
@@ -88,7 +91,7 @@ impl<'a> JsonScanner<'a> {
         Ok(Some(key))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn value(&mut self) -> Result<ScannedValue, FrameError> {
         let value = match self.peek()? {
             b'"' => ScannedValue::Text(self.text()?),
@@ -121,24 +124,27 @@ impl<'a> JsonScanner<'a> {
     }
 
     /// Reads a string whose opening quote is next.
-    #[inline]
+    #[inline(always)]
     fn text(&mut self) -> Result<ByteRange, FrameError> {
         let start = self.at + 1;
         let end = self.text_end(start)?;
         if self.bytes[end] == b'\\' {
-            return self.text_with_escapes(start, end);
+            let end = self.unescape(end)?;
+            return Ok((start, end - start));
         }
         self.at = end + 1;
         Ok((start, end - start))
     }
 
-    /// Unescapes in place, starting at the backslash at `first`. `write` never overtakes `read`.
-    fn text_with_escapes(&mut self, start: usize, first: usize) -> Result<ByteRange, FrameError> {
+    /// Unescapes the rest of a string in place, starting at the backslash at `first`, and returns the string's new end. `write`
+    /// never overtakes `read`.
+    #[inline(never)]
+    fn unescape(&mut self, first: usize) -> Result<usize, FrameError> {
         let (mut read, mut write) = (first, first);
         loop {
             if self.bytes[read] == b'"' {
                 self.at = read + 1;
-                return Ok((start, write - start));
+                return Ok(write);
             }
             let (character, len) = self.escape(read)?;
             write += character.encode_utf8(&mut self.bytes[write..read + len]).len();
@@ -151,7 +157,7 @@ impl<'a> JsonScanner<'a> {
     }
 
     /// Where the next quote or backslash is.
-    #[inline]
+    #[inline(always)]
     fn text_end(&self, from: usize) -> Result<usize, FrameError> {
         let end = find_any(self.bytes.get(from..).unwrap_or_default(), *b"\"\\");
         end.map(|end| from + end).ok_or(FrameError::Json { at: self.bytes.len() })
@@ -202,6 +208,7 @@ impl<'a> JsonScanner<'a> {
     }
 
     /// Counts brackets outside of strings.
+    #[cold]
     fn skip_nested(&mut self) -> Result<(), FrameError> {
         let mut depth = 0usize;
         loop {
@@ -222,19 +229,19 @@ impl<'a> JsonScanner<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn peek(&mut self) -> Result<u8, FrameError> {
         // Most headers have no white space at all.
         match self.bytes.get(self.at) {
             Some(next) if *next > b' ' => Ok(*next),
-            _ => self.peek_after_whitespace(),
+            _ => self.peek_after_whitespace().ok_or(FrameError::Json { at: self.at }),
         }
     }
 
     #[cold]
-    fn peek_after_whitespace(&mut self) -> Result<u8, FrameError> {
+    fn peek_after_whitespace(&mut self) -> Option<u8> {
         self.skip_whitespace();
-        self.bytes.get(self.at).copied().ok_or_else(|| self.error())
+        self.bytes.get(self.at).copied()
     }
 
     fn skip_whitespace(&mut self) {

@@ -11,8 +11,9 @@ use data_encoding::HEXUPPER;
 use super::{HEADER_LEN_MASK, PREFIX_BYTES};
 use crate::command::VERSION;
 use crate::json::escape_into;
+use crate::message_id::OFFSET_ID_V4_LEN;
 
-/// Enough, except for unusually long strings or the ids of a batch.
+/// Enough for all but the ids, except with unusually long strings.
 const BYTES_HINT: usize = 384;
 
 /// The result of storing one message or a batch.
@@ -40,7 +41,7 @@ impl SendResponse<'_> {
     /// Appends the whole frame.
     pub fn encode(&self, out: &mut BytesMut) {
         let start = out.len();
-        out.reserve(BYTES_HINT);
+        out.reserve(BYTES_HINT + self.physical_offsets.len() * (OFFSET_ID_V4_LEN + 1));
         out.put_bytes(0, PREFIX_BYTES);
         out.put_slice(b"{\"code\":0,\"extFields\":{\"msgId\":\"");
         self.put_ids(out);
@@ -72,15 +73,19 @@ impl SendResponse<'_> {
 
     /// The offset message ids, joined by commas.
     fn put_ids(&self, out: &mut BytesMut) {
-        for (number, offset) in self.physical_offsets.iter().enumerate() {
-            if number > 0 {
-                out.put_u8(b',');
-            }
-            match self.store_host.ip() {
-                IpAddr::V4(ip) => put_hex(out, ip.octets()),
-                IpAddr::V6(ip) => put_hex(out, ip.octets()),
-            }
-            put_hex(out, u32::from(self.store_host.port()).to_be_bytes());
+        let Some((first, others)) = self.physical_offsets.split_first() else { return };
+        let start = out.len();
+        match self.store_host.ip() {
+            IpAddr::V4(ip) => put_hex(out, ip.octets()),
+            IpAddr::V6(ip) => put_hex(out, ip.octets()),
+        }
+        put_hex(out, u32::from(self.store_host.port()).to_be_bytes());
+        // All ids begin with the store host, so it is encoded once.
+        let host = start..out.len();
+        put_hex(out, first.to_be_bytes());
+        for offset in others {
+            out.put_u8(b',');
+            out.extend_from_within(host.clone());
             put_hex(out, offset.to_be_bytes());
         }
     }

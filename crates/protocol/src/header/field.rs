@@ -48,16 +48,19 @@ fn load_optional<T: FieldValue>(key: &'static str, fields: &ExtFields) -> Result
     fields.value_span(key).map(|span| read_span(key, fields, span)).transpose()
 }
 
+#[inline]
 pub(crate) fn read_span<T: FieldValue>(
     key: &'static str,
     fields: &ExtFields,
     span: Span,
 ) -> Result<T, HeaderError> {
-    T::read(fields, span).ok_or_else(|| HeaderError::Invalid {
-        field: key,
-        value: String::from_utf8_lossy(fields.bytes(span)).chars().take(SHOWN_CHARS_MAX).collect(),
-        expected: T::EXPECTED,
-    })
+    T::read(fields, span).ok_or_else(|| invalid(key, fields.bytes(span), T::EXPECTED))
+}
+
+#[cold]
+fn invalid(field: &'static str, value: &[u8], expected: &'static str) -> HeaderError {
+    let value = String::from_utf8_lossy(value).chars().take(SHOWN_CHARS_MAX).collect();
+    HeaderError::Invalid { field, value, expected }
 }
 
 impl FieldValue for Text {

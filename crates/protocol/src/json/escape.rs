@@ -22,6 +22,10 @@ const SPECIAL: [bool; 256] = {
 
 /// Appends `text`, which is UTF-8, without its quotes.
 pub(crate) fn escape_into(text: &[u8], out: &mut BytesMut) {
+    // Fast path: most texts need no escape. Without an early exit, the compiler vectorises the check.
+    if text.iter().fold(true, |all, byte| all & is_plain_ascii(*byte)) {
+        return out.put_slice(text);
+    }
     let mut from = 0;
     let mut at = 0;
     while at < text.len() {
@@ -45,6 +49,10 @@ pub(crate) fn escape_into(text: &[u8], out: &mut BytesMut) {
         from = at;
     }
     out.put_slice(&text[from..]);
+}
+
+fn is_plain_ascii(byte: u8) -> bool {
+    (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\')
 }
 
 fn put_escape(code: u32, out: &mut BytesMut) {
@@ -82,6 +90,18 @@ pub(crate) fn escape_ascii_into(text: &str, out: &mut BytesMut) {
             for unit in character.encode_utf16(&mut [0; 2]) {
                 put_unicode(u32::from(*unit), out);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fast_path_takes_exactly_the_ascii_bytes_that_need_no_escape() {
+        for byte in 0..=u8::MAX {
+            assert_eq!(is_plain_ascii(byte), byte.is_ascii() && !SPECIAL[usize::from(byte)], "{byte:#x}");
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct RecordLayout {
 #[inline]
 pub fn has_checksum(properties: &[u8], position: u64) -> bool {
     let name = 1..CRC_DIGITS.start;
-    properties.len() >= CHECKSUM_BYTES && properties[name.clone()] == format_checksum(position, 0)[name]
+    properties.len() >= CHECKSUM_BYTES && properties[name.clone()] == format_position(position)[name]
 }
 
 /// Fills in the checksum of the record at `position`, if it has a placeholder. No other field may change afterwards,
@@ -78,8 +78,15 @@ fn record_crc(record: &[u8], parts: &RecordLayout) -> u32 {
 
 #[inline]
 fn format_checksum(position: u64, crc: u32) -> [u8; CHECKSUM_BYTES] {
+    let mut text = format_position(position);
+    HEXLOWER.encode_mut(&crc.to_be_bytes(), &mut text[CRC_DIGITS]);
+    text
+}
+
+/// The placeholder with only the position filled in.
+#[inline]
+fn format_position(position: u64) -> [u8; CHECKSUM_BYTES] {
     let mut text = *PLACEHOLDER;
     HEXLOWER.encode_mut(&position.to_be_bytes()[3..], &mut text[POSITION_DIGITS]);
-    HEXLOWER.encode_mut(&crc.to_be_bytes(), &mut text[CRC_DIGITS]);
     text
 }
