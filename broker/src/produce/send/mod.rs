@@ -8,6 +8,7 @@ pub(super) mod half_message;
 mod light_queues;
 pub(super) mod retry_merge;
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -28,7 +29,7 @@ use super::light_queues::LightQueueNames;
 use super::producer_origin::ClientHash;
 use super::send_properties::SendProperties;
 use super::send_retries::{KeyHash, SendRetryTracker};
-use super::writer::{DelayedDestination, MessageWriter, added_properties};
+use super::writer::{DelayedDestination, MessageWriter, added_properties, append_common_properties};
 use crate::clients::locks::OrderLocks;
 use crate::config::queue_mapping::{QueueMapping, sends_to_logical_queue};
 use crate::config::{Config, LiveConfig};
@@ -376,6 +377,9 @@ impl SendService {
         }
         let (mut key, mut dedup_exempt, mut light) = (None, Vec::new(), Vec::new());
         let mut added = Vec::with_capacity(messages.len());
+        // Most messages get only these properties, and share them.
+        let mut common = String::new();
+        append_common_properties(&self.writer, config, &mut common);
         for entry in &messages {
             let mut scanned = SendProperties::scan(entry.properties);
             if scanned.is_transaction && !is_from_other_group(&scanned, message.header.producer_group) {
@@ -390,9 +394,12 @@ impl SendService {
             if is_dedup_exempt(&topic, &scanned) {
                 dedup_exempt.push(added.len());
             }
-            let mut more = added_properties(&self.writer, config, &scanned, None);
+            let mut more = match scanned.unique_key {
+                Some(_) => Cow::Borrowed(common.as_str()),
+                None => Cow::Owned(added_properties(&self.writer, config, &scanned, None)),
+            };
             if let Some(queues) = self.light_queues(config, &topic, message.request, &mut scanned)? {
-                queues.append_to(&mut more);
+                queues.append_to(more.to_mut());
                 light.push(queues);
             }
             added.push((scanned.rewritten(None), more));
@@ -400,11 +407,13 @@ impl SendService {
         if !light.is_empty() {
             self.check_light_quota(config, light.iter().flat_map(LightQueueNames::iter))?;
         }
+        let batch_fields = self.fields(message, &topic, topic.name(), queue, &[]);
         let fields = messages.iter().zip(&added).map(|(entry, (rewritten, more))| MessageFields {
             flag: entry.flag,
+            body: entry.body,
             properties: rewritten.as_deref().unwrap_or(entry.properties),
             broker_properties: more,
-            ..self.fields(message, &topic, topic.name(), queue, entry.body)
+            ..batch_fields
         });
         let records = self.writer.build_records(&fields.collect::<Vec<_>>())?;
         Ok(EncodedSend {

@@ -130,10 +130,12 @@ impl MessageWriter {
     /// Builds the records of one append in this thread's buffer, and splits them off.
     pub(super) fn build_records(&self, messages: &[MessageFields<'_>]) -> Result<BytesMut, MessageError> {
         let bytes = messages.iter().map(record_len).sum::<Result<usize, _>>()?;
-        let checksums_fit = self.is_within_limits(bytes + messages.len() * CHECKSUM_BYTES);
+        let bytes_with_checksums = bytes + messages.len() * CHECKSUM_BYTES;
+        let checksums_fit = self.is_within_limits(bytes_with_checksums);
         BUFFER.with_borrow_mut(|buffer| {
-            if buffer.capacity() == 0 {
-                buffer.reserve(BUFFER_BYTES);
+            // Get the space for all records first: a buffer that grows in the middle of a batch copies the earlier ones again.
+            if !buffer.try_reclaim(bytes_with_checksums) {
+                *buffer = BytesMut::with_capacity(bytes_with_checksums.max(BUFFER_BYTES));
             }
             let encode = if checksums_fit { encode_with_checksum } else { encode_record };
             let built = messages.iter().try_for_each(|message| encode(message, buffer).map(drop));
@@ -270,24 +272,23 @@ pub(crate) fn added_properties(
 ) -> String {
     // The properties of a lite message fit without a second allocation.
     let mut added = String::with_capacity(320);
-    let mut add = |name: &str, value: &str| {
-        added.push_str(name);
-        added.push(properties::NAME_VALUE_SEPARATOR);
-        added.push_str(value);
-        added.push(properties::PROPERTY_SEPARATOR);
-    };
     if sent.unique_key.is_none() {
-        add(properties::UNIQ_KEY, &writer.unique_key());
+        properties::append(&mut added, properties::UNIQ_KEY, &writer.unique_key());
     }
-    add(properties::MSG_REGION, &config.broker.region_id);
-    add(properties::TRACE_ON, if config.broker.trace_on { "true" } else { "false" });
-    add(properties::CLUSTER, &writer.identity.cluster);
+    append_common_properties(writer, config, &mut added);
     if let Some(destination) = delayed {
-        add(properties::REAL_TOPIC, destination.topic);
-        add(properties::REAL_QUEUE_ID, &destination.queue.to_string());
+        properties::append(&mut added, properties::REAL_TOPIC, destination.topic);
+        properties::append(&mut added, properties::REAL_QUEUE_ID, &destination.queue.to_string());
         if let Some(due_ms) = destination.due_ms {
-            add(properties::TIMER_OUT_MS, &timer_out_ms(due_ms).to_string());
+            properties::append(&mut added, properties::TIMER_OUT_MS, &timer_out_ms(due_ms).to_string());
         }
     }
     added
+}
+
+/// Appends the properties that the broker adds to every producer's message.
+pub(super) fn append_common_properties(writer: &MessageWriter, config: &Config, added: &mut String) {
+    properties::append(added, properties::MSG_REGION, &config.broker.region_id);
+    properties::append(added, properties::TRACE_ON, if config.broker.trace_on { "true" } else { "false" });
+    properties::append(added, properties::CLUSTER, &writer.identity.cluster);
 }
