@@ -28,7 +28,7 @@ x-replica: &replica
 
 services:
   network:
-    image: docker.io/library/busybox:1.37
+    image: docker.io/library/busybox:1.38
     command: ["sleep", "infinity"]
     init: true
     restart: unless-stopped
@@ -72,7 +72,7 @@ services:
     healthcheck: { test: ["CMD", "/bin/mqadmin", "ready", "-a", "127.0.0.1:10931"] }
 
   balancer:
-    image: docker.io/library/haproxy:2.8
+    image: docker.io/library/haproxy:3.4
     restart: unless-stopped
     network_mode: service:network
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]

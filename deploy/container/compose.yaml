@@ -27,7 +27,7 @@ x-service: &service
 
 services:
   network:
-    image: docker.io/library/busybox:1.37
+    image: docker.io/library/busybox:1.38
     command: ["sleep", "infinity"]
     init: true
     restart: unless-stopped
