@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use futures_util::{StreamExt, stream};
-use grpc::MessageStream;
+use futures_util::{FutureExt, Stream, stream};
 use grpc::messages::receive_message_response::Content;
 use grpc::messages::{Duration, Message, Timestamp};
 use progress::ReceiptHandle;
@@ -19,7 +19,7 @@ use runtime::inherit_simulated_process;
 use super::acknowledge::{UndeliveredAction, spawn_return};
 use super::lease_confirmations::{DeliveryContext, LeaseConfirmations};
 use super::popped_message::PoppedMessage;
-use super::stored_message::convert_record;
+use super::stored_message::{Conversion, convert_record};
 use crate::consume::pop::LeaseAction;
 use crate::request::signed;
 
@@ -43,6 +43,8 @@ pub(super) struct Delivery {
     written: Vec<String>,
     /// The messages that are not completely written.
     unwritten: VecDeque<PoppedMessage>,
+    /// The conversion of the first unwritten message, while it runs on another thread.
+    conversion: Option<Conversion>,
     is_oversized: bool,
 }
 
@@ -69,35 +71,54 @@ impl Delivery {
             phase: DeliveryPhase::Status,
             written: Vec::new(),
             unwritten,
+            conversion: None,
             is_oversized: false,
         }
     }
 
     /// The stream items after the status: the messages, then the delivery timestamp.
-    pub(super) fn into_stream(self, now_ms: i64) -> MessageStream<Content> {
-        let next = move |mut delivery: Self| async move {
-            if delivery.phase == DeliveryPhase::Timestamp {
-                delivery.complete();
-                return None;
+    pub(super) fn into_stream(mut self, now_ms: i64) -> impl Stream<Item = Content> {
+        stream::poll_fn(move |cx| {
+            if self.phase == DeliveryPhase::Timestamp {
+                self.complete();
+                return Poll::Ready(None);
             }
-            let (phase, content) = match delivery.next_message().await {
-                Some(message) => (DeliveryPhase::Message, Content::Message(Box::new(message))),
-                None => (DeliveryPhase::Timestamp, Content::DeliveryTimestamp(Timestamp::from_ms(now_ms))),
-            };
-            delivery.phase = phase;
-            Some((content, delivery))
-        };
-        stream::unfold(self, next).boxed()
+            self.poll_next_message(cx).map(|message| {
+                self.phase =
+                    if message.is_some() { DeliveryPhase::Message } else { DeliveryPhase::Timestamp };
+                Some(
+                    message.map_or_else(
+                        || Content::DeliveryTimestamp(Timestamp::from_ms(now_ms)),
+                        Content::Message,
+                    ),
+                )
+            })
+        })
     }
 
-    async fn next_message(&mut self) -> Option<Message> {
+    fn poll_next_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<Message>>> {
+        let Some(mut conversion) = self.conversion.take().or_else(|| self.convert_next()) else {
+            return Poll::Ready(None);
+        };
+        let converted = conversion.poll_unpin(cx);
+        if converted.is_pending() {
+            self.conversion = Some(conversion);
+        }
+        converted.map(|message| self.prepare(message?))
+    }
+
+    /// Counts the previous message as written, and starts to convert the next.
+    fn convert_next(&mut self) -> Option<Conversion> {
         if self.phase == DeliveryPhase::Message {
             self.written.extend(self.unwritten.pop_front().map(|popped| popped.handle));
         }
+        let (popped, client) = (self.unwritten.front()?, &self.context.client);
+        Some(convert_record(&client.shared.parts.runtime, &popped.record, client.language))
+    }
+
+    /// Adds the fields of this delivery to the first unwritten message; `None` if it needs a response of its own.
+    fn prepare(&mut self, mut message: Box<Message>) -> Option<Box<Message>> {
         let popped = self.unwritten.front()?;
-        let client = &self.context.client;
-        let mut message =
-            convert_record(&client.shared.parts.runtime, popped.record.clone(), client.language).await?;
         if let Some(system) = &mut message.system_properties {
             system.receipt_handle = Some(popped.handle.clone());
             system.invisible_duration = Some(Duration::from_ms(self.invisible_ms));

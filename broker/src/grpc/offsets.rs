@@ -127,8 +127,8 @@ pub(super) fn pull(
             Err(status) => (status, Vec::new(), None),
         };
         let messages = stream::iter(records).filter_map(move |record| {
-            let (runtime, language) = (client.shared.parts.runtime.clone(), client.language);
-            async move { Some(Content::Message(Box::new(convert_record(&runtime, record, language).await?))) }
+            let conversion = convert_record(&client.shared.parts.runtime, &record, client.language);
+            async move { conversion.await.map(Content::Message) }
         });
         let next = next.into_iter().map(Content::NextOffset);
         stream::iter([Content::Status(status)]).chain(messages).chain(stream::iter(next))

@@ -1,10 +1,15 @@
 //! The messages in a broker's response to a pop, each with its receipt handle.
 
+use std::fmt::Write;
+
 use bytes::Bytes;
 use progress::{DeliveryId, ORDER_REVIVE_QUEUE, ReceiptHandle};
 use protocol::header::{PopLiteMessageResponseHeader, PopMessageResponseHeader};
 use protocol::message::MessageView;
 use protocol::{RemotingCommand, properties};
+
+/// The usual length of a receipt handle, excluding the broker name, rounded up.
+const HANDLE_CAPACITY: usize = 72;
 
 #[derive(Debug)]
 pub(super) struct PoppedMessage {
@@ -59,7 +64,9 @@ impl PoppedMessage {
         receipt: ReceiptHandle<'_>,
         attempt: Option<i32>,
     ) -> Self {
-        let handle = ReceiptHandle { position: Some(message.physical_offset), ..receipt }.to_string();
+        // `to_string` would reallocate three times.
+        let mut handle = String::with_capacity(HANDLE_CAPACITY + receipt.broker.len());
+        let _ = write!(handle, "{}", ReceiptHandle { position: Some(message.physical_offset), ..receipt });
         Self { record: response.body.slice_ref(message.bytes), handle, offset: receipt.id.offset, attempt }
     }
 }

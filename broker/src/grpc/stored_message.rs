@@ -3,8 +3,13 @@
 //! Invariant: a body is delivered uncompressed, because most clients cannot decompress it, and its digest covers the
 //! delivered bytes. System properties become fields; only [`EXPOSED_PROPERTIES`] also appear as user properties.
 
+use std::fmt::Write;
+use std::future::{Ready, ready};
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use data_encoding::HEXUPPER;
+use futures_util::future::{BoxFuture, Either};
 use grpc::messages::{
     DeadLetterQueue, Digest, DigestType, Encoding, Message, MessageType, Resource, SystemProperties,
     Timestamp,
@@ -36,19 +41,19 @@ const HEX_CRC_CLIENTS: [LanguageCode; 6] = {
     [Java, Go, Dotnet, Rust, Cpp, Python]
 };
 
-pub(super) async fn convert_record(
-    runtime: &Runtime,
-    record: Bytes,
-    language: LanguageCode,
-) -> Option<Message> {
-    let convert = move |record: &Bytes| Some(StoredMessage::parse(record).ok()?.to_message(language));
-    let view = StoredMessage::parse(&record).ok()?.view;
-    let is_cheap = record.len() <= INLINE_BYTES_MAX
-        || (record.len() <= CRC_INLINE_BYTES_MAX && portable_crc(view.body, language).is_some());
-    if view.sys_flag & sys_flag::COMPRESSED != 0 || !is_cheap {
-        return runtime.run_blocking(move || convert(&record)).await;
+/// The future of a converted message, which is `None` if the record is malformed.
+pub(super) type Conversion = Either<Ready<Option<Box<Message>>>, BoxFuture<'static, Option<Box<Message>>>>;
+
+/// Converts a record immediately if that is cheap, and otherwise off the network threads.
+pub(super) fn convert_record(runtime: &Runtime, record: &Bytes, language: LanguageCode) -> Conversion {
+    let Ok(stored) = StoredMessage::parse(record) else { return Either::Left(ready(None)) };
+    if let Some(digest) = stored.cheap_digest(language) {
+        let message = stored.with_body(record.slice_ref(stored.view.body), Encoding::Identity, digest);
+        return Either::Left(ready(Some(Box::new(message))));
     }
-    convert(&record)
+    let (runtime, record) = (runtime.clone(), record.clone());
+    let convert = move || Some(Box::new(StoredMessage::parse(&record).ok()?.to_message(language)));
+    Either::Right(Box::pin(async move { runtime.run_blocking(convert).await }))
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -68,14 +73,30 @@ impl<'a> StoredMessage<'a> {
 
     /// The message as a client of this language gets it.
     pub(super) fn to_message(self, language: LanguageCode) -> Message {
-        let Self { record, view } = self;
-        let (body, encoding) = plain_body(record, &view);
+        let (body, encoding) = plain_body(self.record, &self.view);
+        let digest = digest(&body, language);
+        self.with_body(body, encoding, digest)
+    }
+
+    /// The digest of the stored body, if it is delivered as it is and a network thread may hash it.
+    fn cheap_digest(&self, language: LanguageCode) -> Option<Digest> {
+        if self.view.sys_flag & sys_flag::COMPRESSED != 0 || self.record.len() > CRC_INLINE_BYTES_MAX {
+            None
+        } else if self.record.len() > INLINE_BYTES_MAX {
+            portable_crc(self.view.body, language)
+        } else {
+            Some(digest(self.view.body, language))
+        }
+    }
+
+    fn with_body(&self, body: Bytes, encoding: Encoding, digest: Digest) -> Message {
+        let view = &self.view;
         let mut system = SystemProperties {
-            body_digest: Some(digest(&body, language)),
+            body_digest: Some(digest),
             body_encoding: encoding as i32,
             born_timestamp: Some(Timestamp::from_ms(view.born_timestamp)),
             store_timestamp: Some(Timestamp::from_ms(view.store_timestamp)),
-            store_host: view.store_host.to_string(),
+            store_host: host_text(view.store_host),
             queue_id: view.queue_id,
             queue_offset: Some(view.queue_offset as i64),
             delivery_attempt: Some(view.reconsume_times.saturating_add(1)),
@@ -90,9 +111,8 @@ impl<'a> StoredMessage<'a> {
             match name {
                 names::TAGS => system.tag = Some(value.to_owned()),
                 names::KEYS => system.keys = names::keys(value).map(str::to_owned).collect(),
-                names::UNIQ_KEY => value.clone_into(&mut system.message_id),
-                names::BORN_HOST => value.clone_into(&mut system.born_host),
-                names::SHARDING_KEY => system.message_group = Some(value.to_owned()),
+                names::UNIQ_KEY => system.message_id = value.to_owned(),
+                names::BORN_HOST => system.born_host = value.to_owned(),
                 names::TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
                 names::TIMER_DELIVER_MS => {
                     system.delivery_timestamp = value.parse().ok().map(Timestamp::from_ms);
@@ -103,18 +123,18 @@ impl<'a> StoredMessage<'a> {
                 names::DLQ_ORIGIN_MESSAGE_ID => value.clone_into(&mut origin.message_id),
                 names::PRIORITY => system.priority = value.parse().ok(),
                 names::LITE_TOPIC => system.lite_topic = Some(value.to_owned()),
-                _ => {}
-            }
-            if !is_system(name) {
-                message.user_properties.insert(name.to_owned(), value.to_owned());
+                // Last, because it searches all system names.
+                _ if is_system(name) => {}
+                _ => _ = message.user_properties.insert(name.to_owned(), value.to_owned()),
             }
             flags.add_property(name, value);
         }
+        system.message_group = message.user_properties.get(names::SHARDING_KEY).cloned();
         if system.message_id.is_empty() {
             system.message_id = view.offset_message_id().text();
         }
         if system.born_host.is_empty() {
-            system.born_host = view.born_host.to_string();
+            system.born_host = host_text(view.born_host);
         }
         if !origin.topic.is_empty() {
             if origin.message_id.is_empty() {
@@ -126,6 +146,13 @@ impl<'a> StoredMessage<'a> {
         message.system_properties = Some(system);
         message
     }
+}
+
+/// Like `to_string`, but with one allocation for an IPv4 address.
+fn host_text(host: SocketAddr) -> String {
+    let mut text = String::with_capacity("255.255.255.255:65535".len());
+    let _ = write!(text, "{host}");
+    text
 }
 
 /// The decompressed body. If decompression fails, the stored bytes, marked as gzip.
@@ -143,16 +170,17 @@ fn plain_body(record: &Bytes, view: &MessageView<'_>) -> (Bytes, Encoding) {
 }
 
 /// The CRC32 of a body, if this client accepts it as hex and it has no leading zero: only some clients pad it.
-fn portable_crc(body: &[u8], language: LanguageCode) -> Option<u32> {
-    HEX_CRC_CLIENTS.contains(&language).then(|| crc32fast::hash(body)).filter(|crc| *crc >= 0x1000_0000)
+fn portable_crc(body: &[u8], language: LanguageCode) -> Option<Digest> {
+    let crc = HEX_CRC_CLIENTS.contains(&language).then(|| crc32fast::hash(body))?;
+    (crc >= 0x1000_0000).then(|| Digest { r#type: DigestType::Crc32 as i32, checksum: format!("{crc:X}") })
 }
 
 /// Prefers a CRC32. All clients accept an MD5, but it costs both sides far more.
 fn digest(body: &[u8], language: LanguageCode) -> Digest {
-    if let Some(crc) = portable_crc(body, language) {
-        return Digest { r#type: DigestType::Crc32 as i32, checksum: format!("{crc:X}") };
-    }
-    Digest { r#type: DigestType::Md5 as i32, checksum: HEXUPPER.encode(&md5::Md5::digest(body)) }
+    portable_crc(body, language).unwrap_or_else(|| Digest {
+        r#type: DigestType::Md5 as i32,
+        checksum: HEXUPPER.encode(&md5::Md5::digest(body)),
+    })
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -241,6 +269,22 @@ mod tests {
         for language in [LanguageCode::Http, LanguageCode::NodeJs, LanguageCode::Unknown] {
             assert_eq!(digest_shape(b"abc", language), (DigestType::Md5, 32));
         }
+    }
+
+    #[test]
+    fn only_a_plain_body_with_a_cheap_digest_is_converted_on_a_network_thread() {
+        let cheap_digest = |body: &[u8], sys_flag, language| {
+            let record = stored(body, sys_flag, "");
+            StoredMessage::parse(&record).unwrap().cheap_digest(language)
+        };
+        let (java, node) = (LanguageCode::Java, LanguageCode::NodeJs);
+        let large = vec![0; INLINE_BYTES_MAX];
+        assert_eq!(cheap_digest(b"abc", 0, node), Some(digest(b"abc", node)));
+        // zlib.crc32 gives 0xD7978EEB for 64 KiB of zeros.
+        assert_eq!(cheap_digest(&large, 0, java).unwrap().checksum, "D7978EEB");
+        assert_eq!(cheap_digest(&large, 0, node), None);
+        assert_eq!(cheap_digest(&vec![0; CRC_INLINE_BYTES_MAX], 0, java), None);
+        assert_eq!(cheap_digest(&compress(b"abc"), sys_flag::COMPRESSED, java), None);
     }
 
     #[test]
