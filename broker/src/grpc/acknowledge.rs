@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::FutureExt;
 use grpc::messages::{
     AckMessageEntry, AckMessageRequest, AckMessageResponse, AckMessageResultEntry,
     ChangeInvisibleDurationRequest, Code, ForwardMessageToDeadLetterQueueRequest, Status,
@@ -11,7 +11,7 @@ use progress::ReceiptHandle;
 use protocol::header::{AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader};
 use protocol::{RemotingCommand, RequestCode, ResponseCode, light_queue, trireme_fields};
 
-use super::client::GrpcClient;
+use super::client::{GrpcClient, join_entries};
 use super::lease_confirmations::LeaseConfirmations;
 use super::name_checks::check_topic_and_group;
 use super::status::{
@@ -65,28 +65,33 @@ pub(super) async fn acknowledge(
         .entries
         .into_iter()
         .map(|entry| acknowledge_one(delivery_confirmations, client, &group, &topic, entry));
-    let entries = join_all(acks).await;
+    let entries = join_entries(acks).await;
     let status = common_status(entries.iter().map(|entry| &entry.status));
     Ok(AckMessageResponse { status: Some(status.unwrap_or_else(Status::ok)), entries })
 }
 
-async fn acknowledge_one(
-    delivery_confirmations: &LeaseConfirmations,
-    client: &Arc<GrpcClient>,
+/// Sends an ack immediately; the future keeps only what the response repeats.
+fn acknowledge_one<'c>(
+    delivery_confirmations: &'c LeaseConfirmations,
+    client: &'c Arc<GrpcClient>,
     group: &str,
     topic: &str,
     entry: AckMessageEntry,
-) -> AckMessageResultEntry {
+) -> impl Future<Output = AckMessageResultEntry> + use<'c> {
     let AckMessageEntry { message_id, receipt_handle, .. } = entry;
-    let result = async {
-        let handle = ParsedHandle::parse(&receipt_handle)?;
-        send_ack(client, &handle, ack_command(RequestCode::AckMessage, group, topic, &handle)).await?;
+    let sent = ParsedHandle::parse(&receipt_handle)
+        .map(|handle| send_ack(client, &handle, ack_command(RequestCode::AckMessage, group, topic, &handle)));
+    async move {
+        let result = match sent {
+            Ok(response) => response.await,
+            Err(status) => Err(status),
+        };
         // Only after success: if the ack fails, the message must stay invisible until the client retries.
-        delivery_confirmations.remove(client, handle.text);
-        Ok(())
-    };
-    let status = to_status(result.await);
-    AckMessageResultEntry { message_id, receipt_handle, status }
+        if result.is_ok() {
+            delivery_confirmations.remove(client, &receipt_handle);
+        }
+        AckMessageResultEntry { message_id, receipt_handle, status: to_status(result) }
+    }
 }
 
 /// ChangeInvisibleDuration. The handle stays the same. With `suspend`, the delivery does not count as an attempt.
@@ -126,13 +131,16 @@ pub(super) async fn forward_to_dead_letters(
 }
 
 /// Sends an ack or a similar request. Fails if the delivery's invisible time has expired.
-async fn send_ack(
-    client: &Arc<GrpcClient>,
+fn send_ack<'c>(
+    client: &'c Arc<GrpcClient>,
     handle: &ParsedHandle<'_>,
-    command: RemotingCommand,
-) -> CallResult<()> {
-    let response =
-        client.call(handle.receipt.broker, command.with_ext(trireme_fields::IGNORE_IF_EXPIRED, "true")).await;
+    mut command: RemotingCommand,
+) -> impl Future<Output = CallResult<()>> + use<'c> {
+    command.ext_fields.insert(trireme_fields::IGNORE_IF_EXPIRED, "true");
+    client.call(handle.receipt.broker, command).map(ack_result)
+}
+
+fn ack_result(response: CallResult<RemotingCommand>) -> CallResult<()> {
     let response = response.map_err(|status| map_unknown_broker(Code::InvalidReceiptHandle, status))?;
     let had_no_effect = ResponseCode::NoMessage == response.code
         || response.ext_fields.contains(trireme_fields::WITHOUT_EFFECT);

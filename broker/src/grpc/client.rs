@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Deref;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, JoinAll, Map, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use grpc::messages::{ClientType, Code, FilterExpression, Resource, SubscriptionEntry, settings};
 use grpc::{ConnectionAddrs, GrpcError, MemoryClass, MemoryReservation};
@@ -28,7 +29,7 @@ use super::recent_lite_changes::RecentLiteChanges;
 use super::status::{CallResult, over_budget, refused, status_from_response};
 use crate::clients::relay::{ClientEvent, ClientReport, RECONNECTED, StreamLocation};
 use crate::clients::{NAMESPACE_FIELD, truncate_namespace};
-use crate::request::{ClientChannel, OnResponse};
+use crate::request::{Caller, ClientChannel, OnResponse};
 
 /// The most transactional topics of a producer, and the most groups of a consumer.
 const NAMES_MAX: usize = 1_000;
@@ -46,6 +47,8 @@ pub(super) struct GrpcClient {
     /// Identifies the client's connection to a reverse proxy: a hash of `CallContext::client_connection`.
     pub(super) proxy_connection: Option<i32>,
     pub(super) state: Arc<ClientState>,
+    /// Cloned for each request, which then shares the signature.
+    caller: Caller,
 }
 
 impl Deref for GrpcClient {
@@ -178,6 +181,15 @@ impl ClientRoles {
 }
 
 impl GrpcClient {
+    pub(super) fn new(
+        credentials: CallCredentials,
+        proxy_connection: Option<i32>,
+        state: Arc<ClientState>,
+    ) -> Arc<Self> {
+        let caller = credentials.caller(Arc::clone(&state) as _);
+        Arc::new(Self { credentials, proxy_connection, state, caller })
+    }
+
     /// Sends a request to a broker name and returns the response, whatever its code. Dropping the future cancels the
     /// request.
     pub(super) fn call<'a>(
@@ -189,9 +201,8 @@ impl GrpcClient {
         if let Some(namespace) = self.namespace.get() {
             command.ext_fields.insert(NAMESPACE_FIELD, namespace);
         }
-        let caller = self.credentials.caller(Arc::clone(&self.state) as _);
         let transfers_messages = transfers_messages(&command);
-        self.shared.cluster.call(broker, command, caller).map_ok(move |mut response| {
+        self.shared.cluster.call(broker, command, self.caller.clone()).map_ok(move |mut response| {
             if transfers_messages && ResponseCode::Success == response.code {
                 self.activity.record_served();
             }
@@ -410,6 +421,20 @@ impl ClientState {
     }
 }
 
+/// The future of [`join_entries`]. Without the box, the future of every call would be larger.
+pub(super) type JoinEntries<F, T> = Either<Map<F, fn(T) -> Vec<T>>, Pin<Box<JoinAll<F>>>>;
+
+/// Waits for the results of all entries of a call, and returns them in order. Consumes `entries` immediately.
+pub(super) fn join_entries<F: Future<Output = T>, T>(
+    mut entries: impl Iterator<Item = F>,
+) -> JoinEntries<F, T> {
+    // Almost every call has one entry, and then no list of futures is allocated.
+    match (entries.next(), entries.next()) {
+        (Some(only), None) => Either::Left(only.map((|result| vec![result]) as fn(T) -> Vec<T>)),
+        (first, second) => Either::Right(Box::pin(join_all(first.into_iter().chain(second).chain(entries)))),
+    }
+}
+
 /// Applies [`BROADCAST_TIMEOUT`] to one broker name's part of a broadcast.
 pub(super) fn with_broadcast_timeout(
     broker: Arc<str>,
@@ -477,5 +502,22 @@ impl ClientChannel for ClientState {
 
     fn is_throttled(&self) -> bool {
         self.throttled_until.lock().is_some_and(|until| until > Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn all_entries_start_at_once_and_their_results_keep_their_order() {
+        for count in [0, 1, 2, 3, 100] {
+            let mut started = 0;
+            let joined = join_entries((0..count).inspect(|_| started += 1).map(ready));
+            assert_eq!(started, count);
+            assert_eq!(joined.await, Vec::from_iter(0..count));
+        }
     }
 }

@@ -9,22 +9,40 @@ use grpc::CallContext;
 use crate::request::{Caller, ClientChannel};
 
 /// A call's user name and signature.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct CallCredentials {
     /// The user; empty if there is none. Python's client sends an empty name where none is configured.
     pub(super) access_key: String,
     /// What the client has signed.
     date_time: String,
     mac: Vec<u8>,
+    /// The header that `access_key` and `mac` were parsed from.
+    authorization: String,
 }
 
 impl CallCredentials {
     pub(super) fn from_call(call: &CallContext) -> Self {
-        let Some((access_key, mac)) = call.authorization().and_then(parse_authorization) else {
-            return Self::default();
-        };
-        let date_time = call.date_time().unwrap_or_default().to_owned();
-        Self { access_key: access_key.to_owned(), date_time, mac }
+        Self::from_headers(call.authorization(), call.date_time())
+    }
+
+    fn from_headers(authorization: Option<&str>, date_time: Option<&str>) -> Self {
+        let authorization = authorization.unwrap_or_default();
+        let Some((access_key, mac)) = parse_authorization(authorization) else { return Self::default() };
+        Self {
+            access_key: access_key.to_owned(),
+            date_time: date_time.unwrap_or_default().to_owned(),
+            mac,
+            authorization: authorization.to_owned(),
+        }
+    }
+
+    /// Whether a call with these headers has these credentials. Clients repeat a signature for a second, and comparing it
+    /// is cheaper than parsing it.
+    pub(super) fn matches(&self, authorization: Option<&str>, date_time: Option<&str>) -> bool {
+        if self.access_key.is_empty() {
+            return authorization.and_then(parse_authorization).is_none();
+        }
+        authorization == Some(self.authorization.as_str()) && date_time.unwrap_or_default() == self.date_time
     }
 
     /// The identity under which this user's requests reach a broker.
@@ -63,6 +81,25 @@ mod tests {
             ["", "MQv2-HMAC-SHA1", "MQv2-HMAC-SHA1 Credential=, Signature=", "x Credential=ak, Signature=zz"]
         {
             assert_eq!(parse_authorization(header), None, "{header}");
+        }
+    }
+
+    #[test]
+    fn credentials_match_only_the_same_user_signature_and_time() {
+        let signed = [
+            (Some("x Credential=ak, Signature=0A"), Some("1")),
+            (Some("x Credential=ak, Signature=0A"), Some("2")),
+            (Some("x Credential=ak, Signature=0A"), None),
+            (Some("x Credential=ak, Signature=0B"), Some("1")),
+            (Some("x Credential=other, Signature=0A"), Some("1")),
+        ];
+        let unsigned = [(None, None), (None, Some("1")), (Some("x Credential=, Signature=0A"), Some("2"))];
+        for first in signed.into_iter().chain(unsigned) {
+            let credentials = CallCredentials::from_headers(first.0, first.1);
+            for second in signed.into_iter().chain(unsigned) {
+                let is_same = first == second || unsigned.contains(&first) && unsigned.contains(&second);
+                assert_eq!(credentials.matches(second.0, second.1), is_same, "{first:?} {second:?}");
+            }
         }
     }
 }

@@ -29,11 +29,7 @@ pub(super) fn client_for_receive(client: Arc<GrpcClient>, addresses: usize) -> A
     {
         return client;
     }
-    Arc::new(GrpcClient {
-        credentials: client.credentials.clone(),
-        proxy_connection: None,
-        state: Arc::clone(&client.state),
-    })
+    GrpcClient::new(client.credentials.clone(), None, Arc::clone(&client.state))
 }
 
 /// Revokes the latest leases after a telemetry stream ends or is replaced. Behind nginx, this suggests that the

@@ -16,7 +16,7 @@ use protocol::message_id::OffsetMessageId;
 use protocol::topic::PROBE;
 use protocol::{LanguageCode, RemotingCommand, RequestCode, trireme_fields};
 
-use super::client::GrpcClient;
+use super::client::{GrpcClient, join_entries};
 use super::cluster::{RouteEntry, TopicRoute};
 use super::name_checks::check_topic;
 use super::route::accepted_types;
@@ -60,16 +60,12 @@ pub(super) async fn send(
     }
     let call = (request.messages.len() > 1).then(remoting::next_connection_id);
     // Messages for the same broker name reach its log in this order.
-    let mut sends =
-        request.messages.iter_mut().map(|message| send_one(client, &route, message, &registered, call));
-    // Almost every send has one message, and then no list of futures is allocated.
-    let (first, others): (_, Vec<_>) = (sends.next(), sends.collect());
+    let sends = join_entries(
+        request.messages.iter_mut().map(|message| send_one(client, &route, message, &registered, call)),
+    );
     // Free the request while it is still in the CPU cache.
     drop(request);
-    let entries = match first {
-        Some(only) if others.is_empty() => vec![only.await],
-        first => Box::pin(join_all(first.into_iter().chain(others))).await,
-    };
+    let entries = sends.await;
     Ok(SendMessageResponse { status: common_status(entries.iter().map(|entry| &entry.status)), entries })
 }
 

@@ -111,31 +111,25 @@ impl GrpcSession {
     }
 
     fn client(&self, call: &CallContext) -> Arc<GrpcClient> {
-        let (credentials, proxy_connection) =
-            (CallCredentials::from_call(call), call.client_connection().map(java_hash));
+        let proxy_connection = call.client_connection().map(java_hash);
+        let is_current = |client: &GrpcClient| {
+            client.proxy_connection == proxy_connection
+                && client.credentials.matches(call.authorization(), call.date_time())
+        };
         let mut clients = self.clients.lock();
         if let Some((key, client)) = &clients.last
             && call.client_id() == Some(&*key.client_id)
-            && (&client.credentials, client.proxy_connection) == (&credentials, proxy_connection)
+            && is_current(client)
         {
             return Arc::clone(client);
         }
+        let credentials = CallCredentials::from_call(call);
         let client_id = call.client_id().map_or_else(|| self.addrs.peer.to_string().into(), Arc::from);
         let key = ClientKey { client_id, access_key: credentials.access_key.clone() };
         let client = match clients.remove(&key) {
-            Some(client)
-                if (&client.credentials, client.proxy_connection) == (&credentials, proxy_connection) =>
-            {
-                client
-            }
-            Some(client) => {
-                Arc::new(GrpcClient { credentials, proxy_connection, state: Arc::clone(&client.state) })
-            }
-            None => Arc::new(GrpcClient {
-                credentials,
-                proxy_connection,
-                state: self.new_client_state(&key, call),
-            }),
+            Some(client) if is_current(&client) => client,
+            Some(client) => GrpcClient::new(credentials, proxy_connection, Arc::clone(&client.state)),
+            None => GrpcClient::new(credentials, proxy_connection, self.new_client_state(&key, call)),
         };
         clients.insert(key, Arc::clone(&client));
         client
