@@ -24,8 +24,8 @@ impl ReceiptFields {
         let mut counts = delivered.counts.iter().copied();
         for (queue, offsets) in &delivered.offsets {
             receipts.add(*queue, offsets);
-            let counts: Vec<(u64, u32)> = offsets.iter().copied().zip(counts.by_ref()).collect();
             if delivered.is_ordered {
+                let counts: Vec<(u64, u32)> = offsets.iter().copied().zip(counts.by_ref()).collect();
                 receipts.add_counts(*queue, &counts);
             }
         }
@@ -36,9 +36,12 @@ impl ReceiptFields {
         let Some(first) = offsets.iter().min() else { return };
         push_separator(&mut self.start_offsets);
         push_separator(&mut self.offsets);
-        let list: Vec<String> = offsets.iter().map(u64::to_string).collect();
         let _ = write!(self.start_offsets, "{NORMAL_TOPIC} {queue} {first}");
-        let _ = write!(self.offsets, "{NORMAL_TOPIC} {queue} {}", list.join(","));
+        let _ = write!(self.offsets, "{NORMAL_TOPIC} {queue}");
+        for (index, offset) in offsets.iter().enumerate() {
+            self.offsets.push(if index == 0 { ' ' } else { ',' });
+            let _ = write!(self.offsets, "{offset}");
+        }
     }
 
     /// Adds the number of earlier deliveries of an ordered group's messages: one entry for each message that had any, and the
