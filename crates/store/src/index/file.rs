@@ -30,6 +30,9 @@ const SEARCH_ENTRIES: u64 = 1024;
 /// A search bisects after this many interpolations, because a key that many messages share misleads them.
 const INTERPOLATIONS_MAX: u32 = 4;
 
+/// An [`IndexEntry`] as a file stores it. A search reads a thousand entries, and decodes only the few that it compares.
+type EncodedEntry = [u8; ENTRY_BYTES];
+
 /// A key's hash and the position of a message with that key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexEntry {
@@ -249,7 +252,7 @@ impl IndexFile {
         let file = self.disk.open(&self.path, OpenMode::Read).map_err(failed)?;
         let (mut start, mut entries) = self.search_upper_bound(&*file, hash)?;
         loop {
-            for entry in entries.iter().rev() {
+            for entry in entries.iter().rev().map(IndexEntry::decode) {
                 if entry.hash != hash {
                     return Ok(ControlFlow::Continue(()));
                 }
@@ -277,7 +280,7 @@ impl IndexFile {
         &self,
         file: &dyn DiskFile,
         hash: u64,
-    ) -> Result<(u64, Vec<IndexEntry>), StoreError> {
+    ) -> Result<(u64, Vec<EncodedEntry>), StoreError> {
         let mut range = 0..self.count;
         let mut hashes = 0..u64::MAX;
         let mut reads = 0;
@@ -290,13 +293,15 @@ impl IndexFile {
                 len / 2
             };
             let from = range.start + guess.saturating_sub(SEARCH_ENTRIES / 2);
-            let page = self.entries(file, from, SEARCH_ENTRIES.min(range.end - from))?;
+            let mut page = self.entries(file, from, SEARCH_ENTRIES.min(range.end - from))?;
             reads += 1;
-            let (lower, higher) = page.split_at(page.partition_point(|entry| entry.hash <= hash));
-            match (lower.last(), higher.first()) {
-                (Some(_), Some(_)) => return Ok((from, lower.to_vec())),
+            let end = page.partition_point(|entry| IndexEntry::decode(entry).hash <= hash);
+            let first_higher = page.get(end).map(IndexEntry::decode);
+            page.truncate(end);
+            match (page.last().map(IndexEntry::decode), first_higher) {
+                (Some(_), Some(_)) => return Ok((from, page)),
                 (Some(last), None) => {
-                    range.start = from + lower.len() as u64;
+                    range.start = from + end as u64;
                     hashes.start = last.hash;
                 }
                 (None, first) => {
@@ -325,17 +330,20 @@ impl IndexFile {
         let file = self.disk.open(&self.path, OpenMode::Read);
         let file = file.map_err(|error| DiskError::io("read", &self.path, error))?;
         for from in (0..self.count).step_by(FILTER_READ_ENTRIES as usize) {
-            visit(&self.entries(&*file, from, FILTER_READ_ENTRIES.min(self.count - from))?);
+            let encoded = self.entries(&*file, from, FILTER_READ_ENTRIES.min(self.count - from))?;
+            let entries: Vec<IndexEntry> = encoded.iter().map(IndexEntry::decode).collect();
+            visit(&entries);
         }
         Ok(())
     }
 
-    fn entries(&self, file: &dyn DiskFile, from: u64, count: u64) -> Result<Vec<IndexEntry>, StoreError> {
-        let mut bytes = vec![0; count as usize * ENTRY_BYTES];
+    fn entries(&self, file: &dyn DiskFile, from: u64, count: u64) -> Result<Vec<EncodedEntry>, StoreError> {
+        let mut entries = vec![[0; ENTRY_BYTES]; count as usize];
         let read = file
-            .read_at(from * ENTRY_BYTES as u64, &mut bytes)
+            .read_at(from * ENTRY_BYTES as u64, entries.as_flattened_mut())
             .map_err(|error| DiskError::io("read", &self.path, error))?;
-        Ok(bytes[..read].as_chunks::<ENTRY_BYTES>().0.iter().map(IndexEntry::decode).collect())
+        entries.truncate(read / ENTRY_BYTES);
+        Ok(entries)
     }
 }
 
