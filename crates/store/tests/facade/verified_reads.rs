@@ -12,8 +12,8 @@ use protocol::message::{ENTRY_HEADER_BYTES, MessageView, set_offsets_and_store_t
 use protocol::tags::tags_code;
 use runtime::Runtime;
 use store::{
-    FlushDiskType, KeyQuery, MessageStore, NoopListener, PropertiesFilter, ReadRequest, StoreConfig,
-    StoreError, StoreHooks, TimeBoundary,
+    FlushDiskType, KeyQuery, KeyScope, MessageStore, NoopListener, PropertiesFilter, ReadRequest,
+    StoreConfig, StoreError, StoreHooks, TimeBoundary,
 };
 
 use crate::fixture::{HOUR, StoreFixture, record, request};
@@ -157,6 +157,34 @@ async fn a_replica_waits_for_the_repair_of_any_byte_of_a_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cached_query_needs_a_verified_entry_and_returns_no_corrupt_byte() {
+    let mut replica = TestReplica::new();
+    replica.add_entry(100, b"body");
+    let query = KeyQuery { topic: "T", key: "k003", count_max: 1, begin: 0, end: i64::MAX };
+    let cached = || replica.store.query_cached(&query, &KeyScope::ALL).map(|found| found.messages);
+    assert_eq!(cached(), None, "verifying the entry may read from the disk");
+    assert!(replica.serves(3));
+    let (position, record) = replica.sent[3].clone();
+    for at in position..position + record.len() as u64 {
+        flip(&replica.disk, LOG, at, 1 << (at % 8));
+        assert_eq!(cached(), None, "byte {}", at - position);
+        flip(&replica.disk, LOG, at, 1 << (at % 8));
+    }
+    assert_eq!(cached(), Some(vec![record]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_time_that_misleads_a_search_is_detected() {
+    let mut replica = TestReplica::new();
+    (0..16).for_each(|_| replica.add_entry(2, b"body"));
+    let search = || replica.store.offset_by_time("T", 0, 28_000, TimeBoundary::Lower);
+    assert_eq!(search().unwrap(), 14);
+    // The search begins with the message at offset 8, which now seems to be stored after all others.
+    flip(&replica.disk, LOG, replica.sent[16].0 + 58, 1);
+    assert!(matches!(search(), Err(StoreError::RepairPending { .. })));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_corrupt_header_does_not_make_an_entry_look_like_classic_records() {
     for first in [0, 2] {
         let mut replica = TestReplica::new();
@@ -211,7 +239,10 @@ async fn nothing_is_built_on_a_corrupt_entry() {
         |record: &[u8]| last = protocol::message::MessageView::parse(record).unwrap().physical_offset;
     store.intact_messages_since(0, &mut track_last).unwrap();
     assert_eq!(last, replica.sent[5].0, "only a search for retries goes on after it");
-    assert!(waits(store.offset_by_time("T", 0, 0, TimeBoundary::Lower).map(drop)));
+    // The corrupt message is the result of the first search, and precedes that of the second.
+    for time in [2_000, 3_000] {
+        assert!(waits(store.offset_by_time("T", 0, time, TimeBoundary::Lower).map(drop)));
+    }
     store.reset_queues(0, store::QueueEndsPolicy::Discard).unwrap();
     assert!(waits(store.apply_log(0, end, &|_| None)));
     flip_it();

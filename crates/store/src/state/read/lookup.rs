@@ -19,6 +19,8 @@ use crate::state::StoreState;
 const COMPARED_MAX: usize = 65_536;
 /// The index has no sizes, so this much of each record is prefetched.
 const ESTIMATED_RECORD_BYTES: u64 = 1_536;
+/// The most messages that a query compares on a thread that must not block.
+const CACHED_COMPARED_MAX: usize = 16;
 
 /// Which message a search by time returns if several, or none, have exactly that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -73,6 +75,11 @@ impl KeyQuery<'_> {
     /// The hash of topic and key.
     pub fn hash(&self) -> u64 {
         KeyHash::for_topic(self.topic).hash_key(self.key)
+    }
+
+    fn index_query(&self, sent_to: Option<KeyHash>, scope: &KeyScope) -> IndexQuery {
+        let times = TimeSpan { first: self.begin, last: self.end };
+        IndexQuery { hash: self.hash(), sent_to, times, before: scope.positions.end }
     }
 
     /// Whether the record matches the query's topic, key and time range.
@@ -142,19 +149,12 @@ impl StoreState {
         Ok(store_timestamp(&head).filter(|stored| *stored >= 0))
     }
 
-    /// The offset of a queue's first message from this one on, and its store time adjusted for clock rollbacks.
-    fn search_time(&self, queue: &ConsumeQueue, from: u64) -> Result<(u64, Option<i64>), StoreError> {
-        let (mut offset, mut unit) = (from, self.unit(queue, from)?);
-        if unit.is_none() {
-            offset = queue.skip_hole(from)?;
-            unit = self.unit(queue, offset)?;
+    /// The store time in the head of a unit's record, which may be corrupt. `None` if it cannot be read.
+    fn unverified_time(&self, unit: ConsumeQueueUnit) -> Option<i64> {
+        if unit.end() > self.applied() {
+            return None;
         }
-        let Some(unit) = unit else { return Ok((offset, None)) };
-        let stored = self.time_of(self.message_of(queue, offset, unit)?, unit.physical_offset)?;
-        Ok((
-            offset,
-            stored.map(|stored| self.clock_rollbacks.read().search_time(unit.physical_offset, stored)),
-        ))
+        store_timestamp(&self.segments.read_cached_or_exact(unit.physical_offset, RECORD_HEAD_BYTES).ok()?)
     }
 
     /// The store time of the message at `position`, adjusted for clock rollbacks.
@@ -188,13 +188,38 @@ impl StoreState {
         timestamp: i64,
         boundary: TimeBoundary,
     ) -> Result<u64, StoreError> {
+        let is_before = |unit: ConsumeQueueUnit, stored: Option<i64>| {
+            let adjust = |stored| self.clock_rollbacks.read().search_time(unit.physical_offset, stored);
+            boundary.is_before(stored.map(adjust), timestamp)
+        };
+        // Verifying a message reads its body, and on a replica its whole Raft entry. So search the records' heads first.
+        let estimate = self.bisect(queue, &[], |_, unit| Ok(is_before(unit, self.unverified_time(unit))))?;
+        // The two messages around a correct estimate confirm it. If corruption has misled it, this search continues.
+        self.bisect(queue, &[estimate.saturating_sub(1), estimate], |offset, unit| {
+            let message = self.message_of(queue, offset, unit)?;
+            Ok(is_before(unit, self.time_of(message, unit.physical_offset)?))
+        })
+    }
+
+    /// Binary search for the offset after the last message that `is_before` accepts. It tests the `guesses` first.
+    fn bisect(
+        &self,
+        queue: &ConsumeQueue,
+        guesses: &[u64],
+        is_before: impl Fn(u64, ConsumeQueueUnit) -> Result<bool, StoreError>,
+    ) -> Result<u64, StoreError> {
         let (mut high, mut low) = (queue.max_offset(), queue.min_offset());
         while low < high {
-            let middle = low + (high - low) / 2;
-            // An offset without a message has the time of the next one.
-            let (message, time) = self.search_time(queue, middle)?;
-            if boundary.is_before(time, timestamp) && message < high {
-                low = message + 1;
+            let guess = guesses.iter().copied().find(|guess| (low..high).contains(guess));
+            let middle = guess.unwrap_or(low + (high - low) / 2);
+            // An offset without a message counts as the next message.
+            let (mut offset, mut unit) = (middle, self.unit(queue, middle)?);
+            if unit.is_none() {
+                offset = queue.skip_hole(middle)?;
+                unit = self.unit(queue, offset)?;
+            }
+            if offset < high && unit.map_or(Ok(true), |unit| is_before(offset, unit))? {
+                low = offset + 1;
             } else {
                 high = middle;
             }
@@ -215,9 +240,7 @@ impl StoreState {
         };
         let (mut messages, mut candidates, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
         let mut compared = Ok(());
-        let times = TimeSpan { first: query.begin, last: query.end };
-        let index_query = IndexQuery { hash: query.hash(), sent_to, times, before: scope.positions.end };
-        index.find(index_query, &mut |file| files.choose(file), &mut |position| {
+        index.find(query.index_query(sent_to, scope), &mut |file| files.choose(file), &mut |position| {
             if messages.len() >= query.count_max || seen.len() >= COMPARED_MAX {
                 return ControlFlow::Break(());
             }
@@ -233,6 +256,22 @@ impl StoreState {
         messages.extend(self.matching(query, &candidates)?);
         let (index_timestamp, index_offset) = index.newest();
         Ok(KeyResult { messages, index_timestamp, index_offset, next_before: files.next_before() })
+    }
+
+    /// Like [`Self::query`], but `None` unless the query is small and needs no read from the disk.
+    pub(crate) fn query_cached(&self, query: &KeyQuery<'_>, scope: &KeyScope) -> Option<KeyResult> {
+        let files = FileSelector::new(scope, &self.queues, query.topic);
+        let index = self.index.as_ref().filter(|_| !files.is_empty())?;
+        let positions = index.find_in_memory(query.index_query(None, scope), CACHED_COMPARED_MAX)?;
+        let mut messages = Vec::new();
+        for (nth, position) in positions.iter().enumerate() {
+            if messages.len() < query.count_max && !positions[..nth].contains(position) {
+                let message = VerifiedRead::new(self).cached_message_at(*position)?;
+                messages.extend(query.matches(&message).then_some(message));
+            }
+        }
+        let (index_timestamp, index_offset) = index.newest();
+        Some(KeyResult { messages, index_timestamp, index_offset, next_before: None })
     }
 
     fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {
