@@ -4,7 +4,7 @@
 //! not renewed for [`LOCK_TTL`] has no owner.
 //!
 //! RocketMQ keeps locks in one broker's memory, so after a failover two clients can consume a queue. Here the locks are
-//! replicated through the Raft log. Without Raft, a master persists them in a file.
+//! replicated through the Raft log, and the leader buffers renewals. Without Raft, a master persists them in a file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,10 +24,11 @@ pub const LOCK_TTL: Duration = Duration::from_secs(60);
 /// Clients renew every 20 s and trust a lock for 30 s; the broker must remember it for longer than both.
 const _: () = assert!(LOCK_TTL.as_secs() > 30);
 
-/// A renewal is written to a master's file only if the last written one is older than this. Clients renew every 20 s.
+/// A renewal waits for a master's file or a Raft group's log only if the last one there is older than this. Clients renew
+/// every 20 s.
 const UNSAVED_AGE_MAX: Duration = Duration::from_secs(25);
 
-/// After a restart a lock still lives for longer than its client trusts it.
+/// After a restart or a leader change, a lock still lives for longer than its client trusts it.
 const _: () = assert!(LOCK_TTL.as_secs() - UNSAVED_AGE_MAX.as_secs() > 30);
 
 /// The most entries buffered for a master's file while its disk stalls. Beyond that the file is rewritten.
@@ -194,6 +195,15 @@ impl OrderLocks {
         let locks = self.locks.lock();
         let lock = locks.groups.get(group).and_then(|locks| locks.get(queue));
         lock.is_some_and(|lock| &*lock.client == client && lock.is_live(now_ms))
+    }
+
+    /// Whether the client's locks of all these queues are so recent that they outlive its trust in a renewal at `at_ms`.
+    pub(super) fn covers_renewal(&self, group: &str, queues: &[LockQueue], client: &str, at_ms: i64) -> bool {
+        let locks = self.locks.lock();
+        let Some(group_locks) = locks.groups.get(group) else { return false };
+        let recent_ms = at_ms.saturating_sub(UNSAVED_AGE_MAX.as_millis() as i64)..=at_ms;
+        let is_recent = |lock: &Lock| &*lock.client == client && recent_ms.contains(&lock.renewed_ms);
+        queues.iter().all(|queue| group_locks.get(queue).is_some_and(is_recent))
     }
 
     pub(crate) fn owner(&self, group: &str, queue: &LockQueue, now_ms: i64) -> Option<String> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use daemon::Tasks;
+use futures_util::FutureExt;
 use protocol::trireme_fields;
 use runtime::{BlockingPool, Runtime, inherit_simulated_process};
 use tokio::runtime::Handle;
@@ -243,12 +244,20 @@ impl Dispatcher {
                 }
                 handler(request, reply);
             }
-            Runner::Task(handler) => {
+            Runner::Task(handler) | Runner::EagerTask(handler) => {
                 let Some(permit) = self.task_limiter.try_acquire(request.caller.connection_id()) else {
                     return reply.respond(Err(BrokerError::Log(LogError::Busy)));
                 };
                 reply.copy_names_for_refusal(&request);
-                let result = handler(request);
+                let mut result = handler(request);
+                if matches!(spec.runner, Runner::EagerTask(_)) {
+                    // The handler may start a timer, which needs the runtime.
+                    let _runtime = self.runtime.enter();
+                    if let Some(result) = result.as_mut().now_or_never() {
+                        audit.iter().for_each(|line| line.write(&result));
+                        return reply.respond(result);
+                    }
+                }
                 self.runtime.spawn(inherit_simulated_process(async move {
                     let _permit = permit;
                     let result = result.await;
