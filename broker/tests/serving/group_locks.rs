@@ -61,14 +61,14 @@ async fn a_renewal_writes_no_entry_and_extends_the_lock_by_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_outlives_its_clients_trust_across_leader_changes_which_do_not_prolong_it() {
+async fn leader_changes_do_not_shorten_a_lock_and_prolong_it_by_at_most_25_s() {
     let cluster = group_with_buffered_renewal().await;
     for _ in 0..2 {
         sleep(RENEWAL_INTERVAL).await;
         assert!(gets_lock(&cluster.client(0), "first").await);
     }
     let renewed = Instant::now();
-    for (seconds, is_free) in [(1, false), (34, false), (61, true)] {
+    for (seconds, is_free) in [(1, false), (34, false), (59, false), (86, true)] {
         cluster.force_leader_change().await;
         sleep_until(renewed + seconds * SECOND).await;
         let leader = cluster.client(cluster.leader().await);
@@ -78,7 +78,7 @@ async fn a_lock_outlives_its_clients_trust_across_leader_changes_which_do_not_pr
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_outlives_its_clients_trust_across_a_restart_of_the_group() {
+async fn a_restart_of_the_group_does_not_shorten_a_lock() {
     let mut cluster = group_with_buffered_renewal().await;
     let renewed = Instant::now();
     for number in [2, 1, 0] {
@@ -86,7 +86,7 @@ async fn a_lock_outlives_its_clients_trust_across_a_restart_of_the_group() {
     }
     let cluster = cluster.start_all().await;
     let leader = cluster.client(cluster.leader().await);
-    sleep_until(renewed + 34 * SECOND).await;
+    sleep_until(renewed + 59 * SECOND).await;
     assert!(!gets_lock(&leader, "second").await && gets_lock(&leader, "first").await);
     cluster.stop().await;
 }

@@ -16,7 +16,7 @@ use crate::error::AdminError;
 use crate::session::Session;
 use crate::text::now_millis;
 
-/// A lock lasts at least 35 s after its last renewal, which leaves 25 s for a request after [`QueueLock::is_recently_renewed`].
+/// A broker drops a lock 60 s after its last renewal, which leaves 50 s for a request after [`QueueLock::is_recently_renewed`].
 const RENEWAL_INTERVAL_MS: u64 = 10_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Enough to outlast the last request of a resend that was cancelled in the console.

@@ -28,7 +28,7 @@ const _: () = assert!(LOCK_TTL.as_secs() > 30);
 /// every 20 s.
 const UNSAVED_AGE_MAX: Duration = Duration::from_secs(25);
 
-/// After a restart or a leader change, a lock still lives for longer than its client trusts it.
+/// Without its unsaved renewals, a lock still lives for longer than its client trusts it.
 const _: () = assert!(LOCK_TTL.as_secs() - UNSAVED_AGE_MAX.as_secs() > 30);
 
 /// The most entries buffered for a master's file while its disk stalls. Beyond that the file is rewritten.
@@ -82,10 +82,14 @@ impl Lock {
         Self { client, renewed_ms, saved_ms: renewed_ms }
     }
 
-    /// A clock that was wrong for a while must not make a lock live forever.
     fn is_live(&self, now_ms: i64) -> bool {
-        u128::from(self.renewed_ms.abs_diff(now_ms)) <= LOCK_TTL.as_millis()
+        is_live(self.renewed_ms, now_ms)
     }
+}
+
+/// A clock that was wrong for a while must not make a lock live forever.
+fn is_live(renewed_ms: i64, now_ms: i64) -> bool {
+    u128::from(renewed_ms.abs_diff(now_ms)) <= LOCK_TTL.as_millis()
 }
 
 /// Group → queue → lock.
@@ -204,6 +208,22 @@ impl OrderLocks {
         let recent_ms = at_ms.saturating_sub(UNSAVED_AGE_MAX.as_millis() as i64)..=at_ms;
         let is_recent = |lock: &Lock| &*lock.client == client && recent_ms.contains(&lock.renewed_ms);
         queues.iter().all(|queue| group_locks.get(queue).is_some_and(is_recent))
+    }
+
+    /// Whether another client's lock may still be live through a buffered renewal, if the buffer was lost at `lost_ms`.
+    pub(super) fn may_have_lost_renewal(
+        &self,
+        group: &str,
+        queue: &LockQueue,
+        contender: &str,
+        lost_ms: i64,
+        now_ms: i64,
+    ) -> bool {
+        let locks = self.locks.lock();
+        let Some(lock) = locks.groups.get(group).and_then(|locks| locks.get(queue)) else { return false };
+        let latest_renewal_ms =
+            lost_ms.min(lock.renewed_ms.saturating_add(UNSAVED_AGE_MAX.as_millis() as i64));
+        &*lock.client != contender && lock.renewed_ms < lost_ms && is_live(latest_renewal_ms, now_ms)
     }
 
     pub(crate) fn owner(&self, group: &str, queue: &LockQueue, now_ms: i64) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Bounds how long a deposed leader may still renew locks from its memory (docs/design/replication.md#reads-at-the-leader).
+//! Bounds when a deposed leader may have renewed locks from its memory (docs/design/replication.md#reads-at-the-leader).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,14 @@ pub(super) struct PredecessorLease {
     duration: Duration,
     runtime: Runtime,
     /// This replica's role, and when it was first seen.
-    role: Mutex<Option<(Leadership, Instant)>>,
+    role: Mutex<Option<(Leadership, RoleStart)>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct RoleStart {
+    at: Instant,
+    /// By the clock of the locks.
+    unix_ms: i64,
 }
 
 impl PredecessorLease {
@@ -41,12 +48,18 @@ impl PredecessorLease {
 
     /// How long the lease may still last, given this replica's current role.
     pub(super) fn remaining(&self, role: &Leadership) -> Duration {
-        (self.role_since(role) + self.duration).saturating_duration_since(self.runtime.now())
+        (self.role_since(role).at + self.duration).saturating_duration_since(self.runtime.now())
     }
 
-    fn role_since(&self, role: &Leadership) -> Instant {
+    /// When the lease ends at the latest, by the clock of the locks.
+    pub(super) fn end_ms(&self, role: &Leadership) -> i64 {
+        self.role_since(role).unix_ms.saturating_add(self.duration.as_millis() as i64)
+    }
+
+    fn role_since(&self, role: &Leadership) -> RoleStart {
         let mut seen = self.role.lock();
         seen.take_if(|(seen, _)| seen != role);
-        seen.get_or_insert_with(|| (role.clone(), self.runtime.now())).1
+        let now = || RoleStart { at: self.runtime.now(), unix_ms: self.runtime.unix_ms() };
+        seen.get_or_insert_with(|| (role.clone(), now())).1
     }
 }

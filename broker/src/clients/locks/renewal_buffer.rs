@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A renewal is buffered only if the replicated lock outlives the client's trust in that renewal. So the buffer may be lost
-//!   at any time, and a successor need not know of it, whatever its release.
+//!   at any time, whatever the successor's release.
 //! - No renewal is buffered while an unlock is in flight, because the table does not show that unlock yet.
 //! - The caller proposes the changes of [`RenewalBuffer::prepare`] before it calls that again. A renewal that reached the log
 //!   after its client's unlock would lock the queue anew.
@@ -57,6 +57,8 @@ pub(super) struct RenewalBuffer {
     last_proposed: ProposalId,
     last_unlock: ProposalId,
     last_applied: ProposalId,
+    /// When a proposal last failed, and may have lost the renewals that it carried.
+    pub(super) failed_ms: i64,
 }
 
 impl RenewalBuffer {

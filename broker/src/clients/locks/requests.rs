@@ -59,6 +59,16 @@ impl LockRequests {
         self.log.is_raft_replica() && self.renewals.lock().try_renew(&self.locks, batch, now_ms)
     }
 
+    /// Removes the queues whose owner may have made a renewal that never reached the log. So a new leader extends each lock,
+    /// but only as far as such a renewal could have.
+    fn remove_extended_locks(&self, batch: &mut LockBatch, now_ms: i64) {
+        let Some(lease) = &self.predecessor_lease else { return };
+        let lease_end_ms = lease.end_ms(&self.log.leadership().borrow());
+        let lost_ms = lease_end_ms.max(self.renewals.lock().failed_ms);
+        let LockBatch { group, client, queues } = batch;
+        queues.retain(|queue| !self.locks.may_have_lost_renewal(group, queue, client, lost_ms, now_ms));
+    }
+
     fn check_client_limit(&self, batch: &LockBatch) -> Result<(), BrokerError> {
         // Consumers renew their locks with the same request; those are counted already.
         let new = self.locks.count_not_owned(&batch.group, &batch.queues, &batch.client);
@@ -78,7 +88,8 @@ impl LockRequests {
             self.log.propose(&changes, Box::new(move |result| drop(sender.send(result))));
             proposal
         };
-        wait_for_change(outcome).await?;
+        let outcome = wait_for_change(outcome).await;
+        outcome.inspect_err(|_| self.renewals.lock().failed_ms = self.runtime.unix_ms())?;
         self.renewals.lock().record_applied(proposal);
         if let Some(file) = &self.file {
             file.wait_until_written().await;
@@ -119,10 +130,11 @@ fn foreign_broker_name(request: &Request, broker: &str) -> Option<String> {
 async fn lock(service: Arc<LockRequests>, request: Request) -> HandlerResult {
     let LockBatchRequestBody { consumer_group, client_id, mut mq_set, .. } =
         LockBatchRequestBody::decode(request.body())?;
-    let batch = checked_batch(consumer_group, client_id, &mq_set)?;
+    let mut batch = checked_batch(consumer_group, client_id, &mq_set)?;
     let at_ms = service.runtime.unix_ms();
     if !service.renew_in_memory(&batch, at_ms) {
         service.check_client_limit(&batch)?;
+        service.remove_extended_locks(&mut batch, at_ms);
         let (group, client) = (batch.group.clone(), batch.client.clone());
         service.commit(batch.into_lock(at_ms)).await?;
         mq_set.retain(|queue| service.locks.is_owner(&group, &lock_queue(queue), &client, at_ms));
