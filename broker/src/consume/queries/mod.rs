@@ -12,7 +12,7 @@ use protocol::header::{
     ViewMessageRequestHeader,
 };
 use runtime::BlockingPool;
-use store::{KeyQuery, KeyResult, KeyScope, MessageStore, StoreError};
+use store::{KeyQuery, KeyScope, MessageStore, StoreError};
 
 use crate::clients::Clients;
 use crate::config::LiveConfig;
@@ -75,7 +75,19 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
     let searches_from = scope.positions.start;
     // A paged search reads tiered storage in a separate last page, requested with `searchBefore=0`.
     let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
-    let mut found = search_locally(&queries, &request, &header, count_max, scope).await?;
+    let (store, purges, task_header) =
+        (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(&header));
+    let search_locally = move || {
+        let mut found = store.query_scoped(&key_query(&task_header, count_max), &scope)?;
+        found.messages.retain(|record| !purges.is_of_deleted_topic(record));
+        found.messages = found
+            .messages
+            .into_iter()
+            .map(|found| store.with_logical_offset(found))
+            .collect::<Result<_, _>>()?;
+        Ok::<_, StoreError>(found)
+    };
+    let mut found = read_in_pool(&queries.workers, request.caller.connection_id(), search_locally).await?;
     let remaining =
         if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
     let mut failure = None;
@@ -109,35 +121,6 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
     let reason = failure.map(|error| error.to_string()).or_else(|| truncation.filter(|_| !is_unique));
     response.remark = reason.map(|reason| format!("the result is partial: {reason}"));
     Ok(response.with_header(&header).with_body(body))
-}
-
-/// Searches the local log. A query that may wait for the disk runs on a worker thread.
-async fn search_locally(
-    queries: &MessageQueries,
-    request: &Request,
-    header: &Arc<QueryMessageRequestHeader>,
-    count_max: usize,
-    scope: KeyScope,
-) -> Result<KeyResult, BrokerError> {
-    // Switching threads costs more than a cached query. Recognizing the messages of a purged topic may read from the disk.
-    if queries.purges.count() == 0
-        && let Some(found) = queries.store.query_cached(&key_query(header, count_max), &scope)
-    {
-        return Ok(found);
-    }
-    let (store, purges, header) =
-        (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(header));
-    let search = move || {
-        let mut found = store.query_scoped(&key_query(&header, count_max), &scope)?;
-        found.messages.retain(|record| !purges.is_of_deleted_topic(record));
-        found.messages = found
-            .messages
-            .into_iter()
-            .map(|found| store.with_logical_offset(found))
-            .collect::<Result<_, _>>()?;
-        Ok::<_, StoreError>(found)
-    };
-    read_in_pool(&queries.workers, request.caller.connection_id(), search).await
 }
 
 /// The first messages that fit into a response, and the reason for any truncation.

@@ -96,16 +96,6 @@ impl EntryVerifier {
         *self.cache.write() = EntryCache::default();
     }
 
-    /// What encloses a record of `len` bytes, if that is known without reading the log.
-    pub(crate) fn find_enclosing_in_memory(&self, position: u64, len: usize) -> Option<Enclosing> {
-        if position < self.classic_end.load(Ordering::Relaxed) {
-            return Some(Enclosing::Classic);
-        }
-        let cache = self.cache.read();
-        let (_, entry) = cache.by_start.range(..=position).next_back()?;
-        entry.has_record(position, len).then(|| Enclosing::Cached(Arc::clone(entry)))
-    }
-
     /// Finds what encloses a record of `len` bytes. `position` must be in the written part of the log.
     pub(crate) fn find_enclosing(
         &self,
@@ -114,8 +104,13 @@ impl EntryVerifier {
         len: usize,
     ) -> Result<Enclosing, StoreError> {
         let classic_end = self.classic_end.load(Ordering::Relaxed);
-        if let Some(enclosing) = self.find_enclosing_in_memory(position, len) {
-            return Ok(enclosing);
+        if position < classic_end {
+            return Ok(Enclosing::Classic);
+        }
+        if let Some((_, entry)) = self.cache.read().by_start.range(..=position).next_back()
+            && entry.has_record(position, len)
+        {
+            return Ok(Enclosing::Cached(Arc::clone(entry)));
         }
         let start = segments.segment_start(position);
         let segment_end = start + segments.segment_bytes();

@@ -221,10 +221,14 @@ impl KeyIndex {
         choose: &mut dyn FnMut(&Range<u64>) -> bool,
         visit: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let IndexQuery { hash, sent_to, times, .. } = query;
+        let IndexQuery { hash, sent_to, times, before } = query;
         let (in_memory, mut sealed): (_, Vec<_>) = {
             let inner = self.inner.read();
-            let in_memory = inner.find_in_run(query, usize::MAX);
+            let mut in_memory = Vec::new();
+            let starts_before = inner.run.first().is_some_and(|entry| entry.physical_offset < before);
+            if starts_before && inner.run_times.overlaps(times.first, times.last) {
+                in_memory.extend(inner.table.find(&inner.run, hash).map(|entry| entry.physical_offset));
+            }
             let sealed =
                 inner.sealed.iter().rev().filter(|file| file.times.overlaps(times.first, times.last));
             (in_memory, sealed.cloned().collect())
@@ -246,17 +250,6 @@ impl KeyIndex {
             }
         }
         Ok(())
-    }
-
-    /// The physical offsets that [`Self::find`] would visit. `None` if there are more than `count_max`, or if the query
-    /// reaches back to the time of a sealed file. No I/O.
-    pub(crate) fn find_in_memory(&self, query: IndexQuery, count_max: usize) -> Option<Vec<u64>> {
-        let inner = self.inner.read();
-        if inner.by_time.first().is_some_and(|latest| latest.times.last >= query.times.first) {
-            return None;
-        }
-        let positions = inner.find_in_run(query, count_max + 1);
-        (positions.len() <= count_max).then_some(positions)
     }
 
     /// False if `find` has nothing for this hash from store time `start` on. No I/O.
@@ -419,15 +412,6 @@ impl KeyIndex {
 }
 
 impl Inner {
-    /// The physical offsets of the run's newest candidates, newest first.
-    fn find_in_run(&self, query: IndexQuery, count_max: usize) -> Vec<u64> {
-        let starts_before = self.run.first().is_some_and(|entry| entry.physical_offset < query.before);
-        if !starts_before || !self.run_times.overlaps(query.times.first, query.times.last) {
-            return Vec::new();
-        }
-        self.table.find(&self.run, query.hash).take(count_max).map(|entry| entry.physical_offset).collect()
-    }
-
     /// Adds a sealed file. It replaces one of the same name, which exists if the same run was already sealed before a crash.
     fn insert(&mut self, file: IndexFile) {
         let at = self.sealed.partition_point(|known| known.path() < file.path());

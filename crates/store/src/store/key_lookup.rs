@@ -1,4 +1,4 @@
-//! Key lookups that avoid reads from the disk, for queries on a network thread and for checking every send for a duplicate.
+//! Key lookups that let a broker check every incoming message for a duplicate.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -44,12 +44,6 @@ impl MessageStore {
     /// reads if the topic's keys are cached.
     pub fn query_by_destination(&self, topic: &str, query: &KeyQuery<'_>) -> Result<KeyResult, StoreError> {
         self.state.query(query, Some(KeyHash::for_topic(topic)), &KeyScope::ALL)
-    }
-
-    /// Like [`Self::query_scoped`], but never waits for the disk: `None` unless the query has few candidates, and all are cached.
-    /// The messages carry their logical offsets.
-    pub fn query_cached(&self, query: &KeyQuery<'_>, scope: &KeyScope) -> Option<KeyResult> {
-        self.state.query_cached(query, scope)
     }
 
     /// The replication status of a visible message that ends at `end`.

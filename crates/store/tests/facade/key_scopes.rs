@@ -1,9 +1,7 @@
-//! A query by key reads only the index files that can have its message. A cached query reads none.
+//! A query by key reads only the index files that can have its message.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use disk::Disk;
 use store::{FlushDiskType, KeyQuery, KeyResult, KeyScope};
 
@@ -83,42 +81,4 @@ fn an_unreadable_consume_queue_hides_no_message() {
     let (fixture, _) = filled();
     fixture.disk.make_unreadable(Path::new("/store/consumequeue/Rare/0/00000000000000000000"), 0..40);
     assert_eq!(search(&fixture, "Rare", &QUEUED).messages.len(), 2);
-}
-
-fn search_cached(fixture: &StoreFixture, query: &KeyQuery<'_>) -> Option<Vec<Bytes>> {
-    fixture.store().query_cached(query, &KeyScope::ALL).map(|found| found.messages)
-}
-
-/// Sends a message with the key `0`, and returns its position.
-fn send_with_key(fixture: &StoreFixture, topic: &str) -> u64 {
-    let stored = fixture.put(topic, 0, record(topic, 0, b"body", "KEYS\u{1}0\u{2}"));
-    stored.recv_timeout(RESPONSE_TIMEOUT).unwrap().unwrap().physical_offsets[0]
-}
-
-#[test]
-fn a_cached_query_reads_no_index_file_and_few_messages() {
-    let (fixture, _) = filled();
-    let now = fixture.clock.0.fetch_add(1_000, Ordering::Relaxed) + 1_000;
-    let recent = KeyQuery { begin: now, ..query("Busy", 3) };
-    for _ in 0..16 {
-        send_with_key(&fixture, "Busy");
-        assert_eq!(search_cached(&fixture, &recent), Some(fixture.store().query(&recent).unwrap().messages));
-    }
-    assert_eq!(search_cached(&fixture, &recent).map(|messages| messages.len()), Some(3));
-    assert_eq!(search_cached(&fixture, &query("Rare", 3)), None, "only index files have these messages");
-    send_with_key(&fixture, "Busy");
-    assert_eq!(search_cached(&fixture, &recent), None, "too many candidates");
-}
-
-#[test]
-fn a_cached_query_leaves_a_corrupt_message_to_the_full_query() {
-    let fixture = StoreFixture::new(FlushDiskType::Sync);
-    let [first, _] = [(); 2].map(|()| send_with_key(&fixture, "T"));
-    // The last bytes of the queue offset and of the position, which no checksum covers, and the body's first byte.
-    for at in [27, 35, 88] {
-        assert_eq!(search_cached(&fixture, &query("T", 9)).map(|messages| messages.len()), Some(2));
-        fixture.flip_log(first + at, 1);
-        assert_eq!(search_cached(&fixture, &query("T", 9)), None, "byte {at}");
-        fixture.flip_log(first + at, 1);
-    }
 }

@@ -12,8 +12,8 @@ use protocol::message::{ENTRY_HEADER_BYTES, MessageView, set_offsets_and_store_t
 use protocol::tags::tags_code;
 use runtime::Runtime;
 use store::{
-    FlushDiskType, KeyQuery, KeyScope, MessageStore, NoopListener, PropertiesFilter, ReadRequest,
-    StoreConfig, StoreError, StoreHooks, TimeBoundary,
+    FlushDiskType, KeyQuery, MessageStore, NoopListener, PropertiesFilter, ReadRequest, StoreConfig,
+    StoreError, StoreHooks, TimeBoundary,
 };
 
 use crate::fixture::{HOUR, StoreFixture, record, request};
@@ -154,23 +154,6 @@ async fn a_replica_waits_for_the_repair_of_any_byte_of_a_record() {
         }
         assert!((0..count + 2).all(|nth| replica.serves(nth)));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_cached_query_needs_a_verified_entry_and_returns_no_corrupt_byte() {
-    let mut replica = TestReplica::new();
-    replica.add_entry(100, b"body");
-    let query = KeyQuery { topic: "T", key: "k003", count_max: 1, begin: 0, end: i64::MAX };
-    let cached = || replica.store.query_cached(&query, &KeyScope::ALL).map(|found| found.messages);
-    assert_eq!(cached(), None, "verifying the entry may read from the disk");
-    assert!(replica.serves(3));
-    let (position, record) = replica.sent[3].clone();
-    for at in position..position + record.len() as u64 {
-        flip(&replica.disk, LOG, at, 1 << (at % 8));
-        assert_eq!(cached(), None, "byte {}", at - position);
-        flip(&replica.disk, LOG, at, 1 << (at % 8));
-    }
-    assert_eq!(cached(), Some(vec![record]));
 }
 
 #[tokio::test(start_paused = true)]

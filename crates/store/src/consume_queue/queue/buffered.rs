@@ -117,15 +117,6 @@ fn select_writes(lengths: &[usize], written_min: usize) -> impl Iterator<Item = 
 }
 
 impl ConsumeQueue {
-    /// The unit at a retained offset, if it can be read without waiting for the disk.
-    pub(crate) fn cached_unit(&self, offset: u64) -> Option<ConsumeQueueUnit> {
-        if offset < self.min_offset() {
-            return None;
-        }
-        let tail = self.tail.read();
-        tail.units.get(usize::try_from(offset.checked_sub(tail.start)?).ok()?).copied()
-    }
-
     /// Encodes the unwritten units up to `end`, and returns the first message's position. Adds nothing and returns
     /// `None` if startup could not append them to the queue's files.
     fn buffer(&self, end: &QueueEnd, distance: usize, out: &mut Vec<u8>) -> Option<u64> {

@@ -19,8 +19,6 @@ use crate::state::StoreState;
 const COMPARED_MAX: usize = 65_536;
 /// The index has no sizes, so this much of each record is prefetched.
 const ESTIMATED_RECORD_BYTES: u64 = 1_536;
-/// The most messages that a query compares on a thread that must not block.
-const CACHED_COMPARED_MAX: usize = 16;
 
 /// Which message a search by time returns if several, or none, have exactly that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -75,11 +73,6 @@ impl KeyQuery<'_> {
     /// The hash of topic and key.
     pub fn hash(&self) -> u64 {
         KeyHash::for_topic(self.topic).hash_key(self.key)
-    }
-
-    fn index_query(&self, sent_to: Option<KeyHash>, scope: &KeyScope) -> IndexQuery {
-        let times = TimeSpan { first: self.begin, last: self.end };
-        IndexQuery { hash: self.hash(), sent_to, times, before: scope.positions.end }
     }
 
     /// Whether the record matches the query's topic, key and time range.
@@ -240,7 +233,9 @@ impl StoreState {
         };
         let (mut messages, mut candidates, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
         let mut compared = Ok(());
-        index.find(query.index_query(sent_to, scope), &mut |file| files.choose(file), &mut |position| {
+        let times = TimeSpan { first: query.begin, last: query.end };
+        let index_query = IndexQuery { hash: query.hash(), sent_to, times, before: scope.positions.end };
+        index.find(index_query, &mut |file| files.choose(file), &mut |position| {
             if messages.len() >= query.count_max || seen.len() >= COMPARED_MAX {
                 return ControlFlow::Break(());
             }
@@ -256,22 +251,6 @@ impl StoreState {
         messages.extend(self.matching(query, &candidates)?);
         let (index_timestamp, index_offset) = index.newest();
         Ok(KeyResult { messages, index_timestamp, index_offset, next_before: files.next_before() })
-    }
-
-    /// Like [`Self::query`], but `None` unless the query is small and needs no read from the disk.
-    pub(crate) fn query_cached(&self, query: &KeyQuery<'_>, scope: &KeyScope) -> Option<KeyResult> {
-        let files = FileSelector::new(scope, &self.queues, query.topic);
-        let index = self.index.as_ref().filter(|_| !files.is_empty())?;
-        let positions = index.find_in_memory(query.index_query(None, scope), CACHED_COMPARED_MAX)?;
-        let mut messages = Vec::new();
-        for (nth, position) in positions.iter().enumerate() {
-            if messages.len() < query.count_max && !positions[..nth].contains(position) {
-                let message = VerifiedRead::new(self).cached_message_at(*position)?;
-                messages.extend(query.matches(&message).then_some(message));
-            }
-        }
-        let (index_timestamp, index_offset) = index.newest();
-        Some(KeyResult { messages, index_timestamp, index_offset, next_before: None })
     }
 
     fn matching(&self, query: &KeyQuery<'_>, positions: &[u64]) -> Result<Vec<Bytes>, StoreError> {

@@ -27,8 +27,6 @@ const FRESH_BYTES: u64 = 64 << 20;
 
 /// The most bytes of neighbouring records that are read together.
 const FETCHED_BYTES_MAX: u64 = 512 << 10;
-/// The largest record that is verified on a thread that must not block.
-const CACHED_RECORD_BYTES_MAX: u64 = 64 << 10;
 
 /// The log's end at two recent times, older first. Maintained by readers, so that appends need no clock.
 #[derive(Debug, Default)]
@@ -102,29 +100,6 @@ impl<'a> VerifiedRead<'a> {
     pub(crate) fn message_at(&mut self, position: u64) -> Result<Option<Bytes>, StoreError> {
         let read = self.read_at(position);
         self.unless_expired(position, read)
-    }
-
-    /// Like [`Self::message_at`], but never waits for the disk. Returns only a small, cached and intact message whose stored
-    /// offsets are correct, so `None` does not mean that there is no message.
-    pub(super) fn cached_message_at(&mut self, position: u64) -> Option<Bytes> {
-        let state = self.state;
-        let len_max = state.applied().saturating_sub(position).min(CACHED_RECORD_BYTES_MAX);
-        let read = |len: usize| {
-            if len as u64 <= len_max { state.segments.read_cached(position, len).ok()? } else { None }
-        };
-        let RecordHead::Message { len } = record_head(&read(RECORD_HEAD_BYTES)?) else { return None };
-        let len = len as usize;
-        // Without this, `verify` would search the log for the record's Raft entry.
-        self.enclosing = Some(state.entry_verifier.find_enclosing_in_memory(position, len)?);
-        let bytes = read(len)?;
-        let record = match self.verify(position, len, Some(&bytes[..])).ok()? {
-            RecordCheck::Intact(record) | RecordCheck::SelfConsistent(record) => record,
-            RecordCheck::Absent | RecordCheck::Corrupt => return None,
-        };
-        let queue = state.queues.find(record.topic_text(), record.queue_id)?;
-        let unit = queue.cached_unit(record.queue_offset).filter(ConsumeQueueUnit::is_message)?;
-        let has_correct_offsets = unit.physical_offset == position && record.physical_offset == position;
-        (has_correct_offsets && !record.has_corrupt_tags(unit.tags_code)).then_some(bytes)
     }
 
     /// The message of a unit (queue entry) that has its own checksum, as in a light queue (LMQ); `None` if it has expired or
