@@ -118,6 +118,8 @@ fn start(env: &mut TestEnv<'_>, flavour: &Flavour, is_group: bool) -> anyhow::Re
         ("transactionCheckInterval", "7200000"),
         ("transactionTimeOut", "7200000"),
         ("enablePropertyFilter", "true"),
+        // RocketMQ's behaviour. By default, our pulls stop before a message that only another member's filter matches.
+        ("filterChangeWaitSeconds", "0"),
         ("mappedFileSizeConsumeQueue", "6000"),
         ("raftElectionTimeoutMin", "4000"),
         ("raftElectionTimeoutMax", "6000"),
