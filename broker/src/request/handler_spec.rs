@@ -117,14 +117,25 @@ pub(crate) enum FollowerPolicy {
 
 type AmendFn = Box<dyn Fn(&mut Request) + Send + Sync>;
 type SyncHandler = Box<dyn Fn(&Request) -> HandlerResult + Send + Sync>;
+type WorkerHandler = Box<dyn Fn(&Request) -> WorkerResult + Send + Sync>;
 type AsyncHandler = Box<dyn Fn(Request) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
 type DeferredHandler = Box<dyn Fn(Request, Reply) + Send + Sync>;
+
+pub(crate) type WorkerResult = Result<WorkerOutcome, BrokerError>;
+
+/// How a handler on a worker thread ends.
+pub(crate) enum WorkerOutcome {
+    /// The worker thread sends this response.
+    Response(RemotingCommand),
+    /// The rest of the handler waits for the network, so it runs as a task.
+    Task(BoxFuture<'static, HandlerResult>),
+}
 
 pub(crate) enum Runner {
     /// On the network thread, at once: for look-ups in memory.
     Inline(SyncHandler),
     /// On a worker thread: it may wait for a disk.
-    Worker(SyncHandler),
+    Worker(WorkerHandler),
     /// As a task of its own: it waits for the log, a name server or a client.
     Task(AsyncHandler),
     /// On the network thread until it first waits, and only then as a task: for a handler that seldom waits.
@@ -143,6 +154,15 @@ impl Runner {
     }
 
     pub(crate) fn worker<S>(service: &S, handler: fn(&S, &Request) -> HandlerResult) -> Self
+    where
+        S: Clone + Send + Sync + 'static,
+    {
+        let service = service.clone();
+        Self::Worker(Box::new(move |request| handler(&service, request).map(WorkerOutcome::Response)))
+    }
+
+    /// Like [`Self::worker`], for a handler that may have to continue as a task.
+    pub(crate) fn worker_then_task<S>(service: &S, handler: fn(&S, &Request) -> WorkerResult) -> Self
     where
         S: Clone + Send + Sync + 'static,
     {

@@ -40,7 +40,7 @@ pub(crate) use dispatcher::{Dispatcher, DispatcherParts, endpoint_link};
 pub(crate) use downloads::{DOWNLOADS_MAX, download_for_store_error, pending_download, read_in_pool};
 pub(crate) use forwarder::Forwarder;
 pub(crate) use guard::{GuardDecision, RequestGuard};
-pub(crate) use handler_spec::{Access, HandlerSpec, Request, Runner};
+pub(crate) use handler_spec::{Access, HandlerSpec, Request, Runner, WorkerOutcome, WorkerResult};
 pub(crate) use latency::{RpcLatency, RpcOutcome};
 pub(crate) use listeners::{ConnectionRouter, Listeners};
 pub(crate) use refusal_cause::RefusalCause;

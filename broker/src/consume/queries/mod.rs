@@ -4,15 +4,14 @@ pub(crate) mod queue_offsets;
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use protocol::RequestCode;
 use protocol::body::{Body, ConsumeQueueData, QueryConsumeQueueResponseBody};
 use protocol::header::{
     QueryConsumeQueueRequestHeader, QueryMessageRequestHeader, QueryMessageResponseHeader,
     ViewMessageRequestHeader,
 };
-use runtime::BlockingPool;
-use store::{KeyQuery, KeyScope, MessageStore, StoreError};
+use store::{KeyQuery, KeyResult, KeyScope, MessageStore, StoreError};
 
 use crate::clients::Clients;
 use crate::config::LiveConfig;
@@ -22,7 +21,8 @@ use crate::metadata::initial_offset::InitialOffsets;
 use crate::metadata::topic::TopicTable;
 use crate::produce::PurgeIndex;
 use crate::request::{
-    Access, HandlerResult, HandlerSpec, Request, Runner, queue_id, read_in_pool, signed, success, unsigned,
+    Access, HandlerResult, HandlerSpec, Request, Runner, WorkerOutcome, WorkerResult, queue_id, signed,
+    success, unsigned,
 };
 
 /// The most bytes of one response. The first message is always included.
@@ -42,13 +42,12 @@ pub(crate) struct MessageQueries {
     pub(crate) tiered: Arc<tiered::TieredReader>,
     /// Recognizes the messages of deleted topics.
     pub(crate) purges: Arc<PurgeIndex>,
-    pub(crate) workers: Arc<BlockingPool>,
 }
 
 pub(crate) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
     use Access::Read;
     vec![
-        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::task(queries, query_by_key))
+        HandlerSpec::new(RequestCode::QueryMessage, Read, Runner::worker_then_task(queries, query_by_key))
             .without_read_barrier(),
         // A message id names the broker that stored the message; the bytes are the same everywhere, at the same offset.
         HandlerSpec::new(RequestCode::ViewMessageById, Read, Runner::worker(queries, view_by_id))
@@ -58,7 +57,8 @@ pub(crate) fn handlers(queries: &Arc<MessageQueries>) -> Vec<HandlerSpec> {
     ]
 }
 
-async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> HandlerResult {
+/// QUERY_MESSAGE: searches the local log, and then tiered storage if that may have more messages.
+fn query_by_key(queries: &Arc<MessageQueries>, request: &Request) -> WorkerResult {
     let header: QueryMessageRequestHeader = request.header()?;
     let flag = request.command.ext_fields.get(UNIQUE_KEY_QUERY);
     let is_unique = flag.is_some_and(|flag| flag.eq_ignore_ascii_case("true"));
@@ -70,40 +70,52 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
         // One extra message reveals that the result is truncated.
         (usize::try_from(header.max_num).unwrap_or(0).clamp(1, limit + 1), limit)
     };
-    let header = Arc::new(header);
-    let scope = parse_scope(&request)?;
-    let searches_from = scope.positions.start;
-    // A paged search reads tiered storage in a separate last page, requested with `searchBefore=0`.
-    let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
-    let (store, purges, task_header) =
-        (Arc::clone(&queries.store), Arc::clone(&queries.purges), Arc::clone(&header));
-    let search_locally = move || {
-        let mut found = store.query_scoped(&key_query(&task_header, count_max), &scope)?;
-        found.messages.retain(|record| !purges.is_of_deleted_topic(record));
-        found.messages = found
-            .messages
-            .into_iter()
-            .map(|found| store.with_logical_offset(found))
-            .collect::<Result<_, _>>()?;
-        Ok::<_, StoreError>(found)
-    };
-    let mut found = read_in_pool(&queries.workers, request.caller.connection_id(), search_locally).await?;
+    let scope = parse_scope(request)?;
+    let mut found = search_locally(queries, &key_query(&header, count_max), &scope)?;
     let remaining =
         if is_unique && !found.messages.is_empty() { 0 } else { count_max - found.messages.len() };
-    let mut failure = None;
-    let has_older = searches_from < queries.store.commit_log_min();
+    let log_start = queries.store.commit_log_min();
+    let has_older = scope.positions.start < log_start;
+    // A paged search reads tiered storage in a separate last page, requested with `searchBefore=0`.
+    let is_local_page = scope.files_max < u64::MAX && scope.positions.end > 0;
     if has_older && is_local_page {
         found.next_before.get_or_insert(0);
-    } else if has_older && remaining > 0 {
-        let (tiered, before) = (Arc::clone(&queries.tiered), queries.store.commit_log_min());
-        let older = async move { tiered.query(&key_query(&header, remaining), before).await };
-        let (older, error) = match queries.tiered.bucket() {
-            Some((_, threads)) => threads.run(older).await,
-            None => older.await,
-        };
-        found.messages.extend(older);
-        failure = error;
+    } else if has_older && remaining > 0 && queries.tiered.serves_reads() {
+        let queries = Arc::clone(queries);
+        return Ok(WorkerOutcome::Task(Box::pin(async move {
+            let tiered = Arc::clone(&queries.tiered);
+            let older = async move { tiered.query(&key_query(&header, remaining), log_start).await };
+            let (older, failure) = match queries.tiered.bucket() {
+                Some((_, threads)) => threads.run(older).await,
+                None => older.await,
+            };
+            found.messages.extend(older);
+            key_response(&found, failure, returned_max, is_unique)
+        })));
     }
+    key_response(&found, None, returned_max, is_unique).map(WorkerOutcome::Response)
+}
+
+/// The matching messages of the local log, as clients must see them.
+fn search_locally(
+    queries: &MessageQueries,
+    query: &KeyQuery<'_>,
+    scope: &KeyScope,
+) -> Result<KeyResult, StoreError> {
+    let mut found = queries.store.query_scoped(query, scope)?;
+    let visible = found.messages.into_iter().filter(|record| !queries.purges.is_of_deleted_topic(record));
+    found.messages =
+        visible.map(|record| queries.store.with_logical_offset(record)).collect::<Result<_, _>>()?;
+    Ok(found)
+}
+
+/// The response to a query by key. `failure` is the error that ended the search of tiered storage early.
+fn key_response(
+    found: &KeyResult,
+    failure: Option<StoreError>,
+    returned_max: usize,
+    is_unique: bool,
+) -> HandlerResult {
     if found.messages.is_empty() && found.next_before.is_none() {
         return Err(failure.map_or(BrokerError::KeyNotFound, BrokerError::from));
     }
@@ -125,22 +137,22 @@ async fn query_by_key(queries: Arc<MessageQueries>, request: Request) -> Handler
 
 /// The first messages that fit into a response, and the reason for any truncation.
 fn encode_body(messages: &[Bytes], count_max: usize) -> (Bytes, Option<String>) {
-    let mut body = BytesMut::new();
+    let mut body_bytes = 0;
     for (count, message) in messages.iter().enumerate() {
         let advice = if count == count_max {
             "raise the broker's maxMsgsNumBatch, or query an earlier time range"
-        } else if count > 0 && body.len() + message.len() > RESPONSE_BYTES_MAX {
+        } else if count > 0 && body_bytes + message.len() > RESPONSE_BYTES_MAX {
             "the response is full, so query an earlier time range"
         } else {
-            body.extend_from_slice(message);
+            body_bytes += message.len();
             continue;
         };
         return (
-            body.freeze(),
+            messages[..count].concat().into(),
             Some(format!("only the latest {count} messages with this key are returned; {advice}")),
         );
     }
-    (body.freeze(), None)
+    (messages.concat().into(), None)
 }
 
 /// The fields with which only Trireme's tools limit a query (docs/design/storage.md#the-key-index).

@@ -13,8 +13,10 @@ use std::time::Instant;
 
 use daemon::Tasks;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use protocol::trireme_fields;
 use runtime::{BlockingPool, Runtime, inherit_simulated_process};
+use store::PendingDownload;
 use tokio::runtime::Handle;
 
 use super::audit::AuditLine;
@@ -23,12 +25,14 @@ use super::downloads::{DOWNLOADS_MAX, pending_download};
 use super::forwarder::Forwarder;
 use super::gate::{RequestGate, ServedBy};
 use super::guard::RequestGuard;
-use super::handler_spec::{Access, FollowerPolicy, ForwardPolicy, HandlerSpec, Request, Runner};
+use super::handler_spec::{
+    Access, FollowerPolicy, ForwardPolicy, HandlerSpec, Request, Runner, WorkerOutcome,
+};
 use super::latency::RpcLatency;
 use super::parked_request::ParkedRequest;
-use super::reply::Reply;
+use super::reply::{HandlerResult, Reply};
 use super::table::RequestTable;
-use super::task_limiter::TaskLimiter;
+use super::task_limiter::{TaskLimiter, TaskPermit};
 use crate::config::LiveConfig;
 use crate::error::BrokerError;
 use crate::log::{BrokerLog, FENCE_TIMEOUT, LogError};
@@ -258,44 +262,83 @@ impl Dispatcher {
                         return reply.respond(result);
                     }
                 }
-                self.runtime.spawn(inherit_simulated_process(async move {
-                    let _permit = permit;
-                    let result = result.await;
-                    audit.iter().for_each(|line| line.write(&result));
-                    reply.respond(result);
-                }));
+                self.spawn_task(permit, result, reply, audit);
             }
             Runner::Worker(_) => self.run_on_worker(request, reply, audit),
         }
     }
 
-    /// Runs a handler on a worker thread. If it needs a download from tiered storage, it reruns after that.
+    /// Awaits a handler in a task of its own, and responds from there.
+    fn spawn_task(
+        &self,
+        permit: TaskPermit,
+        task: BoxFuture<'static, HandlerResult>,
+        reply: Reply,
+        audit: Option<AuditLine>,
+    ) {
+        self.runtime.spawn(inherit_simulated_process(async move {
+            let _permit = permit;
+            let result = task.await;
+            audit.iter().for_each(|line| line.write(&result));
+            reply.respond(result);
+        }));
+    }
+
+    /// Runs a handler on a worker thread, and responds from there unless the request has to wait.
     fn run_on_worker(&self, request: Request, reply: Reply, audit: Option<AuditLine>) {
         let (owner, bytes, dispatcher) = (request.caller.connection_id(), request.bytes(), self.clone());
         let refused =
             self.parts.workers.try_submit(owner, bytes, (request, reply), move |(request, reply)| {
-                let spec = dispatcher.parts.table.find(request.command.code);
-                let Some(HandlerSpec { runner: Runner::Worker(handler), .. }) = spec else { return };
-                let result = handler(&request);
-                if let Some(download) = result
-                    .as_ref()
-                    .err()
-                    .and_then(pending_download)
-                    .filter(|_| request.download_retries < DOWNLOADS_MAX)
-                {
-                    let request = Request { download_retries: request.download_retries + 1, ..request };
-                    let (ended, this) = (download.wait(), dispatcher.clone());
-                    dispatcher.runtime.spawn(inherit_simulated_process(async move {
-                        ended.await;
-                        this.run_on_worker(request, reply, audit);
-                    }));
-                    return;
-                }
-                audit.iter().for_each(|line| line.write(&result));
-                reply.respond_to(&request, result);
+                dispatcher.call_worker_handler(request, reply, audit);
             });
-        if let Err((_, reply)) = refused {
-            reply.respond(Err(BrokerError::Log(LogError::Busy)));
+        if let Err((request, reply)) = refused {
+            reply.respond_to(&request, Err(BrokerError::Log(LogError::Busy)));
         }
+    }
+
+    /// Must be called on a worker thread. A request that goes on to wait takes a permit, like any other task.
+    fn call_worker_handler(&self, request: Request, mut reply: Reply, audit: Option<AuditLine>) {
+        let spec = self.parts.table.find(request.command.code);
+        let Some(HandlerSpec { runner: Runner::Worker(handler), .. }) = spec else { return };
+        let connection = request.caller.connection_id();
+        let result = match handler(&request) {
+            Ok(WorkerOutcome::Response(response)) => Ok(response),
+            Ok(WorkerOutcome::Task(task)) => {
+                if let Some(permit) = self.task_limiter.try_acquire(connection) {
+                    reply.copy_names_for_refusal(&request);
+                    return self.spawn_task(permit, task, reply, audit);
+                }
+                Err(BrokerError::Log(LogError::Busy))
+            }
+            Err(error) => match pending_download(&error) {
+                Some(download) if request.download_retries < DOWNLOADS_MAX => {
+                    if let Some(permit) = self.task_limiter.try_acquire(connection) {
+                        return self.rerun_after(&download, permit, request, reply, audit);
+                    }
+                    Err(BrokerError::Log(LogError::Busy))
+                }
+                _ => Err(error),
+            },
+        };
+        audit.iter().for_each(|line| line.write(&result));
+        reply.respond_to(&request, result);
+    }
+
+    /// Runs a request on a worker thread again, after a download from tiered storage or a repair.
+    fn rerun_after(
+        &self,
+        download: &PendingDownload,
+        permit: TaskPermit,
+        request: Request,
+        reply: Reply,
+        audit: Option<AuditLine>,
+    ) {
+        let request = Request { download_retries: request.download_retries + 1, ..request };
+        let (ended, dispatcher) = (download.wait(), self.clone());
+        self.runtime.spawn(inherit_simulated_process(async move {
+            ended.await;
+            drop(permit);
+            dispatcher.run_on_worker(request, reply, audit);
+        }));
     }
 }

@@ -223,7 +223,6 @@ fn queries(parts: &BrokerParts, initial_offsets: &Arc<InitialOffsets>) -> Arc<Me
         config: Arc::clone(&parts.config),
         tiered: Arc::clone(parts.retention.tiered.reader()),
         purges: Arc::clone(&parts.produce.writer.purges),
-        workers: Arc::clone(&parts.pools.workers),
     })
 }
 

@@ -164,7 +164,8 @@ impl TieredReader {
         self.cache.as_ref()?.last_failure()
     }
 
-    fn serves_reads(&self) -> bool {
+    /// Whether reads extend to tiered storage. If not, [`Self::query`] finds nothing.
+    pub fn serves_reads(&self) -> bool {
         self.is_used.load(Ordering::Acquire) && (self.cache.is_some() || (self.mode)() == TieredMode::Enabled)
     }
 
