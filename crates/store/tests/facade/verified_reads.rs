@@ -158,13 +158,24 @@ async fn a_replica_waits_for_the_repair_of_any_byte_of_a_record() {
 
 #[tokio::test(start_paused = true)]
 async fn a_corrupt_time_that_misleads_a_search_is_detected() {
-    let mut replica = TestReplica::new();
-    (0..16).for_each(|_| replica.add_entry(2, b"body"));
-    let search = || replica.store.offset_by_time("T", 0, 28_000, TimeBoundary::Lower);
-    assert_eq!(search().unwrap(), 14);
-    // The search begins with the message at offset 8, which now seems to be stored after all others.
-    flip(&replica.disk, LOG, replica.sent[16].0 + 58, 1);
-    assert!(matches!(search(), Err(StoreError::RepairPending { .. })));
+    // The search begins with the message at offset 8. The other two messages are the ends of the queue.
+    for (corrupt_offset, time, lower, upper) in
+        [(8_usize, 28_000, 14, 14), (0, 1_000, 1, 0), (15, 40_000, 16, 15)]
+    {
+        let mut replica = TestReplica::new();
+        (0..16).for_each(|_| replica.add_entry(2, b"body"));
+        let search = |boundary| replica.store.offset_by_time("T", 0, time, boundary);
+        assert_eq!(search(TimeBoundary::Lower).unwrap(), lower);
+        assert_eq!(search(TimeBoundary::Upper).unwrap(), upper);
+        // The message now seems to be stored after all others.
+        flip(&replica.disk, LOG, replica.sent[2 * corrupt_offset].0 + 58, 1);
+        for boundary in [TimeBoundary::Lower, TimeBoundary::Upper] {
+            assert!(
+                matches!(search(boundary), Err(StoreError::RepairPending { .. })),
+                "offset {corrupt_offset}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
