@@ -75,11 +75,10 @@ impl ConsumeQueue {
     }
 
     fn push_first(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
-        let assigned = self.next_offset();
         let offset = if offset > OFFSET_MAX { 0 } else { offset };
-        self.restart_at(offset)?;
+        self.discard_units(offset)?;
         // More offsets may have been assigned, whose messages are not visible yet.
-        self.set_next_offset(assigned.max(offset + 1));
+        self.next.fetch_max(offset + 1, Ordering::Relaxed);
         self.push(unit);
         Ok(())
     }
@@ -102,9 +101,7 @@ impl ConsumeQueue {
     /// Resumes after offsets that this store skipped.
     fn extend_after_gap(&self, offset: u64, unit: ConsumeQueueUnit) -> Result<(), StoreError> {
         if offset - self.max_offset() > CONSECUTIVE_HOLES_MAX {
-            let assigned = self.next_offset();
-            self.restart_at(offset)?;
-            self.set_next_offset(assigned);
+            self.discard_units(offset)?;
         } else {
             self.skip_to(offset)?;
         }

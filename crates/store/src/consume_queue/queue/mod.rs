@@ -245,6 +245,13 @@ impl ConsumeQueue {
 
     /// Discards all units; the next one will be at `offset`.
     pub(crate) fn restart_at(&self, offset: u64) -> Result<(), StoreError> {
+        self.discard_units(offset)?;
+        self.set_next_offset(offset);
+        Ok(())
+    }
+
+    /// Like `restart_at`, but keeps `next_offset`, from which another thread may be assigning offsets.
+    fn discard_units(&self, offset: u64) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         let mut filter_bitmaps = self.filter_bitmaps.lock();
         filter_bitmaps.clear();
@@ -252,7 +259,6 @@ impl ConsumeQueue {
         *self.tail.write() = Tail::new(offset, 0);
         self.max.store(offset, Ordering::Release);
         self.min.store(offset, Ordering::Release);
-        self.next.store(offset, Ordering::Relaxed);
         Ok(())
     }
 
