@@ -89,7 +89,7 @@ pub struct RaftLogConfig {
     pub presumed_log_start: Arc<AtomicU64>,
     /// The end of the entries in the broker's persisted state, which were committed and durable. Default 0.
     pub applied_end: u64,
-    /// Whether the log's thread runs with higher priority than others, where that is allowed. Default true.
+    /// Whether the log's threads run with higher priority than others, where that is allowed. Default true.
     pub has_high_priority: bool,
     /// The latest group (format) version that the broker reads; see [`RaftLog::fetch_version_max`](crate::RaftLog::fetch_version_max).
     /// Default 1.

@@ -1,6 +1,7 @@
 //! Ends the process on a fatal error of the log.
 
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,6 +25,14 @@ impl FatalHandler {
             tracing::error!(%error, "the replicated log has failed");
             (self.stop)(error);
         }
+    }
+
+    /// After a failure the state of the log is unknown. The broker is notified before openraft stops.
+    pub(crate) fn stop_on_error<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
+        outcome.map_err(|error| {
+            self.stop(&error);
+            error.into_io()
+        })
     }
 }
 

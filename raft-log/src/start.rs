@@ -27,6 +27,7 @@ use crate::consensus::peer_server;
 use crate::consensus::proposal_queue::BatchLimits;
 use crate::consensus::role_watch::RoleWatch;
 use crate::consensus::sink::{ApplySink, SnapshotRestore};
+use crate::consensus::stages::Stages;
 use crate::consensus::state_machine::StateMachine;
 use crate::consensus::types::RaftHandle;
 use crate::error::LogError;
@@ -167,6 +168,7 @@ pub(crate) struct RunningLog {
     pub(crate) dialer: Dialer,
     pub(crate) repair: Arc<OnlineRepair>,
     pub(crate) status: watch::Receiver<Status>,
+    pub(crate) stages: Stages,
 }
 
 /// Starts a log. Its tasks run on the caller's runtime.
@@ -177,9 +179,10 @@ pub(crate) async fn start(args: StartArgs) -> Result<RunningLog, LogError> {
     let repair = Arc::new(OnlineRepair::new(dialer.clone()));
     let listener = listener.move_to_current_runtime();
     let listener = listener.map_err(|source| LogError::Network { action: "use the listener", source })?;
-    let store = LogStore::new(replica.clone(), callbacks, repair.clone(), stamper);
-    let machine = StateMachine::open(replica.clone(), sink)?;
-    let clients = PeerClients::new(replica.clone(), dialer.clone());
+    let stages = Stages::start(&replica, config.has_high_priority).await?;
+    let store = LogStore::new(replica.clone(), callbacks, repair.clone(), stamper, stages.write.clone());
+    let machine = StateMachine::open(replica.clone(), sink, stages.apply.clone())?;
+    let clients = PeerClients::new(replica.clone(), dialer.clone(), stages.send.clone());
     let raft_config = Arc::new(raft_config(&config)?);
     let raft = RaftHandle::build(config.node, raft_config, clients, store, machine).await;
     let raft = raft.map_err(|error| LogError::Raft(error.to_string()))?;
@@ -223,7 +226,7 @@ pub(crate) async fn start(args: StartArgs) -> Result<RunningLog, LogError> {
     let changes = GroupChanges(raft.clone());
     spawn(admission::run(changes, replica.clone(), dialer.clone(), status.clone()));
     spawn(supervise(raft.clone(), replica.clone(), batcher.clone(), publish));
-    Ok(RunningLog { replica, raft, batcher, dialer, repair, status })
+    Ok(RunningLog { replica, raft, batcher, dialer, repair, status, stages })
 }
 
 /// Opens the log, and decides from its last run whether this node may vote.

@@ -88,11 +88,14 @@ async fn send_all(
         let applied = || Some(peer.replica.log.header(peer.replica.applied.index()?).ok()??.id);
         request.committed = request.committed.or_else(applied);
         let head = encode_append(&request);
-        in_flight.lock().sizes.push_back(request.entries.iter().map(Bytes::len).sum());
-        writer.write_slices(FrameType::Append, &head, &request.entries).await?;
-        let count = request.entries.len() as u64;
-        let is_caught_up =
-            count > 0 && request.previous.is_some_and(|id| id.index + count >= request.leader_last_index);
+        let AppendRequest { previous, entries, leader_last_index, .. } = request;
+        let (count, bytes) = (entries.len() as u64, entries.iter().map(Bytes::len).sum());
+        in_flight.lock().sizes.push_back(bytes);
+        let is_handed_off = peer.send_stage.should_hand_off(previous.map_or(0, |id| id.index + 1), bytes);
+        let send =
+            async move { writer.write_slices(FrameType::Append, &head, &entries).await.map(|()| writer) };
+        writer = peer.send_stage.run(is_handed_off, send).await?;
+        let is_caught_up = count > 0 && previous.is_some_and(|id| id.index + count >= leader_last_index);
         if is_caught_up && peer.is_standby() {
             tokio::time::sleep(STANDBY_SEND_INTERVAL).await;
         }

@@ -1,7 +1,8 @@
-//! Runs a Raft log's tasks. In production each log has its own thread and tokio runtime, so that client load elsewhere in the
-//! process cannot delay an election. In a simulation the tasks share the simulator's runtime.
+//! Runs a Raft log's tasks. In production the log and each of its stages has a thread and tokio runtime, so that client load
+//! elsewhere in the process cannot delay an election. In a simulation the tasks share the simulator's runtime.
 
 use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -9,6 +10,7 @@ use parking_lot::Mutex;
 use runtime::Runtime;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use crate::consensus::async_runtime::SimulatedTasks;
 use crate::error::{GroupError, LogError};
@@ -16,7 +18,7 @@ use crate::error::{GroupError, LogError};
 /// How long the thread waits for disk work when it ends.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The nice value of the log's thread.
+/// The nice value of the log's threads.
 const NICE: i32 = -10;
 
 #[derive(Debug)]
@@ -34,19 +36,22 @@ pub(crate) struct LogThread {
 /// Raises the priority of the calling thread. On an overloaded machine a leader otherwise cannot send its heartbeats in time, and
 /// leadership flaps (docs/design/replication.md#the-election).
 fn raise_priority() {
-    if let Err(error) = rustix::process::nice(NICE) {
+    static LOGGED: Once = Once::new();
+    let Err(error) = rustix::process::nice(NICE) else { return };
+    LOGGED.call_once(|| {
         tracing::info!(
             %error,
             "the log's thread runs with normal priority: the group may change its leader when this machine is overloaded. To \
              avoid that, allow the process a nice value of {NICE} (LimitNICE, or CAP_SYS_NICE)"
         );
-    }
+    });
 }
 
 impl LogExecutor {
-    /// Runs `start` on the log's thread, and returns what it started.
+    /// Runs `start` on a new thread with this name, and returns what it started.
     pub(crate) async fn start<T: Send + 'static>(
         runtime: &Runtime,
+        name: &'static str,
         has_high_priority: bool,
         start: BoxFuture<'static, Result<T, LogError>>,
     ) -> Result<(Self, T), LogError> {
@@ -84,28 +89,29 @@ impl LogExecutor {
             });
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         };
-        let handle =
-            std::thread::Builder::new().name("raft-log".to_owned()).spawn(run).map_err(spawn_error)?;
+        let handle = std::thread::Builder::new().name(name.to_owned()).spawn(run).map_err(spawn_error)?;
         let started = receiver.await;
         let (runtime, started) =
             started.map_err(|_| LogError::Raft("the thread died while starting".to_owned()))??;
         Ok((Self::Thread { runtime, thread: Mutex::new(Some(LogThread { stop, handle })) }, started))
     }
 
-    /// Runs a future on the log's thread, whatever runtime the caller is on.
+    /// Runs a future on the executor's thread, whatever runtime the caller is on.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, GroupError> {
-        let work: BoxFuture<'static, T> = Box::pin(work);
-        let handle = match self {
-            Self::Thread { runtime, .. } => runtime.spawn(work),
-            Self::Simulated(tasks) => tasks.spawn(work),
-        };
-        handle.await.map_err(|_| GroupError::Stopped)
+        self.spawn(Box::pin(work)).await.map_err(|_| GroupError::Stopped)
     }
 
-    /// Stops all of the log's tasks. They are gone on return, or in a simulation after the next await.
+    pub(super) fn spawn<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> JoinHandle<T> {
+        match self {
+            Self::Thread { runtime, .. } => runtime.spawn(work),
+            Self::Simulated(tasks) => tasks.spawn(work),
+        }
+    }
+
+    /// Stops all of the executor's tasks. They are gone on return, or in a simulation after the next await.
     pub(crate) fn stop(&self) {
         match self {
             Self::Thread { thread, .. } => {
@@ -118,5 +124,11 @@ impl LogExecutor {
             }
             Self::Simulated(tasks) => tasks.abort(),
         }
+    }
+}
+
+impl Drop for LogExecutor {
+    fn drop(&mut self) {
+        self.stop();
     }
 }

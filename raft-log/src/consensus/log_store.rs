@@ -1,7 +1,8 @@
 //! Implements openraft's log storage traits on [`LocalLog`].
 //!
 //! openraft calls `append`, `truncate_after`, `purge` and `save_vote` one after the other from one task, and its safety needs
-//! that order on the disk. Replication and the state machine read at the same time.
+//! that order on the disk. Replication and the state machine read at the same time. `append` may return before its write is done,
+//! so the others wait for the pending writes.
 
 use std::fmt::Debug;
 use std::io;
@@ -10,17 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use disk::{Bug, planted};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use crate::bulk::COPY_BYTES_MAX;
-use crate::consensus::async_runtime::spawn;
 use crate::consensus::catch_up_read_ahead::read_ahead;
 use crate::consensus::catch_up_throttle::{CatchUpThrottle, SendSchedule};
 use crate::consensus::flush_callbacks::FlushCallbacks;
+use crate::consensus::log_writer::{LogWriter, PlannedAppend, retry_while_disk_full};
+use crate::consensus::stages::Stage;
 use crate::consensus::types::{LogEntry, LogId, Payload, RaftVote, TypeConfig};
 use crate::error::{GroupError, LogError};
 use crate::membership::replica::ReplicaState;
@@ -36,16 +37,13 @@ use crate::storage::vote::Vote;
 /// How many bytes one request to a follower carries; a single larger entry goes alone.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// How often a write to a full disk is repeated.
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
 /// How long a repair may fail for local reasons before this replica stops, so that another can lead.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct LogStore {
     replica: Arc<ReplicaState>,
     log: Arc<LocalLog>,
-    callbacks: Arc<FlushCallbacks>,
+    writer: LogWriter,
     repair: Arc<OnlineRepair>,
     /// openraft requires `Sync`, which a [`OffsetStamper`] is not. The lock is never taken.
     stamper: Mutex<Box<dyn OffsetStamper>>,
@@ -61,20 +59,12 @@ impl LogStore {
         callbacks: Arc<FlushCallbacks>,
         repair: Arc<OnlineRepair>,
         stamper: Box<dyn OffsetStamper>,
+        write_stage: Stage,
     ) -> Self {
+        let writer = LogWriter::start(replica.clone(), callbacks, write_stage);
         let (log, stamper) = (replica.log.clone(), Mutex::new(stamper));
         let checkpointed_to = log.end();
-        Self { replica, log, callbacks, repair, stamper, prepared_segment: None, checkpointed_to }
-    }
-
-    /// Syncs on this thread once all received entries are appended. A follower cannot respond before the sync anyway,
-    /// and the flush thread would cost two wake-ups (docs/adr/0054).
-    fn sync_when_idle(&self) {
-        let log = self.log.clone();
-        spawn(async move {
-            tokio::task::yield_now().await;
-            log.sync_appended();
-        });
+        Self { replica, log, writer, repair, stamper, prepared_segment: None, checkpointed_to }
     }
 
     /// Creates the next segment in the background once the current one is half full.
@@ -99,23 +89,6 @@ impl LogStore {
         }
     }
 
-    /// Retries `work` until the disk has space, because any storage error is fatal to openraft. Meanwhile this replica
-    /// neither votes nor leads.
-    async fn retry_while_disk_full(&self, work: impl Fn() -> Result<(), LogError>) -> io::Result<()> {
-        let mut is_logged = false;
-        loop {
-            match work() {
-                Err(error) if error.is_full() && !planted(Bug::FullDiskIsFatal) => {
-                    if !std::mem::replace(&mut is_logged, true) {
-                        tracing::error!(%error, "the disk is full; replication resumes when space is freed");
-                    }
-                    tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
-                }
-                done => return self.stop_on_error(done),
-            }
-        }
-    }
-
     /// Tries once to repair each corrupt, committed header before `index`: truncation and purge find their entry
     /// through those headers.
     async fn repair_headers_up_to(&self, index: u64) {
@@ -127,14 +100,6 @@ impl LogStore {
         {
             repaired = Some(position);
         }
-    }
-
-    /// After a failure the state of the log is unknown. The broker is notified before openraft stops.
-    fn stop_on_error<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
-        outcome.map_err(|error| {
-            self.replica.fatal.stop(&error);
-            error.into_io()
-        })
     }
 }
 
@@ -159,12 +124,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
+        self.replica.pending_writes.wait_for_all().await?;
         let vote = Vote::from(*vote);
         let last_term = self.log.vote().map_or(0, |last| last.term);
         assert!(vote.term >= last_term, "the vote for {vote} is older than the saved term {last_term}");
         // `stage_vote` returns whether the save needs a sync.
         if !self.log.stage_vote(vote) {
-            return self.stop_on_error(self.log.save_vote(vote));
+            return self.replica.fatal.stop_on_error(self.log.save_vote(vote));
         }
         let replica = &self.replica;
         // Defers pre-votes meanwhile: the sync may outlast an election timeout.
@@ -175,13 +141,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let saved = replica.runtime.run_blocking_fsync(move || log.save_vote(vote)).await;
         *replica.vote_sync_started_at.lock() = None;
         match saved {
-            Err(error) if error.is_full() => self.retry_while_disk_full(|| self.log.save_vote(vote)).await,
-            saved => self.stop_on_error(saved),
+            Err(error) if error.is_full() => {
+                retry_while_disk_full(&self.replica, || self.log.save_vote(vote)).await
+            }
+            saved => self.replica.fatal.stop_on_error(saved),
         }
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.stop_on_error(self.log.save_committed(committed.map(EntryId::from)))
+        // After a kill, a commit index past the log's end would look like corruption.
+        if let Some(committed) = committed {
+            self.replica.pending_writes.wait_for(committed.index).await?;
+        }
+        self.replica.fatal.stop_on_error(self.log.save_committed(committed.map(EntryId::from)))
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -196,23 +168,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let started_at = self.replica.runtime.now();
         let mut entries = entries.into_iter().peekable();
         let is_from_leader = entries.peek().is_some_and(|entry| matches!(entry.payload, Payload::Stored(_)));
-        let plan = self.log.plan(entries.map(NewEntry::from), &mut **self.stamper.get_mut());
-        let plan = self.stop_on_error(plan)?;
-        self.retry_while_disk_full(|| self.log.write(&plan)).await?;
-        self.log.latencies.write.record(self.replica.runtime.now() - started_at);
-        let written = |end| self.callbacks.on_written(end, callback);
-        // `commit` only makes the entries part of the local log; it is no Raft commit.
-        if !is_from_leader {
-            self.log.commit(plan, written);
-        } else if self.log.commit_leaving_sync(plan, written) {
-            self.sync_when_idle();
-        }
+        let log_end = self.replica.pending_writes.end().unwrap_or_else(|| self.log.end_cursor());
+        let plan = self.log.plan(log_end, entries.map(NewEntry::from), &mut **self.stamper.get_mut());
+        let plan = self.replica.fatal.stop_on_error(plan)?;
+        self.writer.submit(PlannedAppend { plan, callback, is_from_leader, started_at }).await?;
         self.prepare_segment();
         self.save_checkpoints();
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.replica.pending_writes.wait_for_all().await?;
         let last = last.map(EntryId::from);
         let applied = self.replica.applied.index();
         assert!(
@@ -222,12 +188,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(last) = last {
             self.repair_headers_up_to(last.index).await;
         }
-        self.retry_while_disk_full(|| self.log.truncate_after(last)).await
+        retry_while_disk_full(&self.replica, || self.log.truncate_after(last)).await
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
+        self.replica.pending_writes.wait_for_all().await?;
         self.repair_headers_up_to(up_to.index).await;
-        self.stop_on_error(self.log.purge(up_to.into()))
+        self.replica.fatal.stop_on_error(self.log.purge(up_to.into()))
     }
 }
 
@@ -321,6 +288,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
+        self.replica.pending_writes.wait_for(end.saturating_sub(1)).await?;
         loop {
             if let Some(entries) = self.read_or_repair(start..end, usize::MAX).await? {
                 return Ok(entries);
@@ -329,6 +297,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
+        self.replica.pending_writes.wait_for(start).await?;
         let (lag_bytes, log_end) = self.replica.log.distance_to_end(start);
         if start < self.sent_end {
             self.throttle.restart(log_end);

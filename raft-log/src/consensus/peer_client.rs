@@ -20,6 +20,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::Mutex;
 
 use crate::consensus::append_stream::{AppendResult, AppendStream};
+use crate::consensus::stages::Stage;
 use crate::consensus::types::{LogId, RaftSnapshot, RaftVote, TypeConfig};
 use crate::membership::replica::ReplicaState;
 use crate::membership::term_limit::is_plausible_term;
@@ -51,6 +52,7 @@ type BoxStream<'a, T> = Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 pub(crate) struct PeerClients {
     replica: Arc<ReplicaState>,
     dialer: Dialer,
+    send_stage: Stage,
     /// By node and store id (the random id of its data): after a disk replacement, the old disk's vote must not count.
     controls: BTreeMap<(u64, u128), SharedConnection>,
     refusals: BTreeMap<u64, LastRefusal>,
@@ -61,8 +63,8 @@ type SharedConnection = Arc<Mutex<Option<PeerConnection>>>;
 type LastRefusal = Arc<parking_lot::Mutex<Option<HandshakeRefusal>>>;
 
 impl PeerClients {
-    pub(crate) fn new(replica: Arc<ReplicaState>, dialer: Dialer) -> Self {
-        Self { replica, dialer, controls: BTreeMap::new(), refusals: BTreeMap::new() }
+    pub(crate) fn new(replica: Arc<ReplicaState>, dialer: Dialer, send_stage: Stage) -> Self {
+        Self { replica, dialer, send_stage, controls: BTreeMap::new(), refusals: BTreeMap::new() }
     }
 }
 
@@ -72,7 +74,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerClients {
     async fn new_client(&mut self, target: u64, member: &Member) -> PeerClient {
         let (replica, dialer) = (self.replica.clone(), self.dialer.clone());
         let refusal = self.refusals.entry(target).or_default().clone();
-        let peer = PeerEndpoint { replica, dialer, target, member: member.clone(), refusal };
+        let send_stage = self.send_stage.clone();
+        let peer = PeerEndpoint { replica, send_stage, dialer, target, member: member.clone(), refusal };
         self.controls.retain(|(node, store), _| *node != target || *store == member.store);
         let control = self.controls.entry((target, member.store)).or_default().clone();
         PeerClient { peer, idle: None, is_for_heartbeats: false, control }
@@ -94,6 +97,7 @@ pub(crate) struct PeerClient {
 #[derive(Clone)]
 pub(super) struct PeerEndpoint {
     pub(super) replica: Arc<ReplicaState>,
+    pub(super) send_stage: Stage,
     dialer: Dialer,
     target: u64,
     member: Member,

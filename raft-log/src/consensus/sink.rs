@@ -62,10 +62,11 @@ pub struct SnapshotRestore<'a> {
     pub next_position: u64,
 }
 
-/// Applies committed entries. All calls come from one thread, in the order of the log.
+/// Applies committed entries. Calls come one at a time, in the order of the log. Records may be applied on another thread,
+/// while the [`OffsetStamper`](crate::OffsetStamper) stamps later ones.
 pub trait ApplySink: Send + 'static {
     /// Applies the next entry. On the leader, `completions` holds the proposals that wait for it; the sink completes them
-    /// once consumers can see the records. This must be quick, since elections run on the same thread.
+    /// once consumers can see the records. This must be quick, since elections may run on the same thread.
     fn apply(&mut self, entry: AppliedEntry, completions: Completions) -> Result<(), SinkError>;
     /// The index of the last entry whose effects are durable; later entries are replayed after a restart.
     fn checkpoint(&self) -> Option<u64>;

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::consensus::convert::raft_snapshot;
 use crate::consensus::sink::{AppliedEntry, ApplySink, SnapshotRestore};
+use crate::consensus::stages::Stage;
 use crate::consensus::types::{
     CompletionsSlot, LogEntry, LogId, Payload, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -29,8 +30,9 @@ use crate::storage::snapshots::{Snapshot, UnencodedSnapshot};
 
 pub(crate) struct StateMachine {
     replica: Arc<ReplicaState>,
-    /// openraft requires `Sync`, which a sink is not. The lock is never taken.
-    sink: Mutex<Box<dyn ApplySink>>,
+    /// Shared with the apply thread. The lock is never contended, because this task waits while that thread applies.
+    sink: Arc<Mutex<Box<dyn ApplySink>>>,
+    stage: Stage,
     applied: Option<EntryId>,
     applied_crc: u32,
     /// Where the last applied entry ends.
@@ -41,7 +43,11 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Starts at the sink's checkpoint, but not after the end of the log: openraft would treat applied entries that the
     /// log has lost as purged.
-    pub(crate) fn open(replica: Arc<ReplicaState>, sink: Box<dyn ApplySink>) -> Result<Self, LogError> {
+    pub(crate) fn open(
+        replica: Arc<ReplicaState>,
+        sink: Box<dyn ApplySink>,
+        stage: Stage,
+    ) -> Result<Self, LogError> {
         let log = &replica.log;
         let snapshot = replica.snapshots.current();
         let checkpoint =
@@ -51,7 +57,8 @@ impl StateMachine {
             applied_crc: 0,
             applied_end: log.manifest().first_position,
             membership: StoredMembership::default(),
-            sink: Mutex::new(sink),
+            sink: Arc::new(Mutex::new(sink)),
+            stage,
             replica: replica.clone(),
         };
         let Some(checkpoint) = checkpoint else { return Ok(machine) };
@@ -100,7 +107,7 @@ impl StateMachine {
         assert!(Some(id) <= last, "{id:?} is not in the log, which ends with {last:?}");
     }
 
-    fn apply_one(&mut self, entry: LogEntry, completions: Completions) -> Result<(), LogError> {
+    async fn apply_one(&mut self, entry: LogEntry, completions: Completions) -> Result<(), LogError> {
         let id = EntryId::from(entry.id);
         // openraft's tests of a state machine apply entries that no log has.
         if !cfg!(test) {
@@ -121,15 +128,31 @@ impl StateMachine {
         if let Some((header, applied)) = stored {
             self.applied_crc = header.crc;
             self.applied_end = applied.end;
-            let started_at = self.replica.runtime.now();
-            self.sink.get_mut().apply(applied, completions).map_err(LogError::Sink)?;
-            self.replica.log.latencies.apply.record(self.replica.runtime.now() - started_at);
-            self.publish();
+            self.pass_to_sink(applied, completions).await?;
             if header.kind == EntryKind::Blank && id.node == self.replica.node {
                 self.replica.record_blank_applied(id.term);
             }
         }
         Ok(())
+    }
+
+    async fn pass_to_sink(&self, entry: AppliedEntry, completions: Completions) -> Result<(), LogError> {
+        // Commands stay on the stamper's thread, because they may delete the queues whose offsets it assigns. During the replay
+        // at startup, this thread has nothing else to do.
+        let is_handed_off = entry.kind == EntryKind::Records
+            && self.replica.is_running.load(Ordering::Relaxed)
+            && self.stage.should_hand_off(entry.id.index, entry.count as usize);
+        let (replica, sink) = (self.replica.clone(), self.sink.clone());
+        let apply = async move {
+            let (index, end, started_at) = (entry.id.index, entry.end, replica.runtime.now());
+            *replica.apply_started_at.lock() = Some(started_at);
+            sink.lock().apply(entry, completions).map_err(LogError::Sink)?;
+            *replica.apply_started_at.lock() = None;
+            replica.log.latencies.apply.record(replica.runtime.now() - started_at);
+            replica.applied.set(index, end);
+            Ok(())
+        };
+        self.stage.run(is_handed_off, apply).await
     }
 
     /// If the entry at `position` starts a segment, saves a snapshot of everything before it in the background.
@@ -168,7 +191,7 @@ impl StateMachine {
             first_position,
             state: Vec::new(),
         };
-        let state = self.sink.get_mut().system_state().map_err(LogError::Sink)?;
+        let state = self.sink.lock().system_state().map_err(LogError::Sink)?;
         Ok(Some(UnencodedSnapshot { head, state }))
     }
 
@@ -185,7 +208,7 @@ impl StateMachine {
         let segments = log.segments();
         let first_position = if segments.start() < segments.end() { segments.start() } else { next_position };
         let restore = SnapshotRestore { state: &snapshot.state, last, first_position, next_position };
-        self.sink.get_mut().restore(restore).map_err(LogError::Sink)?;
+        self.sink.lock().restore(restore).map_err(LogError::Sink)?;
         self.applied = Some(last);
         self.applied_crc = snapshot.last_crc;
         self.applied_end = next_position;
@@ -203,13 +226,6 @@ impl StateMachine {
             && next <= last.index
             && log.contains(last)?
             && log.header(next)?.is_some())
-    }
-
-    fn stop_on_error<T>(&self, outcome: Result<T, LogError>) -> io::Result<T> {
-        outcome.map_err(|error| {
-            self.replica.fatal.stop(&error);
-            error.into_io()
-        })
     }
 }
 
@@ -233,8 +249,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             });
             let is_command =
                 matches!(&entry.payload, Payload::Stored(stored) if stored.kind == EntryKind::System);
-            let outcome = self.apply_one(entry, completions);
-            self.stop_on_error(outcome)?;
+            let outcome = self.apply_one(entry, completions).await;
+            self.replica.fatal.stop_on_error(outcome)?;
             if is_command {
                 // A command may take milliseconds, and thousands of them may be committed: heartbeats and votes are served in
                 // between.
@@ -256,8 +272,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: Arc<Snapshot>) -> io::Result<()> {
+        self.replica.pending_writes.wait_for_all().await?;
         let outcome = self.install(&snapshot);
-        self.stop_on_error(outcome)
+        self.replica.fatal.stop_on_error(outcome)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {

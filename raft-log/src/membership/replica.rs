@@ -34,6 +34,7 @@ use crate::status::Exclusion;
 use crate::storage::background_io::BackgroundIo;
 use crate::storage::log::LocalLog;
 use crate::storage::members::Member;
+use crate::storage::pending_writes::PendingWrites;
 use crate::storage::segment_scanner::{RecordValidator, SegmentScanner};
 use crate::storage::snapshots::{Snapshot, SnapshotStore};
 use crate::storage::vote::Vote;
@@ -57,6 +58,7 @@ pub(crate) struct ReplicaState {
     /// The store id: the random id of this replica's data.
     store: u128,
     pub(crate) log: Arc<LocalLog>,
+    pub(crate) pending_writes: PendingWrites,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) fatal: FatalHandler,
     pub(crate) applied: AppliedProgress,
@@ -81,6 +83,8 @@ pub(crate) struct ReplicaState {
     pub(crate) disk_waits: DiskWaits,
     /// Since when openraft is blocked on the sync of a vote.
     pub(crate) vote_sync_started_at: Mutex<Option<Instant>>,
+    /// Since when an entry is being applied.
+    pub(crate) apply_started_at: Mutex<Option<Instant>>,
     pub(crate) ticker: Ticker,
     pub(crate) renewed_lease: RenewedLease,
     pub(crate) leader_liveness: LeaderLiveness,
@@ -128,7 +132,7 @@ pub(crate) struct ReplicaState {
     leader_next_index: AtomicU64,
 }
 
-/// The last applied index and the end of its entry. One thread writes, any thread reads.
+/// The last applied index and the end of its entry. One thread writes at a time, any thread reads.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedProgress {
     /// The index plus one; 0 for none.
@@ -165,10 +169,12 @@ impl ReplicaState {
         Ok(Self {
             disk_waits: DiskWaits::new(runtime.clone()),
             vote_sync_started_at: Mutex::default(),
+            apply_started_at: Mutex::default(),
             runtime,
             node,
             store: log.manifest().store,
             log,
+            pending_writes: PendingWrites::default(),
             snapshots,
             fatal,
             applied: AppliedProgress::default(),
@@ -221,6 +227,19 @@ impl ReplicaState {
     /// Waits for `pause`, and then until the log's thread wakes anyway, as for a heartbeat.
     pub(crate) async fn sleep_at_least(&self, pause: Duration) {
         self.ticker.tick_after(self.runtime.now(), pause).await;
+    }
+
+    /// Whether another entry than `index` has been appended and not applied yet.
+    pub(crate) fn has_unapplied_entries_besides(&self, index: u64) -> bool {
+        self.applied.index().is_some_and(|applied| applied + 1 < index)
+            || self.log.last().is_some_and(|last| last.index > index)
+            || !self.pending_writes.is_empty()
+    }
+
+    /// How long the current write or apply has taken. On their own threads, they can hang without stopping the log's.
+    pub(crate) fn stage_stall(&self, now: Instant) -> Duration {
+        let apply_stall = self.apply_started_at.lock().map_or(Duration::ZERO, |started_at| now - started_at);
+        self.pending_writes.age(now).max(apply_stall)
     }
 
     /// Whether this node belongs to a group, as far as it knows.

@@ -36,6 +36,7 @@ use crate::consensus::executor::LogExecutor;
 use crate::consensus::group_changes::GroupChanges;
 use crate::consensus::leader_lease::LeaderLease;
 use crate::consensus::sink::{AppliedEntry, ApplySink};
+use crate::consensus::stages::Stages;
 use crate::error::{GroupError, LogError};
 use crate::membership::bootstrap::{self, ProbedMember};
 use crate::membership::members_with_data::CALLER_HAS_DATA;
@@ -64,6 +65,7 @@ pub struct RaftLog {
     address: String,
     status: watch::Receiver<Status>,
     executor: LogExecutor,
+    stages: Stages,
     lease: LeaderLease,
 }
 
@@ -96,8 +98,9 @@ impl RaftLog {
             let lease = LeaderLease::new(config.election_max, runtime.now());
             let args = StartArgs { recovered, listener, stamper, sink };
             let (executor, started) =
-                LogExecutor::start(&runtime, has_high_priority, Box::pin(start::start(args))).await?;
-            let RunningLog { replica, raft, batcher, dialer, repair, status } = started;
+                LogExecutor::start(&runtime, "raft-log", has_high_priority, Box::pin(start::start(args)))
+                    .await?;
+            let RunningLog { replica, raft, batcher, dialer, repair, status, stages } = started;
             Ok(Self {
                 replica,
                 batcher,
@@ -108,6 +111,7 @@ impl RaftLog {
                 address,
                 status,
                 executor,
+                stages,
                 lease,
             })
         })
@@ -260,9 +264,13 @@ impl RaftLog {
         is_alone && members.into_iter().any(|node| node != self.replica.node) && is_first_membership()
     }
 
-    /// Returns when the log's thread has run a task, or has ended.
+    /// Returns when each of the log's threads has run a task, or has ended.
     pub fn ping(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { _ = self.executor.run(async {}).await })
+        Box::pin(async {
+            for executor in std::iter::once(&self.executor).chain(self.stages.executors()) {
+                _ = executor.run(async {}).await;
+            }
+        })
     }
 
     /// Queries a node for the latest group (format) version that its broker reads. The version is opaque to the log.
@@ -336,6 +344,9 @@ impl RaftLog {
             let _ =
                 tokio::time::timeout_at(deadline + grace, self.executor.run(self.changes.clone().shutdown()))
                     .await;
+            // No write may follow the record of a clean shutdown. The discarded ones were not acknowledged.
+            let stages = self.stages.clone();
+            self.run_blocking(move || stages.stop()).await?;
             free_space();
             let log = self.replica.log.clone();
             let closed = self.run_blocking(move || log.close()).await?;
@@ -424,6 +435,7 @@ impl RaftLog {
 impl Drop for RaftLog {
     fn drop(&mut self) {
         self.executor.stop();
+        self.stages.stop();
     }
 }
 

@@ -13,7 +13,7 @@ impl RaftLog {
         let now = self.replica.runtime.now();
         let vote_stall =
             self.replica.vote_sync_started_at.lock().map_or(Duration::ZERO, |started_at| now - started_at);
-        self.replica.stall_guard.stall_duration(now).max(vote_stall)
+        self.replica.stall_guard.stall_duration(now).max(vote_stall).max(self.replica.stage_stall(now))
     }
 
     /// How long a sync of this node takes at present, up to a few seconds.

@@ -17,6 +17,7 @@ use crate::storage::entry_header::{
     ENTRY_HEADER_BYTES, EntryHeader, EntryId, EntryKind, FILLER_BYTES, entry_position, filler,
 };
 use crate::storage::log::LogTail;
+use crate::storage::recovery::ScanCursor;
 use crate::storage::stamper::OffsetStamper;
 
 #[derive(Debug)]
@@ -44,13 +45,13 @@ struct PlannedEntry {
 }
 
 impl AppendPlan {
-    pub(crate) fn after(tail: &LogTail, segment_bytes: u64, unix_ms: i64) -> Self {
+    pub(crate) fn after(log_end: ScanCursor, segment_bytes: u64, unix_ms: i64) -> Self {
         Self {
             segment_bytes,
-            start: tail.end,
-            end: tail.end,
-            last: tail.last,
-            last_crc: tail.last_crc,
+            start: log_end.position,
+            end: log_end.position,
+            last: log_end.last,
+            last_crc: log_end.last_crc,
             timestamp: u64::try_from(unix_ms).unwrap_or(0),
             clock_uncertainty_ms: 0,
             entries: Vec::new(),
@@ -88,6 +89,16 @@ impl AppendPlan {
         self.start..self.end
     }
 
+    /// The index of the first entry; 0 without any.
+    pub(crate) fn first_index(&self) -> u64 {
+        self.entries.first().map_or(0, |first| first.id.index)
+    }
+
+    /// Where the log ends after the append.
+    pub(crate) fn end(&self) -> ScanCursor {
+        ScanCursor { last: self.last, last_crc: self.last_crc, position: self.end }
+    }
+
     pub(crate) fn write(&self, segments: &Segments) -> Result<(), LogError> {
         let mut end = self.start;
         let mut run: Vec<IoSlice<'_>> = Vec::with_capacity(self.entries.len() * 2);
@@ -117,6 +128,7 @@ impl AppendPlan {
 
     /// Makes the written entries the tail of the log.
     pub(crate) fn commit(self, tail: &mut LogTail) {
+        debug_assert_eq!(self.start, tail.end, "appends reach the log in the order of their plans");
         for planned in &self.entries {
             tail.index.push(planned.id.index, planned.position, planned.is_membership);
             tail.first.get_or_insert(planned.id.index);

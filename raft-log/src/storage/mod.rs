@@ -14,6 +14,7 @@ pub(crate) mod index;
 pub(crate) mod log;
 pub(crate) mod manifest;
 pub(crate) mod members;
+pub(crate) mod pending_writes;
 pub(crate) mod recovery;
 pub(crate) mod segment_scanner;
 pub(crate) mod slot_file;

@@ -136,3 +136,35 @@ async fn a_replica_without_space_for_a_snapshot_installs_it_when_there_is_some()
     group.converge().await;
     group.assert_identical();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_leader_whose_write_thread_is_stuck_is_replaced() {
+    let group = TestGroup::formed(3, &GroupOptions { segment_bytes: 256 * 1024, ..in_memory() }).await;
+    group.write_many(0, 1, 80_000).await;
+    group.converge().await;
+    let stuck = group.leader_node().await;
+    stuck.memory.set_capacity(Some(stuck.memory.space(Path::new("/")).unwrap().used + 100_000));
+    // The last record needs a new segment. Its write is handed off, because the earlier ones cannot commit yet.
+    group.running().for_each(|replica| replica.stall_syncs(true));
+    let records = [vec![1; 100], vec![2; 100_000], vec![3; 100_000]];
+    let last_before = stuck.status().last;
+    let large = async {
+        group
+            .wait_until("the small record is appended", || (stuck.status().last > last_before).then_some(()))
+            .await;
+        tokio::join!(stuck.propose(&records[1]), stuck.propose(&records[2]))
+    };
+    let replaced = async {
+        let is_stalled = || (stuck.log().stall_duration() > Duration::from_millis(100)).then_some(());
+        group.wait_until("the write is stalled", is_stalled).await;
+        group.running().for_each(|replica| replica.stall_syncs(false));
+        let successor =
+            || group.running().filter_map(|replica| replica.status().leader).find(|&node| node != stuck.node);
+        group.wait_until("another replica leads", successor).await;
+        stuck.memory.set_capacity(None);
+    };
+    let _outcomes = tokio::join!(stuck.propose(&records[0]), large, replaced);
+    group.write_many(4, 20, 500).await;
+    group.converge().await;
+    group.assert_identical();
+}

@@ -17,7 +17,7 @@ pub(crate) async fn serve_checks(parts: Arc<BrokerParts>) {
     parts.health.serve_probes(|| probe(&parts)).await;
 }
 
-/// Returns when the log's thread has run, the locks that requests take were free, and no append hangs.
+/// Returns when the log's threads have run, the locks that requests take were free, and no append hangs.
 pub(crate) async fn probe(parts: &Arc<BrokerParts>) {
     if let Some(log) = parts.raft_log() {
         log.ping().await;

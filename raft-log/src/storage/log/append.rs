@@ -7,6 +7,7 @@ use crate::error::LogError;
 use crate::storage::append_plan::AppendPlan;
 use crate::storage::entry::NewEntry;
 use crate::storage::flush::FlushMode;
+use crate::storage::recovery::ScanCursor;
 use crate::storage::stamper::OffsetStamper;
 
 impl LocalLog {
@@ -17,23 +18,24 @@ impl LocalLog {
         stamper: &mut dyn OffsetStamper,
         on_written: impl FnOnce(u64),
     ) -> Result<(), LogError> {
-        let plan = self.plan(entries, stamper)?;
+        let plan = self.plan(self.end_cursor(), entries, stamper)?;
         self.write(&plan)?;
         self.commit(plan, on_written);
         Ok(())
     }
 
-    /// Gives each entry its position.
+    /// Gives each entry its position, from `log_end` on.
     pub(crate) fn plan(
         &self,
+        log_end: ScanCursor,
         entries: impl IntoIterator<Item = NewEntry>,
         stamper: &mut dyn OffsetStamper,
     ) -> Result<AppendPlan, LogError> {
         let (segment_bytes, now) = (self.segments.segment_bytes(), self.runtime.unix_ms());
-        let mut plan = AppendPlan::after(&self.tail.read(), segment_bytes, now);
+        let mut plan = AppendPlan::after(log_end, segment_bytes, now);
         for entry in entries {
             if planted(Bug::ConflictNotTruncated)
-                && self.last().is_some_and(|last| entry.id.index <= last.index)
+                && log_end.last.is_some_and(|last| entry.id.index <= last.index)
             {
                 continue;
             }

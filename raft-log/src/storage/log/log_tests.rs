@@ -396,7 +396,7 @@ fn an_append_without_space_leaves_the_log_as_it_was_and_may_be_repeated() {
     let log = open(&disk).unwrap();
     append(&log, 1, 0..4).unwrap();
     let entries: Vec<_> = (4..20).map(|index| entry(1, index)).collect();
-    let plan = log.plan(entries, &mut Noop).unwrap();
+    let plan = log.plan(log.end_cursor(), entries, &mut Noop).unwrap();
     disk.set_capacity(Some(disk.space(Path::new("/")).unwrap().used + 100));
     for _ in 0..3 {
         assert!(log.write(&plan).unwrap_err().is_full());

@@ -2,7 +2,7 @@
 //!
 //! Invariant: entries are contiguous, and each holds the checksum of the previous one; every replica has the same bytes
 //! at the same position; `purge` only hides entries from replication, and only retention removes segments. One thread
-//! appends, any thread reads.
+//! appends at a time, any thread reads.
 
 mod append;
 mod open;
@@ -201,6 +201,12 @@ impl LocalLog {
     pub(crate) fn start_cursor(&self) -> ScanCursor {
         let tail = self.tail.read();
         ScanCursor { last: tail.purged, last_crc: tail.purged_crc, position: tail.first_position }
+    }
+
+    /// The cursor after the last entry.
+    pub(crate) fn end_cursor(&self) -> ScanCursor {
+        let tail = self.tail.read();
+        ScanCursor { last: tail.last, last_crc: tail.last_crc, position: tail.end }
     }
 
     /// Raw bytes of the log, shared and not copied, inside one segment and below the log's end.

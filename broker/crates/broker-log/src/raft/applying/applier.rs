@@ -54,7 +54,7 @@ struct DurableState {
     point: Option<AppliedPoint>,
 }
 
-/// Applies entries. Shared between the log's thread, which applies, and a timer, which saves.
+/// Applies entries. Shared between the log's threads, which apply in turn, and a timer, which saves.
 pub(in crate::raft) struct Applier {
     store: Arc<MessageStore>,
     segments: Arc<Segments>,
