@@ -171,7 +171,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let log_end = self.replica.pending_writes.end().unwrap_or_else(|| self.log.end_cursor());
         let plan = self.log.plan(log_end, entries.map(NewEntry::from), &mut **self.stamper.get_mut());
         let plan = self.replica.fatal.stop_on_error(plan)?;
-        self.writer.submit(PlannedAppend { plan, callback, is_from_leader, started_at }).await?;
+        self.writer
+            .submit(PlannedAppend { plan, callback, may_sync_inline: is_from_leader, started_at })
+            .await?;
         self.prepare_segment();
         self.save_checkpoints();
         Ok(())
@@ -216,6 +218,8 @@ impl LogReader {
     async fn durable_end(&self) -> io::Result<u64> {
         let log = self.replica.log.clone();
         let end = log.last().map_or(0, |last| last.index + 1);
+        // The write thread adds an entry to the log a moment before it tells the flusher.
+        self.replica.pending_writes.wait_for(end.saturating_sub(1)).await?;
         if log.durable() < log.end() {
             let flushed = self.replica.runtime.run_blocking(move || log.flush()).await;
             flushed.map_err(LogError::into_io)?;

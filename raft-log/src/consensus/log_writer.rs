@@ -25,8 +25,8 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct PlannedAppend {
     pub(super) plan: AppendPlan,
     pub(super) callback: IOFlushed<TypeConfig>,
-    /// Whether this replica is a follower that has received the entries.
-    pub(super) is_from_leader: bool,
+    /// Whether the log's thread may sync the entries itself, as a follower's does.
+    pub(super) may_sync_inline: bool,
     pub(super) started_at: Instant,
 }
 
@@ -53,6 +53,8 @@ impl LogWriter {
             return write(&self.replica, &self.callbacks, append).await;
         }
         pending.push(PendingWrite { first_index, end: append.plan.end(), queued_at: append.started_at });
+        // A deferred sync on the write thread could still be running when the log's thread truncates the log.
+        let append = PlannedAppend { may_sync_inline: false, ..append };
         self.queue.send(append).map_err(|_| io::Error::other("the write thread has stopped"))
     }
 }
@@ -71,7 +73,7 @@ async fn write_queued(
 }
 
 async fn write(replica: &ReplicaState, callbacks: &FlushCallbacks, append: PlannedAppend) -> io::Result<()> {
-    let PlannedAppend { plan, callback, is_from_leader, started_at } = append;
+    let PlannedAppend { plan, callback, may_sync_inline, started_at } = append;
     let log = &replica.log;
     if let Err(error) = retry_while_disk_full(replica, || log.write(&plan)).await {
         callback.io_completed(Err(io::Error::other(error.to_string())));
@@ -80,7 +82,7 @@ async fn write(replica: &ReplicaState, callbacks: &FlushCallbacks, append: Plann
     log.latencies.write.record(replica.runtime.now() - started_at);
     let written = |end| callbacks.on_written(end, callback);
     // `commit` only makes the entries part of the local log; it is no Raft commit.
-    if !is_from_leader {
+    if !may_sync_inline {
         log.commit(plan, written);
     } else if log.commit_leaving_sync(plan, written) {
         // Sync on this thread once all received entries are appended. A follower cannot respond before the sync anyway, and

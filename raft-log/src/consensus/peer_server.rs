@@ -228,6 +228,7 @@ async fn read_requests(
     pending: &PendingAppends<'_>,
 ) -> Result<(), CallError> {
     let (mut reservation, mut chain) = (SpaceReservation::default(), EntryChain::default());
+    let mut has_received_entries = false;
     loop {
         let (FrameType::Append, payload) = reader.read().await? else { return Err(CallError::Unexpected) };
         let bytes = payload.len();
@@ -242,6 +243,11 @@ async fn read_requests(
         replica.record_leader(request.vote, request.leader_last_index);
         if request.entries.is_empty() {
             record_heartbeat(replica, &request);
+        }
+        if !request.entries.is_empty() && !std::mem::replace(&mut has_received_entries, true) {
+            // The checks below know only the entries of the log and those of this connection.
+            let written = replica.pending_writes.wait_for_all().await;
+            written.map_err(|error| CallError::Failed(error.to_string()))?;
         }
         // A failed append is fatal to openraft, so check the position, the checksum chain and the free space first.
         if starts_at_other_position(&request, replica) {

@@ -28,6 +28,10 @@ use crate::storage::log::ResetPoint;
 use crate::storage::members::VersionedMembers;
 use crate::storage::snapshots::{Snapshot, UnencodedSnapshot};
 
+/// With more committed entries waiting, the log's thread applies them itself, and so accepts no further ones. Otherwise a
+/// follower could look up to date, be elected, and serve nothing until it has applied its backlog.
+const BACKLOG_ENTRIES_MAX: u64 = 16;
+
 pub(crate) struct StateMachine {
     replica: Arc<ReplicaState>,
     /// Shared with the apply thread. The lock is never contended, because this task waits while that thread applies.
@@ -139,7 +143,10 @@ impl StateMachine {
     async fn pass_to_sink(&self, entry: AppliedEntry, completions: Completions) -> Result<(), LogError> {
         // Commands stay on the stamper's thread, because they may delete the queues whose offsets it assigns. During the replay
         // at startup, this thread has nothing else to do.
+        let backlog =
+            self.replica.log.committed().map_or(0, |last| last.index.saturating_sub(entry.id.index));
         let is_handed_off = entry.kind == EntryKind::Records
+            && backlog <= BACKLOG_ENTRIES_MAX
             && self.replica.is_running.load(Ordering::Relaxed)
             && self.stage.should_hand_off(entry.id.index, entry.count as usize);
         let (replica, sink) = (self.replica.clone(), self.sink.clone());

@@ -45,6 +45,9 @@ const IN_FLIGHT_ENTRIES_MAX: u64 = 10_000;
 /// Caps the sync time by which a node extends its timeouts: a sync may never end.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
+/// A node whose write or apply has taken this long could not lead, and leaves the election to the others.
+const CANDIDATE_STALL_MAX: Duration = Duration::from_millis(300);
+
 /// The broker's handler for other members' queries.
 pub trait QueryHandler: Send + Sync + std::fmt::Debug {
     /// Runs on the log's own thread, so it must not block.
@@ -282,7 +285,9 @@ impl ReplicaState {
 
     /// Whether this node may campaign, which includes voting for itself.
     pub(crate) fn may_campaign(&self) -> bool {
-        self.is_member() && self.eligibility.may_vote_for(self.log.last())
+        self.is_member()
+            && self.eligibility.may_vote_for(self.log.last())
+            && self.stage_stall(self.runtime.now()) < CANDIDATE_STALL_MAX
     }
 
     /// Records that the group does not treat this node as a member. Returns whether the reason is new.
